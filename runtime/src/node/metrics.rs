@@ -38,6 +38,11 @@ pub(super) fn storage_metrics(storage: &Storage) -> Vec<Metric> {
         counter("syncs", "Syncs of the write-ahead log.", stats.syncs.get()),
         counter("loads_inline", "Reads served from memory on the shard thread.", stats.loads_inline.get()),
         counter("loads_queued", "Reads served by a reader thread.", stats.loads_queued.get()),
+        counter(
+            "filter_cache_miss_bytes",
+            "Bytes of Bloom filters that reads loaded from files because they were not in the block cache.",
+            stats.filter_cache_miss_bytes.get(),
+        ),
         gauge("queue_ops", "Write requests waiting for the storage thread.", stats.queue_ops.get()),
         gauge("queue_bytes", "Bytes of write requests waiting for the storage thread.", stats.queue_bytes.get()),
         gauge("failed", "1 after a write or sync failed; no more writes are acknowledged.", stats.failed.get()),

@@ -4,9 +4,10 @@
 use crate::corruption::classify_error;
 use crate::dir::{self, DB_DIR, DirLock, SYNCED_SEQ_FILE};
 use crate::error::OpenError;
+use crate::family_options::cf_options;
 use crate::options::StorageOptions;
 use crate::precheck::{self, to_open_error};
-use crate::rocks::{Rocks, cf_options};
+use crate::rocks::Rocks;
 use crate::synced_seq::SyncedSeqFile;
 use rocksdb::{Cache, IngestExternalFileOptions, ReadOptions, Snapshot, SstFileWriter};
 use std::io;

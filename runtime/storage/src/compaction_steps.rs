@@ -9,7 +9,8 @@
 
 use crate::compaction_control::CompactFilesError;
 use crate::compactions::STEP_JOB_ID;
-use crate::rocks::{FILE_BYTES, Rocks};
+use crate::family_options::FILE_BYTES;
+use crate::rocks::Rocks;
 use rocksdb::LiveFile;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;

@@ -1,7 +1,8 @@
-//! The RocksDB wrapper: database and column family options, batch writes, WAL syncs and compaction controls.
+//! The RocksDB wrapper: database options, batch writes, WAL syncs and compaction controls.
 
-use crate::compaction_options::{CompactionControl, SIZE_AMPLIFICATION_PERCENT};
+use crate::compaction_options::CompactionControl;
 use crate::compactions::RunningCompactions;
+use crate::family_options::{MEMTABLES_PER_FLUSH, block_cache, cf_descriptors, write_buffer_size};
 use crate::file_checksums;
 use crate::listener::{self, OnCompactionError};
 use crate::options::StorageOptions;
@@ -9,10 +10,7 @@ use crate::queue::ROUND_BYTES_MAX;
 use crate::rate_limiter::limit_compaction_reads;
 use crate::self_check::{file_limit, free_space};
 use crate::sst_file_manager::SstFileManager;
-use rocksdb::{
-    BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompactionStyle, DBCompressionType,
-    DBRecoveryMode, Env, LruCacheOptions, Options, Snapshot, UniversalCompactOptions, WriteOptions,
-};
+use rocksdb::{ColumnFamily, DB, DBRecoveryMode, Env, Options, Snapshot, WriteOptions};
 use rustix::process::{Pid, setpriority_process};
 use std::fs;
 use std::path::Path;
@@ -22,18 +20,6 @@ use wukong_api::store::{Family, HeldSnapshots, Load, Write, WriteBatch};
 use wukong_util::sync::lock;
 
 const MIB: usize = 1 << 20;
-/// Number of memtables that are flushed together in the `log` and `index` column families. Every message is written to
-/// both of these families.
-///
-/// The memtable size is divided by this number, so a flush writes as much data as it would with one large memtable.
-/// Inserts are faster, because a small memtable fits the CPU caches better.
-const MEMTABLES_PER_FLUSH: i32 = 8;
-/// Size of a memtable's Bloom filter, relative to the memtable. This gives 8 bits to a row of 100 bytes.
-const MEMTABLE_BLOOM_RATIO: f64 = 0.01;
-/// Minimum size of a value that is stored in a blob file, where compaction does not have to rewrite it.
-const BLOB_BYTES_MIN: u64 = 4 * 1024;
-/// Size of the SST and blob files that a compaction writes. A compaction step needs room for a few of them.
-pub const FILE_BYTES: u64 = 64 * MIB as u64;
 
 self_cell::self_cell!(
     /// A RocksDB snapshot that outlives one load.
@@ -356,98 +342,4 @@ fn db_options(options: &StorageOptions) -> Result<Options, rocksdb::Error> {
     o.set_stats_dump_period_sec(0);
     o.set_stats_persist_period_sec(0);
     Ok(o)
-}
-
-fn cf_descriptors(cache: &Cache) -> impl Iterator<Item = ColumnFamilyDescriptor> {
-    Family::ALL.into_iter().map(|family| ColumnFamilyDescriptor::new(family.name(), cf_options(family, cache)))
-}
-
-const fn write_buffer_size(family: Family) -> usize {
-    match family {
-        Family::Log => 64 * MIB,
-        Family::Index | Family::Meta | Family::Raft => 32 * MIB,
-        Family::EpochMarkers => 8 * MIB,
-    }
-}
-
-/// Returns default options. For the `log` and `index` column families, memtable insert hints are enabled in addition.
-///
-/// With a hint, the skip list search starts at the position of the previous insert with the same key prefix. This helps
-/// because such keys mostly arrive in order:
-/// - In `log`, the 10-byte prefix (slot and channel number) selects the messages of one channel.
-/// - In `index`, the 3-byte prefix (slot and table id) selects one table, such as the message ids of a slot.
-fn options_with_insert_hints(family: Family) -> Options {
-    let prefix_bytes = match family {
-        Family::Log => 10,
-        Family::Index => 3,
-        _ => return Options::default(),
-    };
-    // The `rocksdb` crate has no setter for this option.
-    let hints = format!("memtable_insert_with_hint_prefix_extractor=rocksdb.CappedPrefix.{prefix_bytes}");
-    Options::default().get_options_from_string(hints).expect("the pinned RocksDB version supports this option")
-}
-
-/// Creates an LRU block cache with one cache shard per 32 MiB, but at least 8 and at most 64, which is the default.
-///
-/// With fewer cache shards, each one is larger. This matters because the filter block of one SST file can be 2 MiB. If
-/// a filter block does not fit into its cache shard next to the pinned blocks, it is read from disk again for every
-/// lookup.
-fn block_cache(bytes: usize) -> Cache {
-    let mut options = LruCacheOptions::default();
-    options.set_capacity(bytes);
-    options.set_num_shard_bits((bytes / (32 * MIB)).clamp(8, 64).ilog2() as i32);
-    Cache::new_lru_cache_opts(&options)
-}
-
-pub(crate) fn cf_options(family: Family, cache: &Cache) -> Options {
-    let mut table_options = BlockBasedOptions::default();
-    table_options.set_block_cache(cache);
-    table_options.set_cache_index_and_filter_blocks(true);
-    table_options.set_cache_index_and_filter_blocks_with_high_priority(true);
-    table_options.set_pin_l0_filter_and_index_blocks_in_cache(true);
-    // Use whole-key Bloom filters with 10 bits per key. Most lookups in `index` (checks for duplicate messages), and
-    // many in `meta` and `raft`, are for keys that do not exist.
-    if matches!(family, Family::Meta | Family::Index | Family::Raft | Family::Log) {
-        table_options.set_bloom_filter(10.0, false);
-    }
-    let mut o = options_with_insert_hints(family);
-    // A memtable filter saves the skip list search for such keys. `log` has none, because its lookups find a row.
-    if matches!(family, Family::Meta | Family::Index | Family::Raft) {
-        o.set_memtable_whole_key_filtering(true);
-        o.set_memtable_prefix_bloom_ratio(MEMTABLE_BLOOM_RATIO);
-    }
-    o.set_target_file_size_base(FILE_BYTES);
-    o.set_compression_type(DBCompressionType::Lz4);
-    o.set_write_buffer_size(write_buffer_size(family));
-    let memtables_per_flush = if matches!(family, Family::Log | Family::Index) { MEMTABLES_PER_FLUSH } else { 1 };
-    o.set_min_write_buffer_number_to_merge(memtables_per_flush);
-    // Allow more memtables than the default of 2. With only 2, writes stall when one memtable is full while the other
-    // is still being flushed. `StorageOptions::write_buffer_bytes` bounds the total size.
-    o.set_max_write_buffer_number(4 * memtables_per_flush);
-    // Never stall writes on the number of L0 files, because compaction may be waiting for disk space.
-    o.set_level_zero_slowdown_writes_trigger(i32::MAX);
-    o.set_level_zero_stop_writes_trigger(i32::MAX);
-    // Nor on the compaction backlog, which `StorageOptions::compaction_rate` can cause. A stall would look like a hung
-    // disk. The value 0 also disables these limits, but would make RocksDB always use all compaction threads.
-    o.set_soft_pending_compaction_bytes_limit(usize::MAX >> 4);
-    o.set_hard_pending_compaction_bytes_limit(usize::MAX >> 4);
-    if family == Family::Log {
-        // Messages are written once in order, rarely read, and deleted in ranges. Universal compaction has the lowest
-        // write amplification for this pattern.
-        o.set_compaction_style(DBCompactionStyle::Universal);
-        let mut universal = UniversalCompactOptions::default();
-        universal.set_max_size_amplification_percent(SIZE_AMPLIFICATION_PERCENT as i32);
-        o.set_universal_compaction_options(&universal);
-        // Disable time-based compaction. By default, it would compact all SST files every 30 days, regardless of free
-        // disk space.
-        o.set_ttl(0);
-        o.set_periodic_compaction_seconds(0);
-        o.set_enable_blob_files(true);
-        o.set_blob_file_size(FILE_BYTES);
-        o.set_min_blob_size(BLOB_BYTES_MIN);
-        o.set_blob_compression_type(DBCompressionType::Lz4);
-        o.set_enable_blob_gc(true);
-    }
-    o.set_block_based_table_factory(&table_options);
-    o
 }

@@ -68,6 +68,8 @@ pub struct Stats {
     pub loads_inline: Counter,
     /// Number of loads queued for a reader thread.
     pub loads_queued: Counter,
+    /// Total size of the Bloom filter partitions that the reader threads did not find in the block cache.
+    pub filter_cache_miss_bytes: Counter,
     /// Current number of persists in the write queue.
     pub queue_ops: Counter,
     /// Current total size of the persists in the write queue.

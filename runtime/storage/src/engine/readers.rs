@@ -1,6 +1,7 @@
 //! The reader threads. They execute the loads (read requests) that a shard cannot serve from memory on its own thread.
 
 use crate::engine::{AbortOnPanic, Shared};
+use crate::perf_context::filter_bytes_read;
 use crate::view::read;
 use std::collections::VecDeque;
 use std::sync::{Condvar, Mutex, PoisonError};
@@ -95,7 +96,9 @@ pub fn run(shared: &Shared) {
     while let Some(task) = shared.read_queue.next() {
         match task {
             ReaderTask::Read(ReadJob { shard, op, load }) => {
+                let filter_bytes = filter_bytes_read();
                 let found = read_with_retry(shared, &load);
+                shared.stats.filter_cache_miss_bytes.add(filter_bytes_read() - filter_bytes);
                 (shared.sink)(shard, vec![(op, Completion::Loaded(found))]);
             }
             ReaderTask::DisableCompaction(error) => disable_compaction(shared, &error),
