@@ -385,6 +385,7 @@ struct Writer {
 impl Writer {
     fn run(&mut self) -> Result<(), StoreFault> {
         let _guard = AbortOnPanic;
+        crate::perf_context::disable();
         let shared = Arc::clone(&self.shared);
         loop {
             // After a failure, do not delay lazy persists, because they can only fail.

@@ -51,6 +51,7 @@ impl WriterPool {
             let (shared, result_tx, (part_tx, parts)) = (Arc::clone(shared), result_tx.clone(), channel::<Part>());
             let thread = thread::Builder::new().name(format!("writer-{n}")).spawn(move || {
                 let _guard = AbortOnPanic;
+                crate::perf_context::disable();
                 for part in parts {
                     // The pool keeps the receiver until this thread has exited.
                     let _ = result_tx.send(shared.rocks.write_and_sync(part.batches.iter()));
