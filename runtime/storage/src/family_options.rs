@@ -16,6 +16,9 @@ use wukong_api::store::Family;
 pub const MEMTABLES_PER_FLUSH: i32 = 8;
 /// Size of a memtable's Bloom filter, relative to the memtable. This gives 8 bits to a row of 100 bytes.
 const MEMTABLE_BLOOM_RATIO: f64 = 0.01;
+/// Maximum number of range deletions in a memtable. The first read after a new one sorts all of them again, so the time
+/// to delete many channels would be quadratic without a limit.
+const MEMTABLE_RANGE_DELETIONS_MAX: u32 = 2_048;
 /// Minimum size of a value that is stored in a blob file, where compaction does not have to rewrite it.
 const BLOB_BYTES_MIN: u64 = 4 * 1024;
 /// Size of the SST and blob files that a compaction writes. A compaction step needs room for a few of them.
@@ -33,21 +36,20 @@ pub const fn write_buffer_size(family: Family) -> usize {
     }
 }
 
-/// Returns default options. For the `log` and `index` column families, memtable insert hints are enabled in addition.
+/// Returns the options for which the `rocksdb` crate has no setter: the limit on range deletions, and insert hints.
 ///
 /// With a hint, the skip list search starts at the position of the previous insert with the same key prefix. This helps
 /// because such keys mostly arrive in order:
 /// - In `log`, the 10-byte prefix (slot and channel number) selects the messages of one channel.
 /// - In `index`, the 3-byte prefix (slot and table id) selects one table, such as the message ids of a slot.
-fn options_with_insert_hints(family: Family) -> Options {
-    let prefix_bytes = match family {
-        Family::Log => 10,
-        Family::Index => 3,
-        _ => return Options::default(),
+fn options_without_setters(family: Family) -> Options {
+    let hints = match family {
+        Family::Log => "memtable_insert_with_hint_prefix_extractor=rocksdb.CappedPrefix.10;",
+        Family::Index => "memtable_insert_with_hint_prefix_extractor=rocksdb.CappedPrefix.3;",
+        _ => "",
     };
-    // The `rocksdb` crate has no setter for this option.
-    let hints = format!("memtable_insert_with_hint_prefix_extractor=rocksdb.CappedPrefix.{prefix_bytes}");
-    Options::default().get_options_from_string(hints).expect("the pinned RocksDB version supports this option")
+    let text = format!("{hints}memtable_max_range_deletions={MEMTABLE_RANGE_DELETIONS_MAX}");
+    Options::default().get_options_from_string(text).expect("the pinned RocksDB version supports these options")
 }
 
 /// Creates an LRU block cache with one cache shard per 32 MiB, but at least 8 and at most 64, which is the default.
@@ -79,7 +81,7 @@ fn table_options(family: Family, cache: &Cache) -> BlockBasedOptions {
 }
 
 pub fn cf_options(family: Family, cache: &Cache) -> Options {
-    let mut o = options_with_insert_hints(family);
+    let mut o = options_without_setters(family);
     // A memtable filter saves the skip list search for such keys. `log` has none, because its lookups find a row.
     if matches!(family, Family::Meta | Family::Index | Family::Raft) {
         o.set_memtable_whole_key_filtering(true);

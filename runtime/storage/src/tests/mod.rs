@@ -10,6 +10,7 @@ mod deleted_replicas;
 mod dir;
 mod disk_space;
 mod member;
+mod memtables;
 mod model;
 mod parallel;
 mod scrub;
