@@ -1,6 +1,7 @@
 //! The RocksDB options of the column families: memtables, SST files and the block cache.
 
 use crate::compaction_options::SIZE_AMPLIFICATION_PERCENT;
+use crate::options::StorageOptions;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompactionStyle, DBCompressionType,
     LruCacheOptions, Options, UniversalCompactOptions,
@@ -8,12 +9,11 @@ use rocksdb::{
 use wukong_api::limits::MIB;
 use wukong_api::store::Family;
 
-/// Number of memtables that are flushed together in the `log` and `index` column families. Every message is written to
-/// both of these families.
-///
-/// The memtable size is divided by this number, so a flush writes as much data as it would with one large memtable.
-/// Inserts are faster, because a small memtable fits the CPU caches better.
-pub const MEMTABLES_PER_FLUSH: i32 = 8;
+/// The part of `StorageOptions::write_buffer_bytes` that allows one [`flush_unit_bytes`] in each column family. These
+/// take 21 MiB together. The rest is for the writes during a flush.
+const BUDGET_PER_FLUSH_UNIT: usize = 32 * MIB;
+/// Maximum size of a flush, in multiples of [`flush_unit_bytes`].
+const FLUSH_UNITS_MAX: usize = 8;
 /// Size of a memtable's Bloom filter, relative to the memtable. This gives 8 bits to a row of 100 bytes.
 const MEMTABLE_BLOOM_RATIO: f64 = 0.01;
 /// Maximum number of range deletions in a memtable. The first read after a new one sorts all of them again, so the time
@@ -24,16 +24,39 @@ const BLOB_BYTES_MIN: u64 = 4 * 1024;
 /// Size of the SST and blob files that a compaction writes. A compaction step needs room for a few of them.
 pub const FILE_BYTES: u64 = 64 * MIB as u64;
 
-pub fn cf_descriptors(cache: &Cache) -> impl Iterator<Item = ColumnFamilyDescriptor> {
-    Family::ALL.into_iter().map(|family| ColumnFamilyDescriptor::new(family.name(), cf_options(family, cache)))
+/// Returns all column families, which share one new block cache.
+pub fn cf_descriptors(options: &StorageOptions) -> [ColumnFamilyDescriptor; Family::ALL.len()] {
+    let cache = block_cache(options.block_cache_bytes);
+    Family::ALL.map(|family| {
+        let mut o = cf_options(family, &cache);
+        set_memtable_sizes(&mut o, family, options.write_buffer_bytes);
+        ColumnFamilyDescriptor::new(family.name(), o)
+    })
 }
 
-pub const fn write_buffer_size(family: Family) -> usize {
+/// Returns the smallest flush size of `family`.
+///
+/// In `log` and `index`, to which every message is written, this is also the size of a memtable, and several are
+/// flushed together. Inserts are faster, because a small memtable fits the CPU caches better.
+pub const fn flush_unit_bytes(family: Family) -> usize {
     match family {
-        Family::Log => 64 * MIB,
-        Family::Index | Family::Meta | Family::Raft => 32 * MIB,
-        Family::EpochMarkers => 8 * MIB,
+        Family::Log => 8 * MIB,
+        Family::Index | Family::Meta | Family::Raft => 4 * MIB,
+        Family::EpochMarkers => MIB,
     }
+}
+
+/// Makes the memtables of all column families fit into `budget` bytes. RocksDB's `db_write_buffer_size` alone does not,
+/// because it treats a full memtable that waits for others as if it were being flushed.
+fn set_memtable_sizes(o: &mut Options, family: Family, budget: usize) {
+    let units = budget.div_ceil(BUDGET_PER_FLUSH_UNIT).clamp(1, FLUSH_UNITS_MAX);
+    // For `log` and `index`, this size applies only to the WAL recovery (see `Rocks::open`).
+    o.set_write_buffer_size(units * flush_unit_bytes(family));
+    let memtables_per_flush = if matches!(family, Family::Log | Family::Index) { units as i32 } else { 1 };
+    o.set_min_write_buffer_number_to_merge(memtables_per_flush);
+    // Allow more memtables than the default of 2. With only 2, writes stall when one memtable is full while the other
+    // is still being flushed.
+    o.set_max_write_buffer_number(4 * memtables_per_flush);
 }
 
 /// Returns the options for which the `rocksdb` crate has no setter: the limit on range deletions, and insert hints.
@@ -54,7 +77,7 @@ fn options_without_setters(family: Family) -> Options {
 
 /// Creates an LRU block cache with one cache shard per 32 MiB, but at least 8 and at most 64, which is the default.
 /// A smaller cache shard could be filled by its pinned blocks.
-pub fn block_cache(bytes: usize) -> Cache {
+fn block_cache(bytes: usize) -> Cache {
     let mut options = LruCacheOptions::default();
     options.set_capacity(bytes);
     options.set_num_shard_bits((bytes / (32 * MIB)).clamp(8, 64).ilog2() as i32);
@@ -80,6 +103,7 @@ fn table_options(family: Family, cache: &Cache) -> BlockBasedOptions {
     o
 }
 
+/// Returns the options of `family`, except for the sizes of its memtables.
 pub fn cf_options(family: Family, cache: &Cache) -> Options {
     let mut o = options_without_setters(family);
     // A memtable filter saves the skip list search for such keys. `log` has none, because its lookups find a row.
@@ -89,12 +113,6 @@ pub fn cf_options(family: Family, cache: &Cache) -> Options {
     }
     o.set_target_file_size_base(FILE_BYTES);
     o.set_compression_type(DBCompressionType::Lz4);
-    o.set_write_buffer_size(write_buffer_size(family));
-    let memtables_per_flush = if matches!(family, Family::Log | Family::Index) { MEMTABLES_PER_FLUSH } else { 1 };
-    o.set_min_write_buffer_number_to_merge(memtables_per_flush);
-    // Allow more memtables than the default of 2. With only 2, writes stall when one memtable is full while the other
-    // is still being flushed. `StorageOptions::write_buffer_bytes` bounds the total size.
-    o.set_max_write_buffer_number(4 * memtables_per_flush);
     // Never stall writes on the number of L0 files, because compaction may be waiting for disk space.
     o.set_level_zero_slowdown_writes_trigger(i32::MAX);
     o.set_level_zero_stop_writes_trigger(i32::MAX);

@@ -13,8 +13,7 @@ const MIB: usize = 1 << 20;
 pub struct StorageOptions {
     /// Capacity of the block cache, which holds the data, index and filter blocks of all column families.
     pub block_cache_bytes: usize,
-    /// Maximum total size of the memtables of all column families (`db_write_buffer_size`). Exceeding it triggers a
-    /// flush.
+    /// Total size of the memtables of all column families. They exceed it only while flushes are behind.
     pub write_buffer_bytes: usize,
     /// Maximum total size of the WAL (`max_total_wal_size`). Above it, the column families with the oldest data are
     /// flushed. This bounds the recovery time after a crash.

@@ -2,7 +2,7 @@
 
 use crate::compaction_options::CompactionControl;
 use crate::compactions::RunningCompactions;
-use crate::family_options::{MEMTABLES_PER_FLUSH, block_cache, cf_descriptors, write_buffer_size};
+use crate::family_options::{cf_descriptors, flush_unit_bytes};
 use crate::file_checksums;
 use crate::listener::{self, OnCompactionError};
 use crate::options::StorageOptions;
@@ -64,7 +64,6 @@ pub struct WriteStats {
 
 impl Rocks {
     pub fn open(path: &Path, options: &StorageOptions, on_error: OnCompactionError) -> Result<Self, rocksdb::Error> {
-        let cache = block_cache(options.block_cache_bytes);
         let mut db = db_options(options)?;
         limit_compaction_reads(&mut db, options.compaction_rate);
         file_checksums::enable(&mut db);
@@ -76,7 +75,7 @@ impl Rocks {
         if let Ok(space) = &space {
             sst_file_manager.set_free_space(space.available, options.reserve_bytes);
         }
-        let db = DB::open_cf_descriptors(&db, path, cf_descriptors(&cache))?;
+        let db = DB::open_cf_descriptors(&db, path, cf_descriptors(options))?;
         lower_flush_priority();
         let rocks = Self {
             db: Arc::new(db),
@@ -88,7 +87,7 @@ impl Rocks {
         for family in [Family::Log, Family::Index] {
             // Shrink the memtables only after the database is open. Otherwise WAL recovery would flush many small SST
             // files.
-            let size = (write_buffer_size(family) / MEMTABLES_PER_FLUSH as usize).to_string();
+            let size = flush_unit_bytes(family).to_string();
             rocks.db.set_options_cf(rocks.cf_handle(family), &[("write_buffer_size", &size)])?;
         }
         if let Ok(space) = space {
@@ -103,7 +102,6 @@ impl Rocks {
         options: &StorageOptions,
         wal_dir: Option<&Path>,
     ) -> Result<Self, rocksdb::Error> {
-        let cache = block_cache(options.block_cache_bytes);
         let mut db = db_options(options)?;
         if let Some(wal_dir) = wal_dir {
             db.set_wal_dir(wal_dir);
@@ -111,7 +109,7 @@ impl Rocks {
         db.create_if_missing(false);
         db.create_missing_column_families(false);
         let sst_file_manager = SstFileManager::new(&mut db);
-        let db = DB::open_cf_descriptors_read_only(&db, path, cf_descriptors(&cache), false)?;
+        let db = DB::open_cf_descriptors_read_only(&db, path, cf_descriptors(options), false)?;
         Ok(Self {
             db: Arc::new(db),
             snapshots: Mutex::default(),
