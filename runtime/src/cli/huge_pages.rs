@@ -6,9 +6,12 @@
 use rustix::thread::disable_transparent_huge_pages;
 use std::time::Duration;
 use wukong_services::metrics::ProcessStats;
+use wukong_util::resources::Resources;
 
 /// The resident memory, in bytes, from which huge pages are enabled.
 const RESIDENT_BYTES_MIN: u64 = 64 << 20;
+/// The available memory, in bytes, below which huge pages stay disabled.
+const MEMORY_BYTES_MIN: u64 = 1 << 30;
 /// The interval at which the resident memory is checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -18,7 +21,7 @@ pub fn disable_until_needed() -> impl Future<Output = ()> {
     // If the kernel rejects the call, the server only uses more memory.
     let is_disabled = std::env::var_os("MIMALLOC_ALLOW_THP").is_none() && disable_transparent_huge_pages(true).is_ok();
     async move {
-        if !is_disabled {
+        if !is_disabled || Resources::available().memory_bytes < MEMORY_BYTES_MIN {
             return;
         }
         while ProcessStats::read().resident_bytes.is_some_and(|bytes| bytes < RESIDENT_BYTES_MIN) {

@@ -13,6 +13,7 @@ mod links;
 mod metrics;
 mod reload;
 mod rollback;
+mod shard_caches;
 mod start;
 #[cfg(test)]
 mod tests;

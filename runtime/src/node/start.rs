@@ -10,6 +10,7 @@ use super::links::{LinkParts, Links, follow_topology};
 use super::tls_ports::TlsPorts;
 use super::{
     ExternalAddrs, ListenAddrs, Node, NodeConfig, StartError, advertise, bootstrap, chat_page, metrics, rollback,
+    shard_caches,
 };
 use crate::recorder::{Recorder, RecordingStateMachine};
 use std::io;
@@ -52,6 +53,7 @@ use wukong_storage::{DataDir, Storage, StorageOptions, file_limit};
 use wukong_util::access::{CrossOriginPolicy, Host};
 use wukong_util::clock::Clock;
 use wukong_util::limits::SLOTS;
+use wukong_util::resources::Resources;
 
 /// Runs the startup sequence for [`Node::start`].
 pub(super) async fn start(
@@ -279,7 +281,7 @@ pub(super) async fn start(
             accept_rollback,
             seq_skip: restore_info.new_channel_skip(),
             content_epoch: restore_history.epoch,
-            ..ShardConfig::default()
+            ..shard_caches::default_config(Resources::available().memory_bytes, config.shards)
         };
         let seed = Seed { keys: random_seed()?, jitter: random_seed()? };
         let header = Header { config: shard_config, boot, seed, started_at: clock.now() };
