@@ -76,6 +76,9 @@ pub const SMALL_PACK_BYTES: u64 = MIB as u64;
 pub const SMALL_PACKS_MAX: usize = 8;
 /// Maximum size of the rows that a restore worker sorts in memory, per column family.
 pub const SORT_BUFFER_BYTES: usize = 64 * MIB;
+/// A sort buffer also gets at most the memory divided by this number. Each worker fills several buffers at once, and
+/// needs about as much again to sort them.
+pub const SORT_BUFFER_MEMORY_DIVISOR: u64 = 16 * WORKERS as u64;
 /// Number of rows that the first start after a restore collects before it writes them.
 pub const ADOPT_BATCH_ROWS: usize = 65_536;
 /// Maximum seq above which new channels start after a salvage that lost the names of channels. The iOS SDK supports

@@ -19,6 +19,7 @@ use wukong_api::store::rows::{ClockRow, Counter, RowFormat};
 use wukong_storage::{BulkDb, PLUGINS_FILE, RESTORED_FILE, RESTORING_FILE, file};
 use wukong_util::clock::wall_ms;
 use wukong_util::limits::{SHARDS_MAX, SLOTS};
+use wukong_util::resources::Resources;
 
 /// Restores a backup into an empty directory, or resumes an interrupted restore of the same backup. Returns the number
 /// of slots that were skipped because the interrupted restore had completed them.
@@ -135,6 +136,8 @@ pub struct SstIngester<'a> {
     db: &'a BulkDb,
     slot: SlotId,
     families: [RowBuffer; Family::ALL.len()],
+    /// The size of the keys and values in one buffer at which they are ingested.
+    buffer_bytes_max: usize,
     /// Whether some `index` rows were already ingested. If so, a new `index` row is dropped if the database already has
     /// a greater value for its key (see `is_superseded`).
     has_flushed_index: bool,
@@ -142,11 +145,13 @@ pub struct SstIngester<'a> {
 
 impl<'a> SstIngester<'a> {
     pub fn new(db: &'a BulkDb, slot: SlotId) -> Self {
-        Self { db, slot, families: Default::default(), has_flushed_index: false }
+        let share = Resources::available().memory_bytes / limits::SORT_BUFFER_MEMORY_DIVISOR;
+        let buffer_bytes_max = share.min(limits::SORT_BUFFER_BYTES as u64) as usize;
+        Self { db, slot, families: Default::default(), buffer_bytes_max, has_flushed_index: false }
     }
 
     pub fn add(&mut self, family: Family, key: &[u8], value: &[u8]) -> Result<()> {
-        if self.families[family as usize].bytes.len() + key.len() + value.len() > limits::SORT_BUFFER_BYTES {
+        if self.families[family as usize].bytes.len() + key.len() + value.len() > self.buffer_bytes_max {
             self.flush(family)?;
         }
         if self.has_flushed_index && is_superseded(self.db, family, key, value)? {

@@ -110,7 +110,7 @@ impl BulkDb {
         SyncedSeqFile::open(&dir.join(SYNCED_SEQ_FILE))?;
         // The callback returns false, so after any compaction error RocksDB rejects all further writes.
         let rocks =
-            Rocks::open(&db, &StorageOptions::default(), Box::new(|_| false)).map_err(|e| to_open_error(&db, &e))?;
+            Rocks::open(&db, &StorageOptions::offline(), Box::new(|_| false)).map_err(|e| to_open_error(&db, &e))?;
         Ok(Self { rocks, dir: dir.to_owned() })
     }
 

@@ -5,6 +5,7 @@
 
 use std::path::PathBuf;
 use std::time::Duration;
+use wukong_util::resources::Resources;
 
 const MIB: usize = 1 << 20;
 
@@ -67,6 +68,14 @@ impl Default for StorageOptions {
             reserve_bytes: 512 * MIB as u64,
             faults: FaultInjection::default(),
         }
+    }
+}
+
+impl StorageOptions {
+    /// Returns the options for access without a running server. The block cache gets at most 1/8 of the memory.
+    pub(crate) fn offline() -> Self {
+        let (defaults, share) = (Self::default(), Resources::available().memory_bytes / 8);
+        Self { block_cache_bytes: share.min(defaults.block_cache_bytes as u64) as usize, ..defaults }
     }
 }
 

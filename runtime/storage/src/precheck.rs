@@ -80,7 +80,7 @@ fn check_current_file(db: &Path, synced_seq_path: &Path, synced_seq: u64) -> Res
 /// the WAL without that record. The copy is created in the directory `scratch`.
 pub fn open_read_only(db: &Path, torn: Option<&TornTail>, scratch: &Path) -> Result<Rocks, OpenError> {
     let open =
-        |wal_dir| Rocks::open_read_only(db, &StorageOptions::default(), wal_dir).map_err(|e| to_open_error(db, &e));
+        |wal_dir| Rocks::open_read_only(db, &StorageOptions::offline(), wal_dir).map_err(|e| to_open_error(db, &e));
     let Some(torn) = torn else { return open(None) };
     let operation = || format!("copy the WAL to a temporary directory in {}", scratch.display());
     let mut builder = tempfile::Builder::new();
