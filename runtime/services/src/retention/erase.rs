@@ -213,36 +213,10 @@ fn scan_stages(subjects: &[RowSubject], slots: u16, dry_run: bool) -> [Vec<Erase
 #[cfg(test)]
 mod tests {
     use super::super::limits::NODE_TABLE_SCANS_MAX;
+    use super::super::tests::StalledShards;
     use super::*;
     use futures_util::FutureExt;
-    use std::sync::{Arc, Mutex, Weak};
-    use tokio::sync::oneshot;
-    use wukong_api::api::{ApiRequest, ApiResponse};
-    use wukong_net::inbox::{ConnPage, ShardMetrics};
-    use wukong_net::shards::ShardApi;
-
-    #[derive(Default)]
-    struct StalledShards(Mutex<Vec<oneshot::Sender<ApiResponse>>>);
-
-    impl ShardApi for StalledShards {
-        fn call(&self, _: ApiRequest) -> Result<oneshot::Receiver<ApiResponse>, Refusal> {
-            let (sender, receiver) = oneshot::channel();
-            self.0.lock().unwrap().push(sender);
-            Ok(receiver)
-        }
-
-        fn not_ready_reason(&self) -> Option<String> {
-            None
-        }
-
-        fn request_metrics(&self) -> Vec<oneshot::Receiver<ShardMetrics>> {
-            Vec::new()
-        }
-
-        fn request_connections(&self, _: usize, _: usize) -> Option<oneshot::Receiver<ConnPage>> {
-            None
-        }
-    }
+    use std::sync::{Arc, Weak};
 
     #[tokio::test]
     async fn concurrent_erasures_leave_room_in_the_call_queue() {

@@ -8,17 +8,23 @@
 //! This module persists no state. A deletion that a crash interrupts must be repeated from the beginning. Messages that
 //! were deleted before the crash stay deleted.
 
+mod batches;
 mod compact;
 mod erase;
 mod limits;
 mod scans;
+#[cfg(test)]
+mod tests;
 mod throttle;
 mod user_messages;
 
 pub use compact::CompactionReport;
 pub use erase::EraseReport;
 
+use batches::full_batch_len;
+use futures_util::future::join_all;
 use serde::Serialize;
+use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use throttle::Throttle;
@@ -70,6 +76,16 @@ pub struct PassStats {
 }
 
 impl PassStats {
+    /// Counts the step that has advanced a deletion from `before` to `after`.
+    fn record_step(&mut self, before: &Deletion, after: &Deletion) {
+        self.deleted += after.count - before.count;
+        self.undelivered += after.undelivered - before.undelivered;
+        if after.is_done() {
+            self.blocked_by_clock += u64::from(after.blocked_by_clock);
+            self.blocked_by_hooks += u64::from(after.blocked_by_hooks);
+        }
+    }
+
     /// If `result` is an error, counts the failure and stores it as the last error. `describe` names what failed.
     fn record_result(&mut self, describe: impl FnOnce() -> String, result: Result<(), Refusal>) {
         if let Err(error) = result {
@@ -245,17 +261,11 @@ impl Retention {
         let mut after = None;
         while all_slots || self.local_status(slot).await?.0 {
             let started = Instant::now();
-            let mut rules = self.read_rules(Text::EMPTY).await?;
+            let rules = self.read_rules(Text::EMPTY).await?;
             let page = self.call_with_retries(ScanRetention { slot, defaults: rules.clone(), after }).await?;
             self.throttle.pause_after(started).await;
             stats.channels += page.scanned;
-            for channel in page.channels {
-                match self.enforce_channel(&channel, &mut rules, stats).await {
-                    // Skip the rest of the slot, because each of its other channels would also time out.
-                    Err(Refusal::Timeout) => return Err(Refusal::Timeout),
-                    result => stats.record_result(|| format!("channel {}", channel.id), result),
-                }
-            }
+            self.enforce_channels(page.channels, rules, stats).await?;
             after = page.next;
             if after.is_none() {
                 break;
@@ -264,31 +274,48 @@ impl Retention {
         Ok(())
     }
 
-    /// Enforces retention in one channel. `rules` holds the default rules, which apply if the channel has no rule of
-    /// its own. This function reloads `rules` between deletion steps.
-    async fn enforce_channel(
+    /// Enforces retention in `channels`, whose steps run in batches. `rules` holds the default rules, which apply if a
+    /// channel has no rule of its own.
+    async fn enforce_channels(
         &self,
-        channel: &ChannelKey,
-        rules: &mut Vec<(u8, RetentionRule)>,
+        channels: Vec<ChannelKey>,
+        mut rules: Vec<(u8, RetentionRule)>,
         stats: &mut PassStats,
     ) -> Result<(), Refusal> {
-        let mut deletion = Deletion::new(channel.clone(), Selection::Rule(default_rule(rules, channel.kind)));
-        deletion.dry_run = stats.dry_run;
-        loop {
-            let (started, count_before, undelivered_before) = (Instant::now(), deletion.count, deletion.undelivered);
-            deletion = self.call_with_retries(deletion).await?;
-            stats.deleted += deletion.count - count_before;
-            stats.undelivered += deletion.undelivered - undelivered_before;
-            self.throttle.pause_after(started).await;
-            if deletion.is_done() {
-                stats.blocked_by_clock += u64::from(deletion.blocked_by_clock);
-                stats.blocked_by_hooks += u64::from(deletion.blocked_by_hooks);
-                return Ok(());
-            }
-            // Reload the rules, so that removing a rule stops the deletion after the current step.
-            *rules = self.read_rules(Text::EMPTY).await?;
-            deletion.selection = Selection::Rule(default_rule(rules, channel.kind));
+        let mut pending = VecDeque::new();
+        for channel in channels {
+            let deletion = Deletion::new(channel, Selection::Rule(RetentionRule::default()));
+            pending.push_back(Deletion { dry_run: stats.dry_run, ..deletion });
         }
+        while !pending.is_empty() {
+            let len = full_batch_len(&pending).unwrap_or(pending.len()).min(limits::PASS_STEPS_MAX);
+            let (started, mut steps) = (Instant::now(), Vec::from_iter(pending.drain(..len)));
+            for step in &mut steps {
+                step.selection = Selection::Rule(default_rule(&rules, step.channel.kind));
+            }
+            let calls: Vec<_> = steps.iter().map(|step| self.call_with_retries(step.clone())).collect();
+            let (results, mut has_timed_out) = (join_all(calls).await, false);
+            for (step, result) in steps.iter().zip(results).rev() {
+                match result {
+                    Ok(next) => {
+                        stats.record_step(step, &next);
+                        if !next.is_done() {
+                            pending.push_front(next);
+                        }
+                    }
+                    Err(Refusal::Timeout) => has_timed_out = true,
+                    Err(error) => stats.record_result(|| format!("channel {}", step.channel.id), Err(error)),
+                }
+            }
+            if has_timed_out {
+                // Skip the rest of the slot, because each of its other channels would also time out.
+                return Err(Refusal::Timeout);
+            }
+            self.throttle.pause_after(started).await;
+            // Reload the rules, so that removing a rule stops the deletions after the current batch.
+            rules = self.read_rules(Text::EMPTY).await?;
+        }
+        Ok(())
     }
 
     /// Removes deleted messages from this node's search index. If `compact` is `true`, also rewrites the index file, so

@@ -1,15 +1,13 @@
 //! Erases the messages of a user in all channels.
-//!
-//! In most channels, a deletion step reads a few rows and otherwise waits for round trips between nodes. The steps of
-//! many channels therefore run concurrently, in batches that read about as many rows as one step in a long log.
 
+use super::batches::full_batch_len;
 use super::erase::ALL_MESSAGES;
 use super::{Retention, limits};
 use futures_util::future::try_join_all;
 use std::collections::VecDeque;
 use tokio::time::Instant;
 use wukong_api::api::hooks::ListChannels;
-use wukong_api::api::retention::{Deletion, DeletionStage, Selection};
+use wukong_api::api::retention::{Deletion, Selection};
 use wukong_api::error::Refusal;
 use wukong_api::ids::{ChannelKey, SlotId, channel, channel_type, kind};
 use wukong_proto::Text;
@@ -67,18 +65,6 @@ fn user_deletion(channel: ChannelKey, uid: &Text, dry_run: bool) -> Deletion {
     Deletion { dry_run, erase: true, ..Deletion::new(channel, selection) }
 }
 
-/// Returns how many of the first steps fill a batch, or `None` if all of them together do not.
-fn full_batch_len(pending: &VecDeque<Deletion>) -> Option<usize> {
-    let mut rows = 0_u64;
-    let first_excess = pending.iter().position(|Deletion { progress, .. }| {
-        let unscanned = progress.to.saturating_add(1).saturating_sub(progress.from);
-        let messages = if progress.stage == DeletionStage::Scan { unscanned } else { 0 };
-        rows = (rows + limits::STEP_METADATA_ROWS).saturating_add(messages);
-        rows > limits::BATCH_ROWS_MAX
-    });
-    first_excess.map(|len| len.max(1))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -94,15 +80,5 @@ mod tests {
             [erases_all(&both[..1], "a"), erases_all(&both, "a"), erases_all(&both, "a,b")],
             [true, false, false]
         );
-    }
-
-    #[test]
-    fn batch_has_many_short_logs_or_one_long_log() {
-        let batch_len = |channels, messages| {
-            let mut step = user_deletion(ChannelKey { id: "team".into(), kind: 2 }, &"eve".into(), false);
-            (step.progress.stage, step.progress.from, step.progress.to) = (DeletionStage::Scan, 1, messages);
-            full_batch_len(&vec![step; channels].into())
-        };
-        assert_eq!([batch_len(100, 1), batch_len(1_000, 8), batch_len(2, u64::MAX)], [None, Some(64), Some(1)]);
     }
 }
