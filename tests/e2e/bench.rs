@@ -50,6 +50,7 @@ fn fixed_rate_workloads_deliver_all_messages() {
         ("--workload hot-channel --senders 3 --receivers 4 --rate 40", 40, 4.0),
         ("--workload many-channels --channels 6 --members 4 --senders 2 --rate 40", 40, 1.0),
         ("--workload fan-out --receivers 12 --rate 10", 10, 12.0),
+        ("--workload offline-group --members 600 --receivers 3 --rate 10 --idle 0", 10, 3.0),
     ];
     run_in_parallel(cases, |(args, sent, receivers)| {
         let results = run_self_hosted(&format!("{args} {SHORT_RUN_ARGS}"))["results"].take();
@@ -147,6 +148,20 @@ fn sync_workload_checks_conversations_of_all_users() {
     });
 }
 
+#[test]
+fn aged_workload_reads_and_extends_the_channels_after_a_restart() {
+    let json = run_self_hosted(
+        "--workload aged --users 5 --channels 10 --messages 205 --callers 5 --rate 20 --idle 0 --warmup 0 --seconds 1 \
+         --verify",
+    );
+    let results = &json["results"];
+    assert_eq!([&results["sync"]["users_checked"], &results["sends"]["delivered"]], [5, 20], "{json}");
+    assert_eq!(json["read_back"], 225, "{json}");
+    for operation in ["sync", "history", "sends"] {
+        assert_costs_are_reported(&results[operation]["costs"], 1);
+    }
+}
+
 const MIXED_ARGS: &str = "--workload mixed --users 12 --channels 30 --members 8 --rate 40 --idle 0";
 
 #[test]
@@ -191,6 +206,8 @@ fn invalid_load_parameters_are_rejected_with_remedy() {
         ("--workload sync --rate 5", "use --callers"),
         ("--workload http-send --channels 3", "each of the 64 callers needs a channel"),
         ("--workload mixed --users 50 --members 51", "lower --members"),
+        ("--workload offline-group --members 100", "a sender and 100 receivers; raise it"),
+        ("--workload aged", "add --self-host"),
     ] {
         let output = run_bench(&std::env::temp_dir(), args);
         assert_eq!(output.status.code(), Some(2), "{args}");

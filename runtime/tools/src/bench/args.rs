@@ -44,6 +44,10 @@ pub enum Workload {
     Sync,
     /// Direct chats and groups of Zipf-distributed popularity, with offline members and webhooks
     Mixed,
+    /// One sender in a very large group, of whose members only a few are connected
+    OfflineGroup,
+    /// Fill a store and restart the server, then measure conversation syncs, history reads and sends (--self-host only)
+    Aged,
 }
 
 /// Benchmark a server, and check that no message is lost, duplicated or reordered
@@ -68,6 +72,8 @@ pub enum Workload {
 ///     wukongim bench --workload http-send --self-host --callers 64
 ///     wukongim bench --workload sync --self-host --users 1000
 ///     wukongim bench --workload mixed --self-host --rate 2000
+///     wukongim bench --workload offline-group --self-host --members 100000 --receivers 100
+///     wukongim bench --workload aged --self-host --server-arg=--storage-block-cache=32MiB
 ///
 /// Start a local cluster of three nodes:
 ///     wukongim bench --workload pairs --self-host --nodes 3 --rate 5000
@@ -182,8 +188,8 @@ pub struct Args {
     #[arg(long, requires = "self_host", help_heading = "Local server")]
     pub keep: bool,
 
-    /// Total messages per second (connect-storm: logins per second) [default: 1000; fan-out, slow-readers: 5;
-    /// connect-storm, sparse: unlimited]
+    /// Total messages per second (connect-storm: logins per second) [default: 1000; fan-out, slow-readers,
+    /// offline-group: 5; connect-storm, sparse: unlimited]
     #[arg(long, value_name = "N", help_heading = "Load")]
     pub rate: Option<f64>,
 
@@ -196,12 +202,12 @@ pub struct Args {
     #[arg(long, value_name = "N", conflicts_with_all = ["rate", "saturate"], help_heading = "Load")]
     pub in_flight: Option<usize>,
 
-    /// Number of concurrent HTTP callers, each with one keep-alive connection (workloads: http-send, sync)
+    /// Number of concurrent HTTP callers, each with one keep-alive connection (workloads: http-send, sync, aged)
     #[arg(long, value_name = "N", default_value_t = 64, help_heading = "Load")]
     pub callers: usize,
 
-    /// Number of connected users among whom the channels are formed (workloads: sparse, sync, mixed, pairs) [default:
-    /// 1000; pairs: two for each pair]
+    /// Number of connected users among whom the channels are formed (workloads: sparse, sync, mixed, pairs, aged)
+    /// [default: 1000; aged: 5000; pairs: two for each pair]
     #[arg(long, value_name = "N", help_heading = "Load")]
     pub users: Option<usize>,
 
@@ -211,7 +217,7 @@ pub struct Args {
     pub states: Vec<ChannelState>,
 
     /// Seconds to wait without sending, so that the server quiesces the channels. sparse waits after each state, and
-    /// includes the wait in the costs; sync and mixed wait before they measure
+    /// includes the wait in the costs; sync, mixed, offline-group and aged wait before they measure
     #[arg(long, value_name = "S", default_value_t = 11, help_heading = "Load")]
     pub idle: u64,
 
@@ -232,21 +238,22 @@ pub struct Args {
     pub conns: usize,
 
     /// Number of groups (many-channels, search, failover), conversations (offline-sync) or channels (restart,
-    /// first-ack, sparse, http-send, sync, mixed) [default: 500; many-channels, restart, http-send: 1000; search: 2000;
-    /// sparse: 20000; sync, mixed: 10 per user]
+    /// first-ack, sparse, http-send, sync, mixed, aged) [default: 500; many-channels, restart, http-send: 1000; search:
+    /// 2000; sparse: 20000; sync, mixed, aged: 10 per user]
     #[arg(long, value_name = "N", help_heading = "Load")]
     pub channels: Option<usize>,
 
-    /// Number of members per group (many-channels), or in the largest groups (mixed) [default: 10; mixed: up to 100]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(2..), help_heading = "Load")]
-    pub members: Option<u16>,
+    /// Number of members per group (many-channels, offline-group), or in the largest groups (mixed) [default: 10;
+    /// mixed: up to 100; offline-group: 100000]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(2..=1_000_000), help_heading = "Load")]
+    pub members: Option<u32>,
 
     /// Number of connections that send (workloads: hot-channel, many-channels, failover)
     #[arg(long, value_name = "N", default_value_t = 64, help_heading = "Load")]
     pub senders: usize,
 
-    /// Number of connected members that receive (workloads: hot-channel, fan-out, slow-readers) [default: 1000;
-    /// hot-channel: 10]
+    /// Number of connected members that receive (workloads: hot-channel, fan-out, slow-readers, offline-group)
+    /// [default: 1000; hot-channel: 10; offline-group: 100]
     #[arg(long, value_name = "N", help_heading = "Load")]
     pub receivers: Option<usize>,
 
@@ -254,8 +261,8 @@ pub struct Args {
     #[arg(long, value_name = "PERCENT", default_value_t = 1.0, help_heading = "Load")]
     pub stalled: f64,
 
-    /// Number of messages to store before measuring (workloads: offline-sync, restart, search, sync) [default:
-    /// 1000000; offline-sync: 10000; sync: 2 per channel]
+    /// Number of messages to store before measuring (workloads: offline-sync, restart, search, sync, aged) [default:
+    /// 1000000; offline-sync: 10000; sync: 2 per channel; aged: 120 per channel]
     #[arg(long, value_name = "N", help_heading = "Load")]
     pub messages: Option<u64>,
 
@@ -264,7 +271,7 @@ pub struct Args {
     #[arg(long, value_name = "N", help_heading = "Load")]
     pub repeat: Option<usize>,
 
-    /// Stop the server with SIGKILL instead of SIGTERM before each restart (workloads: restart, sparse)
+    /// Stop the server with SIGKILL instead of SIGTERM before each restart (workloads: restart, sparse, aged)
     #[arg(long, help_heading = "Load")]
     pub kill: bool,
 
@@ -316,10 +323,9 @@ impl Args {
     /// Returns `--rate` in messages per second, or the workload's default.
     #[must_use]
     pub fn rate(&self) -> f64 {
-        self.rate.unwrap_or(if matches!(self.workload, Workload::FanOut | Workload::SlowReaders) {
-            5.0
-        } else {
-            1000.0
+        self.rate.unwrap_or(match self.workload {
+            Workload::FanOut | Workload::SlowReaders | Workload::OfflineGroup => 5.0,
+            _ => 1000.0,
         })
     }
 
@@ -333,13 +339,18 @@ impl Args {
     /// Returns `--users` (the number of connected users), or the default.
     #[must_use]
     pub fn users(&self) -> usize {
-        self.users.unwrap_or(1000)
+        self.users.unwrap_or(if self.workload == Workload::Aged { 5000 } else { 1000 })
     }
 
     /// Returns `--members` (the size of a group), or the workload's default.
     #[must_use]
     pub fn members(&self) -> usize {
-        self.members.map_or(if self.workload == Workload::Mixed { self.users().min(100) } else { 10 }, usize::from)
+        match (self.members, self.workload) {
+            (Some(members), _) => members as usize,
+            (None, Workload::Mixed) => self.users().min(100),
+            (None, Workload::OfflineGroup) => 100_000,
+            (None, _) => 10,
+        }
     }
 
     /// Returns the states that the `sparse` workload measures, in order.
@@ -365,7 +376,7 @@ impl Args {
         self.channels.unwrap_or(match self.workload {
             Workload::ManyChannels | Workload::Restart | Workload::HttpSend => 1000,
             Workload::Sparse => 20_000,
-            Workload::Sync | Workload::Mixed => {
+            Workload::Sync | Workload::Mixed | Workload::Aged => {
                 self.users().saturating_mul(10).min(super::plan::shared_pairs_max(self.users()))
             }
             Workload::Search => 2000,
@@ -376,7 +387,11 @@ impl Args {
     /// Returns `--receivers` (the number of connected members that receive), or the workload's default.
     #[must_use]
     pub fn receivers(&self) -> usize {
-        self.receivers.unwrap_or(if self.workload == Workload::HotChannel { 10 } else { 1000 })
+        self.receivers.unwrap_or(match self.workload {
+            Workload::HotChannel => 10,
+            Workload::OfflineGroup => 100,
+            _ => 1000,
+        })
     }
 
     /// Returns `--messages` (the number of messages to store before measuring), or the workload's default.
@@ -385,6 +400,7 @@ impl Args {
         self.messages.unwrap_or(match self.workload {
             Workload::OfflineSync => 10_000,
             Workload::Sync => (self.channels() as u64).saturating_mul(2),
+            Workload::Aged => (self.channels() as u64).saturating_mul(120),
             _ => 1_000_000,
         })
     }
@@ -402,10 +418,12 @@ impl Args {
             Workload::Pairs => self.users.unwrap_or(2 * self.pairs),
             Workload::Sparse | Workload::Mixed => self.users(),
             Workload::Sync => self.users().max(self.callers),
+            // The users log in again before their old sockets are closed.
+            Workload::Aged => 2 * self.users() + self.callers,
             Workload::HttpSend => self.callers,
             Workload::HotChannel => self.senders + self.receivers(),
             Workload::ManyChannels => self.senders + self.channels(),
-            Workload::FanOut | Workload::SlowReaders => 1 + self.receivers(),
+            Workload::FanOut | Workload::SlowReaders | Workload::OfflineGroup => 1 + self.receivers(),
             Workload::Idle | Workload::ConnectStorm => self.conns,
             Workload::Failover => self.conns + self.senders,
             Workload::OfflineSync => self.channels().div_ceil(2),

@@ -401,9 +401,14 @@ impl ChannelLoad {
         for channel in &self.channels {
             channel.check.finish(&mut self.violations);
         }
-        let expected =
-            (0..).zip(&self.channels).map(|(index, c)| ExpectedChannel::from_check(index, &c.spec, &c.check)).collect();
+        let expected = self.expected();
         (self.violations, expected)
+    }
+
+    /// Returns the expected contents of each channel so far.
+    #[must_use]
+    pub fn expected(&self) -> Vec<ExpectedChannel> {
+        (0..).zip(&self.channels).map(|(index, c)| ExpectedChannel::from_check(index, &c.spec, &c.check)).collect()
     }
 
     /// Queues one message for the next channel. `due` is its scheduled send time.

@@ -3,6 +3,7 @@
 //! This module validates the arguments, optionally starts local servers, and runs the selected workload.
 //! docs/reference/benchmarks.md explains the results.
 
+mod aged;
 mod args;
 mod callers;
 mod channels;
@@ -235,11 +236,12 @@ fn stop_servers(servers: &mut [LocalServer], report: &mut Report, args: &Args) {
     let bytes = servers.iter().map(LocalServer::disk_bytes).sum::<u64>() / nodes;
     report.set("disk_bytes", json!(bytes));
     // In these workloads, much of the data describes channels, so the size per message would be misleading.
-    let has_few_messages_per_channel = matches!(args.workload, Workload::Sparse | Workload::Sync | Workload::Mixed);
+    let has_few_messages_per_channel =
+        matches!(args.workload, Workload::Sparse | Workload::Sync | Workload::Mixed | Workload::OfflineGroup);
     if let Some(accepted) = report.json()["accepted"].as_u64().filter(|n| *n > 0 && !has_few_messages_per_channel) {
-        // In the `restart` workload, the server process that wrote the messages has exited, so its count of written
+        // In these workloads, the server process that wrote the messages has exited, so its count of written
         // bytes is no longer available.
-        let written = written.filter(|_| args.workload != Workload::Restart);
+        let written = written.filter(|_| !matches!(args.workload, Workload::Restart | Workload::Aged));
         thresholds::check_disk(report, accepted, bytes, written, args.payload);
     }
     if args.keep || args.store.is_some() || report.has_failed() {
@@ -269,10 +271,17 @@ fn run_workload(args: &Args, target: &Target, servers: &mut [LocalServer], pin_c
             let plan = plan::many_channels(target, &run_id, groups, members, senders.min(groups))?;
             steady::run(args, target, &messages, plan)
         }
-        Workload::FanOut => steady::run(args, target, &messages, plan::fan_out(target, &run_id, receivers)?),
+        Workload::FanOut => steady::run(args, target, &messages, plan::fan_out(target, &run_id, receivers, 0)?),
         Workload::SlowReaders => {
-            steady::run_slow_readers(args, target, &messages, plan::fan_out(target, &run_id, receivers)?)
+            steady::run_slow_readers(args, target, &messages, plan::fan_out(target, &run_id, receivers, 0)?)
         }
+        Workload::OfflineGroup => {
+            let plan = plan::fan_out(target, &run_id, receivers, args.members() - receivers - 1)?;
+            // The server writes the members' own rows after it has created the group.
+            std::thread::sleep(Duration::from_secs(args.idle));
+            steady::run(args, target, &messages, plan)
+        }
+        Workload::Aged => aged::run(args, target, &messages, servers, pin_cpu),
         Workload::Idle => idle::run(target, &messages, args.conns, idle_time),
         Workload::ConnectStorm => storm::run(target, &messages, args.conns, args.rate),
         Workload::OfflineSync => offline::run(args, target, &messages),

@@ -172,14 +172,15 @@ pub fn many_channels(target: &Target, run_id: &str, groups: usize, members: usiz
     Ok(Plan::even(uids, channels))
 }
 
-/// Plans the `fan-out` workload: connection 0 sends to a group with `receivers` other members, all connected.
+/// Plans a group in which connection 0 sends to `receivers` connected members and `offline` other members.
 ///
 /// # Errors
 /// Fails if the group cannot be created through the HTTP API.
-pub fn fan_out(target: &Target, run_id: &str, receivers: usize) -> Result<Plan> {
-    let uids: Vec<String> = (0..=receivers).map(|i| format!("f{run_id}u{i:06}")).collect();
+pub fn fan_out(target: &Target, run_id: &str, receivers: usize, offline: usize) -> Result<Plan> {
+    let mut uids: Vec<String> = (0..=receivers + offline).map(|i| format!("f{run_id}u{i:06}")).collect();
     let id = format!("f{run_id}g");
     target.create_groups(&[(id.clone(), GROUP, uids.iter().map(String::as_str).collect())])?;
+    uids.truncate(1 + receivers);
     let spec = ChannelSpec::group(&id, GROUP, vec![0], (1..=receivers).collect(), &uids[0]);
     Ok(Plan::even(uids, vec![spec]))
 }

@@ -56,6 +56,11 @@ impl Report {
         self.json.insert(name.to_owned(), value);
     }
 
+    /// Removes a field from the JSON report, and returns its value or `null`.
+    pub fn take(&mut self, name: &str) -> Value {
+        self.json.remove(name).unwrap_or_default()
+    }
+
     /// Adds a row to the text report. An empty `label` continues the previous row.
     pub fn add_row(&mut self, label: &str, text: impl Into<String>) {
         self.rows.push((label.to_owned(), text.into()));

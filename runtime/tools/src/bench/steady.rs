@@ -1,4 +1,4 @@
-//! Runs the constant-load workloads: `pairs`, `hot-channel`, `many-channels`, `fan-out`, `mixed` and `slow-readers`.
+//! Runs the constant-load workloads, such as `pairs`, `hot-channel`, `fan-out` and `slow-readers`.
 //!
 //! A phase is a warm-up followed by a measurement window at the same send rate. A receiver is a client connection that
 //! receives the messages of a channel.
@@ -32,6 +32,7 @@ pub fn run(args: &Args, target: &Target, messages: &MessageFactory, plan: Plan) 
     let mut report = Report::new(&workload_name(args.workload));
     let clients = match args.workload {
         Workload::Pairs if args.users.is_none() => format!("{} pairs of users", plan.channels.len()),
+        Workload::OfflineGroup => format!("{} of {} members are connected", plan.uids.len(), args.members()),
         _ => format!("{} connections, {} channels", plan.uids.len(), plan.channels.len()),
     };
     report.add_row("clients", clients);

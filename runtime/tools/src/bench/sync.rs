@@ -8,11 +8,12 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use serde_json::json;
+use serde_json::{Value, json};
 use wukong_client::Api;
 
 use super::args::Args;
 use super::callers::Callers;
+use super::channels::ChannelLoad;
 use super::message::MessageFactory;
 use super::offline::{check_conversations, sync_request};
 use super::report::Report;
@@ -45,7 +46,19 @@ fn users_of(channels: Vec<ExpectedChannel>) -> Vec<(String, User)> {
 /// # Errors
 /// Fails if the messages cannot be written, or if a request gets no response.
 pub fn run(args: &Args, target: &Target, messages: &MessageFactory) -> Result<Report> {
-    let mut report = Report::new("sync");
+    let (mut report, channels) = (Report::new("sync"), fill(args, target, messages)?);
+    let expected = steady::finish(args, target, messages, channels, &mut report)?;
+    std::thread::sleep(Duration::from_secs(args.idle));
+    let results = measure(args, target, messages, expected, &mut report)?;
+    report.set("results", results);
+    Ok(report)
+}
+
+/// Logs in the users, and writes their messages.
+///
+/// # Errors
+/// Fails if a login fails, or if the server does not accept all messages.
+pub fn fill(args: &Args, target: &Target, messages: &MessageFactory) -> Result<ChannelLoad> {
     let (channel_count, message_count) = (args.channels(), args.messages());
     let plan = plan::shared_pairs(&messages.run_id(), args.users(), channel_count);
     let mut channels = steady::start(args, target, messages, plan)?;
@@ -54,8 +67,21 @@ pub fn run(args: &Args, target: &Target, messages: &MessageFactory) -> Result<Re
     if channels.accepted() < message_count && channels.violations().is_empty() {
         bail!("the server accepted only {} of {message_count} messages; check its rate limits", channels.accepted());
     }
-    let users = users_of(steady::finish(args, target, messages, channels, &mut report)?);
-    std::thread::sleep(Duration::from_secs(args.idle));
+    Ok(channels)
+}
+
+/// Syncs the users of `channels`. Adds the results and the violations to `report`, and returns the results as JSON.
+///
+/// # Errors
+/// Fails if a request gets no response.
+pub fn measure(
+    args: &Args,
+    target: &Target,
+    messages: &MessageFactory,
+    channels: Vec<ExpectedChannel>,
+    report: &mut Report,
+) -> Result<Value> {
+    let (channel_count, users) = (channels.len(), users_of(channels));
     let per_user = 2.0 * channel_count as f64 / users.len() as f64;
     report.add_row("users", format!("{} with {per_user:.1} conversations each, msg_count 1", users.len()));
 
@@ -69,10 +95,9 @@ pub fn run(args: &Args, target: &Target, messages: &MessageFactory) -> Result<Re
         }
         Ok(())
     };
-    let mut results = Callers::new(target, args.callers, ROUTE)?.measure(args, target, &mut report, &sync)?;
+    let mut results = Callers::new(target, args.callers, ROUTE)?.measure(args, target, report, &sync)?;
     results["conversations_per_user"] = json!(per_user);
     results["users_checked"] = json!(users.iter().filter(|(_, user)| user.checked_crc.get().is_some()).count());
-    report.set("results", results);
     report.add_violations(&violations.borrow());
-    Ok(report)
+    Ok(results)
 }

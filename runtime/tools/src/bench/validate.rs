@@ -59,6 +59,10 @@ fn check_values(args: &Args) -> Result<()> {
     if args.workload == Workload::SlowReaders && args.receivers() < 2 {
         bail!("--receivers 1: the slow-readers workload needs at least 2, one stalled and one reading");
     }
+    if args.workload == Workload::OfflineGroup && args.members() <= args.receivers() {
+        let (members, receivers) = (args.members(), args.receivers());
+        bail!("--members {members}: the group needs a sender and {receivers} receivers; raise it or lower --receivers");
+    }
     if args.payload == 0 || args.payload > PAYLOAD_MAX {
         bail!("--payload {}: expected 1 to {PAYLOAD_MAX} bytes", args.payload);
     }
@@ -76,7 +80,10 @@ fn check_values(args: &Args) -> Result<()> {
         }
     }
     if args.messages() < args.channels() as u64
-        && matches!(args.workload, Workload::OfflineSync | Workload::Restart | Workload::Search | Workload::Sync)
+        && matches!(
+            args.workload,
+            Workload::OfflineSync | Workload::Restart | Workload::Search | Workload::Sync | Workload::Aged
+        )
     {
         bail!("--messages must be at least --channels, so that each channel has a message");
     }
@@ -86,9 +93,9 @@ fn check_values(args: &Args) -> Result<()> {
 /// Checks that the users suffice to form the channels.
 fn check_shared_users(args: &Args) -> Result<()> {
     let (name, channels) = match (args.workload, args.users) {
-        (Workload::Sparse | Workload::Sync | Workload::Mixed, _) => ("--channels", args.channels()),
+        (Workload::Sparse | Workload::Sync | Workload::Mixed | Workload::Aged, _) => ("--channels", args.channels()),
         (Workload::Pairs, Some(_)) => ("--pairs", args.pairs),
-        (_, Some(users)) => bail!("--users {users} applies only to the workloads sparse, sync, mixed and pairs"),
+        (_, Some(users)) => bail!("--users {users} applies only to the workloads sparse, sync, mixed, aged and pairs"),
         (_, None) => return Ok(()),
     };
     let (users, members) = (args.users(), args.members());
@@ -104,11 +111,16 @@ fn check_shared_users(args: &Args) -> Result<()> {
 
 /// Checks that the workload supports the selected way to pace its load.
 fn check_pacing(args: &Args) -> Result<()> {
-    use Workload::{FanOut, HotChannel, HttpSend, ManyChannels, Mixed, Pairs, SlowReaders, Sparse, Sync};
+    use Workload::{
+        Aged, FanOut, HotChannel, HttpSend, ManyChannels, Mixed, OfflineGroup, Pairs, SlowReaders, Sparse, Sync,
+    };
     if matches!(args.workload, HttpSend | Sync) && (args.rate.is_some() || args.saturate || args.in_flight.is_some()) {
         bail!("http-send and sync are closed loop: use --callers instead of --rate, --saturate and --in-flight");
     }
-    let is_paced = matches!(args.workload, Pairs | HotChannel | ManyChannels | FanOut | SlowReaders | Sparse | Mixed);
+    let is_paced = matches!(
+        args.workload,
+        Pairs | HotChannel | ManyChannels | FanOut | SlowReaders | Sparse | Mixed | OfflineGroup | Aged
+    );
     if args.in_flight.is_some() && !is_paced {
         bail!("this workload does not support --in-flight: remove it");
     }
@@ -127,8 +139,8 @@ fn check_server(args: &Args) -> Result<()> {
     if args.states.contains(&ChannelState::Restarted) && !args.self_host {
         bail!("--states restarted restarts the server: add --self-host");
     }
-    if args.workload == Workload::Restart && !args.self_host {
-        bail!("the restart workload restarts the server: add --self-host");
+    if matches!(args.workload, Workload::Restart | Workload::Aged) && !args.self_host {
+        bail!("this workload restarts the server: add --self-host");
     }
     if args.workload == Workload::Search && !args.self_host {
         bail!("the search workload rebuilds the server's index: add --self-host");
@@ -150,6 +162,7 @@ fn check_server(args: &Args) -> Result<()> {
             | Workload::OfflineSync
             | Workload::SlowReaders
             | Workload::Mixed
+            | Workload::OfflineGroup
     );
     let api_uses = [
         (creates_groups, "this workload creates groups"),

@@ -79,6 +79,20 @@ impl ExpectedChannel {
         ExpectedChannel { channel, reader, reader_is_sender: !self.reader_is_sender, ..self.clone() }
     }
 
+    /// Returns the channel as the reader addresses it.
+    #[must_use]
+    pub fn channel(&self) -> Channel {
+        Channel { id: self.channel.to_string(), kind: self.channel_type }
+    }
+
+    /// Checks the response to a read of up to `limit` messages from seq 1.
+    pub fn check_first_page(&self, page: &Page, limit: u32, messages: &MessageFactory, violations: &mut Violations) {
+        let expected = ExpectedChannel { accepted: self.accepted.min(limit.into()), ..self.clone() };
+        let mut verifier = ChannelVerifier::new(&expected, 1);
+        page.messages.iter().for_each(|row| verifier.on_row(row, messages, violations));
+        verifier.finish(violations);
+    }
+
     /// Returns the uid on whose behalf the channel is read.
     #[must_use]
     pub fn reader(&self) -> &str {
@@ -188,7 +202,7 @@ pub fn verify_last_messages(
 
 /// Reads up to `limit` messages, starting at seq `from`.
 fn read_page(api: &Api, expected: &ExpectedChannel, from: u64, limit: u32) -> Result<Page> {
-    let channel = Channel { id: expected.channel.to_string(), kind: expected.channel_type };
+    let channel = expected.channel();
     api.block_on(async |api| api.history(&expected.reader, &channel, HistoryRange::From(from), limit).await)
         .context("POST /channel/messagesync")
 }
