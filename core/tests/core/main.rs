@@ -28,6 +28,7 @@ mod limits;
 mod list_order;
 mod logins;
 mod many_conversations;
+mod new_channels;
 mod noisy_neighbor;
 mod pools;
 mod receipts;

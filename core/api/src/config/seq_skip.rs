@@ -21,7 +21,12 @@ impl SeqSkip {
     /// Returns the seq at which the empty log of the channel with this generation ends.
     #[must_use]
     pub fn log_start(&self, slot: SlotId, generation: u64) -> u64 {
-        let restored_index = self.restored_indexes.get(usize::from(slot.0)).copied().unwrap_or(0);
-        if generation > restored_index { self.count } else { 0 }
+        if self.is_restored(slot, generation) { 0 } else { self.count }
+    }
+
+    /// Returns whether the channel with this generation comes from the restored backup.
+    #[must_use]
+    pub fn is_restored(&self, slot: SlotId, generation: u64) -> bool {
+        generation <= self.restored_indexes.get(usize::from(slot.0)).copied().unwrap_or(0)
     }
 }

@@ -177,7 +177,9 @@ impl Channels {
             return self.stop(ctx, index, Some(fault));
         }
         channel.charge_new_chat(ctx);
-        channel.ensure_directory(ctx, index);
+        if channel.lifecycle.control.is_new() {
+            channel.ensure_directory(ctx, index);
+        }
         self.reconcile(ctx, slots, index);
     }
 

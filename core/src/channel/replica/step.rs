@@ -255,7 +255,7 @@ impl Channels {
         }
     }
 
-    fn become_leader(&mut self, ctx: &mut Ctx, index: u32) {
+    fn become_leader(&mut self, ctx: &mut Router, index: u32) {
         let channel = &mut self.slab[index as usize];
         if core::mem::replace(&mut channel.replica.leading, true) {
             return;
@@ -264,6 +264,7 @@ impl Channels {
         channel.replica.lag_check = LagCheck::default();
         cover!(ctx, "read waited for a new leader", channel.read_queue.has_waiting());
         channel.write.on_become_leader();
+        channel.recover_directory(ctx, index);
         channel.start_redelivery(ctx);
         channel.schedule(ctx, index);
     }

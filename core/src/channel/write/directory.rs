@@ -6,6 +6,10 @@
 //!
 //! SENDACKs are held until these rows are committed, so that all participants already see the conversation when the
 //! first message is acknowledged (semantics 6.2.8, INV-34).
+//!
+//! No message counts as distributed before the rows are committed, so a log with a distributed message proves that they
+//! exist. Only two kinds of channels store the flag `directory_ready` in their slot instead: a channel without stored
+//! messages, and a restored one, whose backup may lack rows of other slots.
 
 use super::append::PendingAck;
 use crate::channel::limits;
@@ -58,7 +62,7 @@ impl Directory {
         self.state == DirectoryState::Ready
     }
 
-    /// Marks all rows as present. Called if the channel's stored metadata has the `directory_ready` flag.
+    /// Marks all rows as present.
     pub const fn set_ready(&mut self) {
         self.state = DirectoryState::Ready;
     }
@@ -169,15 +173,12 @@ impl Channels {
         let Some(position) = position else { return };
         channel.write.directory.requested_mask &= !(1 << position);
         if recorded && channel.write.directory.on_row_recorded(position) {
-            let (slot, key) = (channel.slot, channel.key.clone());
-            // Do not wait for this command. If it is lost in a crash, the rows are requested again, which is harmless.
-            slots.propose(
-                ctx,
-                slot,
-                Command::Channel(ChannelCommand::SetDirectoryReady { channel: key }),
-                SlotWaiter::NoWaiter,
-            );
-            self.slab[index as usize].write.directory.send_pending_acks(ctx);
+            if channel.needs_directory_flag(ctx) {
+                // If this command is lost in a crash, the rows are requested again, which is harmless.
+                let command = ChannelCommand::SetDirectoryReady { channel: channel.key.clone() };
+                slots.propose(ctx, channel.slot, Command::Channel(command), SlotWaiter::NoWaiter);
+            }
+            channel.write.directory.send_pending_acks(ctx);
             self.dispatch(ctx, index);
         }
     }
@@ -189,6 +190,27 @@ impl Channel {
         if !self.lifecycle.is_stopped() && self.write.directory.on_tick(ctx) {
             self.ensure_directory(ctx, index);
         }
+    }
+
+    /// Returns the seq at which this channel's empty log ends, or `None` if the log comes from a backup.
+    fn unrestored_log_start(&self, ctx: &Router) -> Option<u64> {
+        let (skip, head) = (&ctx.config.seq_skip, self.replica.head());
+        let is_restored = head.exists() && skip.is_restored(self.slot, head.row().generation);
+        (!is_restored).then_some(skip.count)
+    }
+
+    /// Returns whether the log is not expected to prove that the membership rows exist. If a pending SEND is not stored
+    /// after all, the next activation requests the rows again.
+    fn needs_directory_flag(&self, ctx: &Router) -> bool {
+        self.unrestored_log_start(ctx).is_none_or(|start| self.last_seq() <= start && self.write.is_idle())
+    }
+
+    /// Requests the membership rows when this replica becomes the leader, unless its log proves that they exist.
+    pub(in crate::channel) fn recover_directory(&mut self, ctx: &mut Router, index: u32) {
+        if self.unrestored_log_start(ctx).is_some_and(|start| self.distributed() > start) {
+            self.write.directory.set_ready();
+        }
+        self.ensure_directory(ctx, index);
     }
 
     /// Requests the participants' membership rows unless they are known to exist.
