@@ -113,6 +113,8 @@ impl Slot {
         self.create_group(ctx, stored);
         self.applied = applied.index;
         self.next_channel_no = self.next_channel_no.max(next_channel_no.value);
+        // The reservation of a deleted replica was deleted with it.
+        self.reserved_channel_no = 0;
         Ok(())
     }
 

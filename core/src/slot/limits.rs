@@ -43,6 +43,8 @@ pub const SNAPSHOTS_OUT_MAX: usize = 2;
 pub const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum duration of an outgoing snapshot. Its storage snapshot keeps deleted rows of all slots on the disk.
 pub const SNAPSHOT_LIFETIME_MAX: Duration = Duration::from_secs(3_600);
+/// Number of channel numbers that one write of a slot's counter reserves. A restart skips the unused ones.
+pub const CHANNEL_NO_BLOCK: u64 = 1_024;
 /// Maximum number of leadership confirmation rounds in flight per slot. Later reads are batched into the next round.
 pub const CONFIRM_ROUNDS_MAX: usize = 4;
 /// Maximum size in bytes of a row that the overlay caches. A larger row stays in the overlay only while it is pinned

@@ -114,6 +114,8 @@ pub(super) struct Slot {
     /// The next channel number to allocate. A channel number identifies a channel's log in the keys of this replica.
     /// A new replica continues the numbers of a deleted one, because the deduplication cache may still contain those.
     pub next_channel_no: u64,
+    /// The stored counter reserves the channel numbers below this one. 0 until the replica reserves a block.
+    pub(super) reserved_channel_no: u64,
     pub(super) overlay: Overlay,
     /// The entries that wait to be applied, in index order.
     pub(super) queue: VecDeque<QueuedEntry>,
@@ -395,8 +397,8 @@ impl Slots {
         value
     }
 
-    /// Allocates a channel number, which identifies a channel's log in the keys of this replica. Adds the updated
-    /// counter to the shard's write batch.
+    /// Allocates a channel number, which identifies a channel's log in the keys of this replica. If necessary,
+    /// reserves a block of numbers in the shard's write batch.
     ///
     /// # Panics
     ///
@@ -405,8 +407,11 @@ impl Slots {
         let slot = self.slot(id);
         let channel_no = slot.next_channel_no;
         slot.next_channel_no += 1;
-        let row = Counter { value: slot.next_channel_no };
-        ctx.batch().put_with(Family::Raft, &keys::singleton(id, keys::table::NEXT_CHANNEL_NO), |out| row.encode(out));
+        if channel_no >= slot.reserved_channel_no {
+            slot.reserved_channel_no = channel_no + limits::CHANNEL_NO_BLOCK;
+            let row = Counter { value: slot.reserved_channel_no };
+            ctx.batch().put(Family::Raft, &keys::singleton(id, keys::table::NEXT_CHANNEL_NO), &row.to_bytes());
+        }
         channel_no
     }
 
@@ -604,6 +609,7 @@ impl Slot {
             boot_done: !has_keys,
             applied: 0,
             next_channel_no: 1,
+            reserved_channel_no: 0,
             overlay: Overlay::new(ctx.config.overlay_rows_max, ctx.hash_seed),
             queue: VecDeque::new(),
             proposing: None,

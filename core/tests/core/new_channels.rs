@@ -71,3 +71,13 @@ fn restored_channel_requests_membership_rows_once() {
     n.idle_for_secs(2);
     assert_eq!(send(&mut restart(n), "bob", "m3"), 0);
 }
+
+#[test]
+fn channel_numbers_are_not_reused_after_restart() {
+    let mut n = start();
+    send(&mut n, "bob", "m1");
+    send(&mut n, "carol", "m2");
+    let mut n = restart(n);
+    send(&mut n, "dave", "m3");
+    assert_eq!(n.disk.0.keys().filter(|(family, _)| *family == Family::Log).count(), 3);
+}
