@@ -298,6 +298,7 @@ impl Shard {
                 self.flush_for_shutdown();
             }
             self.bulk_sync.take_lagging(&mut self.ctx, &self.slots, &mut self.channels);
+            self.slots.flush_batches(&mut self.ctx);
             self.slots.start_confirm_rounds(&mut self.ctx);
             self.slots.delete_drained(&mut self.ctx, |ctx, slot| self.channels.uses_slot(ctx, slot));
             self.conns.flush(&mut self.ctx);
@@ -506,11 +507,11 @@ impl Shard {
                     self.feeds.on_deletions(&channel);
                     channels.on_delete_applied(ctx, slots, &channel, generation)
                 }
-                SlotWaiter::Membership { reply_to, uid } => {
-                    ctx.respond(
-                        reply_to.shard,
-                        ShardResponse::Membership { channel: reply_to.id, uid, recorded: outcome == Outcome::Done },
-                    );
+                SlotWaiter::Memberships(requesters) => {
+                    let recorded = outcome == Outcome::Done;
+                    for (reply_to, uid) in requesters {
+                        ctx.respond(reply_to.shard, ShardResponse::Membership { channel: reply_to.id, uid, recorded });
+                    }
                 }
             }
         }

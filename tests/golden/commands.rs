@@ -99,7 +99,7 @@ fn list_command(s: &Sampler<'_>) -> ListCommand {
 fn user_command(s: &Sampler<'_>) -> UserCommand {
     variants! { s, UserCommand {
         UpsertDevice { uid, flag, device: build!(s, Device { token, level }) },
-        UpsertMembership { uid, channel, version, now_ms },
+        AddParticipants { participants, now_ms },
         ClearTokens { uid, flags },
         UpdateMemberships { channel, version, membership_change, now_ms, uids },
         Bind { uid, channel, last_seq },

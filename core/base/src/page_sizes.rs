@@ -99,7 +99,7 @@ page_sizes! {
     loads = limits::LOADS_MAX,
     /// Keys per load.
     load_keys = limits::LOAD_KEYS_MAX,
-    /// Uids per slot log entry that changes a member, allow or deny list.
+    /// Uids per slot log entry that changes a member, allow or deny list, and commands per batch of new channels.
     command_uids = limits::COMMAND_UIDS_MAX,
     /// Entries per read of a slot log while the slot is loading.
     slot_log = limits::SLOT_LOG_PAGE,

@@ -323,25 +323,16 @@ fn ensure_membership(
     channel: ChannelKey,
 ) {
     let slot = slot_of(&uid, ctx.config.slots);
-    let now_ms = ctx.now.wall.0;
     let base_id = channel::base_id(&channel.id);
-    let command = if base_id.len() == channel.id.len() {
+    if base_id.len() == channel.id.len() {
         // The ID has no command suffix, so this is an ordinary channel.
-        Command::User(UserCommand::UpsertMembership { uid: uid.clone(), channel, version: 1, now_ms })
-    } else {
-        // This is a command channel: it holds *commands*, which are messages with `sync_once`. Create the user's
-        // command cursor at seq 0, which means that no command is acknowledged yet. Do not create a membership row,
-        // because commands do not create a conversation.
-        let channel = ChannelKey { id: Text::from(base_id), kind: channel.kind };
-        let acked_seq = 0;
-        Command::User(UserCommand::AckCommands {
-            uid: uid.clone(),
-            up_to: alloc::vec![(channel, acked_seq)],
-            clear_unacked: false,
-            device: None,
-        })
-    };
-    if !slots.propose(ctx, slot, command, SlotWaiter::Membership { reply_to, uid: uid.clone() }) {
-        ctx.respond(reply_to.shard, ShardResponse::Membership { channel: reply_to.id, uid, recorded: false });
+        return slots.add_participant(ctx, slot, reply_to, uid, channel);
     }
+    // This is a command channel: it holds *commands*, which are messages with `sync_once`. Create the user's command
+    // cursor at seq 0, which means that no command is acknowledged yet. Do not create a membership row, because
+    // commands do not create a conversation.
+    let acked_seq = 0;
+    let up_to = alloc::vec![(ChannelKey { id: Text::from(base_id), kind: channel.kind }, acked_seq)];
+    let command = UserCommand::AckCommands { uid: uid.clone(), up_to, clear_unacked: false, device: None };
+    slots.propose_batched(ctx, slot, Command::User(command), SlotWaiter::Memberships(alloc::vec![(reply_to, uid)]));
 }

@@ -27,6 +27,8 @@ use bytes::Bytes;
 /// A queue of results to report. Each item is a waiter and the outcome of the command or leadership confirmation that
 /// it waited for.
 pub(super) type WaiterOutcomes = VecDeque<(SlotWaiter, Outcome)>;
+/// Commands in log order, each with its waiter.
+pub(super) type Proposals = VecDeque<(Command, SlotWaiter)>;
 
 impl Slot {
     /// Returns the time at which the Raft group needs its next tick.
@@ -100,27 +102,26 @@ impl Slot {
         self.arm(ctx);
     }
 
-    /// Appends a command to the log. Returns `false` if the Raft group rejects the proposal.
+    /// Appends all `commands` to the log, or none of them. Returns the rejected ones.
     pub(super) fn propose(
         &mut self,
         ctx: &mut Router,
         outcomes: &mut WaiterOutcomes,
-        command: Command,
-        waiter: SlotWaiter,
-    ) -> bool {
+        commands: Proposals,
+    ) -> Proposals {
         // A replica with an older version would stop at an entry that it cannot decode.
-        if command.min_level() > ctx.feature_level() {
-            return false;
+        if commands.iter().any(|(command, _)| command.min_level() > ctx.feature_level()) {
+            return commands;
         }
         // Another node can send any command, but only the Raft group may append a configuration entry.
-        let Some(group) = self.group.as_ref().filter(|_| !matches!(command, Command::Config(_))) else { return false };
+        let has_config = commands.iter().any(|(command, _)| matches!(command, Command::Config(_)));
+        let Some(group) = self.group.as_ref().filter(|_| !has_config) else { return commands };
         self.last_proposal += 1;
-        let entry = command.to_entry(group.epoch());
-        self.proposing = Some((command, waiter));
-        let batch = core::iter::once(entry).collect();
+        let batch = commands.iter().map(|(command, _)| command.to_entry(group.epoch())).collect();
+        self.proposing = commands;
         self.step(ctx, outcomes, Input::Propose { ctx: self.last_proposal, batch });
-        // If the group accepted the proposal, `Self::append` has already taken the value out of `self.proposing`.
-        self.proposing.take().is_none()
+        // If the group accepted the proposal, `Self::append` has already emptied `self.proposing`.
+        core::mem::take(&mut self.proposing)
     }
 
     fn handle_output(&mut self, ctx: &mut Router, outcomes: &mut WaiterOutcomes, output: Output) {
@@ -211,7 +212,7 @@ impl Slot {
             }
             Item::Entry(Entry { index, body: Body::Data(row), .. }) => {
                 ctx.batch().put(Family::Raft, &keys::slot_entry(self.id, index), &row);
-                match self.proposing.take() {
+                match self.proposing.pop_front() {
                     Some((command, waiter)) => self.enqueue(ctx, index, command, waiter),
                     // The slot is still loading its log from disk. That load queues this entry when it reaches the
                     // entry's index.

@@ -4,6 +4,7 @@
 //! implement the duties of a slot leader, such as granting leases ([`grants`]) and updating membership rows in other
 //! slots ([`outbox`]).
 
+mod batch;
 pub mod boot;
 pub mod cluster;
 mod confirm;

@@ -10,8 +10,10 @@
 //! Besides the slots that users and channels hash to, a shard may host the *cluster slot*, which stores the cluster's
 //! identity and settings.
 
+use super::batch::CommandBatch;
 use super::confirm::Confirmations;
 use super::edit_bytes::EditBytes;
+use super::group::Proposals;
 use super::install::SnapshotRestore;
 use super::lifecycle::DeletionStage;
 use super::limits;
@@ -119,8 +121,8 @@ pub(super) struct Slot {
     pub(super) overlay: Overlay,
     /// The entries that wait to be applied, in index order.
     pub(super) queue: VecDeque<QueuedEntry>,
-    /// The command being proposed and its waiter. They move to `queue` when the Raft group appends the entry.
-    pub(super) proposing: Option<(Command, SlotWaiter)>,
+    /// The commands being proposed. They move to `queue` when the Raft group appends their entries.
+    pub(super) proposing: Proposals,
     /// The number of the latest proposal. Proposals are numbered from 1.
     pub(super) last_proposal: u64,
     pub(super) confirmations: Confirmations,
@@ -176,6 +178,8 @@ pub(super) enum ReadRetry {
 #[derive(Clone, Debug)]
 pub struct Slots {
     pub(super) slots: BTreeMap<u16, Slot>,
+    /// The commands to propose at the end of the turn.
+    pub(super) batches: BTreeMap<SlotId, CommandBatch>,
     /// The outcomes of commands and confirmations since the last drain, each with its waiter.
     pub outcomes: VecDeque<(SlotWaiter, Outcome)>,
     /// The slots whose leadership this shard lost since the last drain.
@@ -217,6 +221,7 @@ impl Slots {
         let booting_count = slots.values().filter(|slot| !slot.boot_done).count();
         Self {
             slots,
+            batches: BTreeMap::new(),
             outcomes: VecDeque::new(),
             leadership_lost: Vec::new(),
             leadership_won: Vec::new(),
@@ -350,16 +355,7 @@ impl Slots {
     /// Returns `false` if the slot is not serving, the command is above the active feature level, or the Raft group
     /// rejects the proposal. `waiter` is then not notified.
     pub fn propose(&mut self, ctx: &mut Router, id: SlotId, command: Command, waiter: SlotWaiter) -> bool {
-        let Self { slots, outcomes, .. } = self;
-        let Some(slot) = slots.get_mut(&id.0).filter(|s| s.phase == SlotPhase::Serving) else { return false };
-        // A leader that has just started to serve has neither a transfer nor uncommitted entries.
-        if slot.serving_since < ctx.now.mono && ctx.instruments.inject(Site::ProposalRejected, id) {
-            return false;
-        }
-        let accepted = slot.propose(ctx, outcomes, command, waiter);
-        ctx.counters.slot.slot_entries += u64::from(accepted);
-        self.after_step(ctx, id.0);
-        accepted
+        self.propose_all(ctx, id, Proposals::from([(command, waiter)])).is_empty()
     }
 
     /// Returns the applied value of a `meta` row from the overlay. `None` means that it is not cached, and `Some(None)`
@@ -612,7 +608,7 @@ impl Slot {
             reserved_channel_no: 0,
             overlay: Overlay::new(ctx.config.overlay_rows_max, ctx.hash_seed),
             queue: VecDeque::new(),
-            proposing: None,
+            proposing: Proposals::new(),
             last_proposal: 0,
             confirmations: Confirmations::default(),
             persists_in_flight: VecDeque::new(),

@@ -113,13 +113,8 @@ pub enum SlotWaiter {
         /// The generation of the obsolete list.
         generation: u64,
     },
-    /// A channel on any shard that waits for a user's membership row to be committed.
-    Membership {
-        /// The channel to respond to.
-        reply_to: Address<ChannelRef>,
-        /// The user whose row is written.
-        uid: Text,
-    },
+    /// Channels on any shard, each with the user for whose membership row it waits.
+    Memberships(Vec<(Address<ChannelRef>, Text)>),
 }
 
 /// The state machines that handle the timers and loads of slots.

@@ -81,3 +81,16 @@ fn channel_numbers_are_not_reused_after_restart() {
     send(&mut n, "dave", "m3");
     assert_eq!(n.disk.0.keys().filter(|(family, _)| *family == Family::Log).count(), 3);
 }
+
+#[test]
+fn channels_of_one_turn_share_an_entry_for_their_membership_rows() {
+    let mut n = start();
+    send(&mut n, "bob", "m1");
+    let before = n.counter("slot_entries");
+    n.hold_loads = true;
+    (0..4).for_each(|i| n.send(ALICE, &format!("u{i}"), "m1", "text"));
+    n.hold_loads = false;
+    n.run_until_idle();
+    assert_eq!(n.take_acks(ALICE).iter().filter(|ack| ack.0 == ReasonCode::SUCCESS).count(), 4);
+    assert_eq!((n.counter("slot_entries") - before, row_count(&n, table::MEMBERSHIP)), (4 + 1, 2 + 8));
+}

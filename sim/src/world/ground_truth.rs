@@ -229,7 +229,9 @@ impl<M: SimStateMachine> World<M> {
         entries.filter(|(_, row)| row.batch_no <= synced).any(|(_, row)| {
             let Ok((_, command)) = Command::from_entry(&row.value) else { return false };
             match command {
-                Command::User(UserCommand::UpsertMembership { uid: u, channel: c, .. }) => u == *uid && c == *key,
+                Command::User(UserCommand::AddParticipants { participants, .. }) => {
+                    participants.iter().any(|(u, c)| *u == *uid && c == key)
+                }
                 Command::User(UserCommand::AckCommands { uid: u, up_to, .. }) => {
                     u == *uid && up_to.iter().any(|(c, _)| c == key)
                 }

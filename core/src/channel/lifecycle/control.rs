@@ -107,21 +107,11 @@ impl Channels {
         }
     }
 
-    fn propose_create(&mut self, ctx: &mut Router, slots: &mut Slots, index: u32) {
+    fn propose_create(&self, ctx: &mut Router, slots: &mut Slots, index: u32) {
         let channel = &self.slab[index as usize];
         let (slot, activation, skipped) = (channel.slot, channel.activation, ctx.config.seq_skip.count);
         let command = Command::Channel(ChannelCommand::Create { channel: channel.key.clone(), skipped });
-        if slots.propose(ctx, slot, command, SlotWaiter::Channel { index, activation }) {
-            return;
-        }
-        if !slots.is_redirecting_sends(slot) {
-            return self.stop(ctx, index, None);
-        }
-        // The slot rejected the proposal because its leadership is being transferred. Retry if the transfer fails.
-        let channel = &mut self.slab[index as usize];
-        channel.lifecycle.control.retry_proposal = true;
-        channel.retry_at = channel.retry_at.min(ctx.now.mono + limits::FORWARD_BACKOFF);
-        channel.arm(ctx, index);
+        slots.propose_batched(ctx, slot, command, SlotWaiter::Channel { index, activation });
     }
 
     /// Retries a proposal that the slot did not accept during a leadership transfer.
@@ -153,6 +143,12 @@ impl Channels {
             Outcome::Generation { generation_row, .. } => {
                 channel.lifecycle.control.set_generation_row(Some(generation_row));
                 self.reconcile(ctx, slots, index);
+            }
+            // The slot rejected the proposal because its leadership is being transferred. Retry if the transfer fails.
+            Outcome::Stale if slots.is_redirecting_sends(channel.slot) => {
+                channel.lifecycle.control.retry_proposal = true;
+                channel.retry_at = channel.retry_at.min(ctx.now.mono + limits::FORWARD_BACKOFF);
+                channel.arm(ctx, index);
             }
             // The channel is reloaded later.
             Outcome::Done

@@ -36,15 +36,11 @@ pub enum UserCommand {
         /// The new token and level.
         device: Device,
     },
-    /// Writes the [`Membership`] row that adds a channel to a user's conversations (type 63, semantics 6.2.7). If the
-    /// user was not a participant yet, all messages of the channel are unread.
-    UpsertMembership {
-        /// The user who joins.
-        uid: Text,
-        /// The channel that the user joins.
-        channel: ChannelKey,
-        /// The version of the change. A row with the same or a higher version is not changed.
-        version: u64,
+    /// Writes the [`Membership`] rows of users whom a channel's id names (type 63, semantics 6.2.7). All messages of
+    /// the channel are unread. A row that already has a version is not changed.
+    AddParticipants {
+        /// Each user, with the channel that the user joins.
+        participants: Vec<(Text, ChannelKey)>,
         /// The time of the proposal in Unix milliseconds.
         now_ms: u64,
     },
@@ -106,7 +102,7 @@ oneof!(UserCommand {
     1 UpsertDevice { 1 uid, 2 flag, 3 device },
     2 ClearTokens { 1 uid, 2 flags },
     20 UpdateMemberships { 1 channel, 2 version, 3 membership_change, 4 now_ms, 5 uids },
-    63 UpsertMembership { 1 uid, 2 channel, 3 version, 4 now_ms },
+    63 AddParticipants { 1 participants, 2 now_ms },
     65 AckCommands { 1 uid, 2 up_to, 3 clear_unacked, 4 device },
     67 SetUnackedCommands { 1 uid, 2 up_to, 3 device },
     103 Bind { 1 uid, 2 channel, 3 last_seq },
@@ -122,8 +118,8 @@ impl SlotCommand for UserCommand {
                 keys.extend(token_revocation(uid, *flag, device).map(|_| revocations::key(slot, uid)));
                 keys
             }
-            Self::UpsertMembership { uid, channel, .. } => {
-                vec![keys::membership(slot, uid, channel)]
+            Self::AddParticipants { participants, .. } => {
+                participants.iter().map(|(uid, channel)| keys::membership(slot, uid, channel)).collect()
             }
             Self::ClearTokens { uid, flags } => {
                 flags.iter().map(|f| keys::device(slot, uid, *f)).chain([revocations::key(slot, uid)]).collect()
@@ -159,11 +155,17 @@ impl SlotCommand for UserCommand {
                 let change = AppliedChange::Token { uid: uid.clone(), flag: *flag, is_master: device.level == 1 };
                 ApplyResult { applied_change: Some(change), ..ApplyResult::done(written) }
             }
-            Self::UpsertMembership { uid, channel, version, now_ms } => {
+            Self::AddParticipants { participants, now_ms } => {
                 let change = MembershipChange { live: true, unread: true, ..MembershipChange::default() };
-                let new = reduce_membership(row(0).map(Membership::decode).transpose()?, *version, change, *now_ms);
-                let written = new.map(|m| (keys::membership(slot, uid, channel), Some(m.to_bytes())));
-                ApplyResult::done(written.into_iter().collect())
+                let mut written: Vec<WrittenRow> = Vec::with_capacity(participants.len());
+                for (i, (uid, channel)) in participants.iter().enumerate() {
+                    let new = reduce_membership(row(i).map(Membership::decode).transpose()?, 1, change, *now_ms);
+                    written.extend(new.map(|m| (keys::membership(slot, uid, channel), Some(m.to_bytes()))));
+                }
+                // A request and its retry can be in the same command.
+                written.sort_unstable();
+                written.dedup_by(|a, b| a.0 == b.0);
+                ApplyResult::done(written)
             }
             Self::ClearTokens { uid, flags } => {
                 let mut written = Vec::new();

@@ -184,7 +184,7 @@ fn user_commands(p: &Parts) -> Vec<Command> {
     let commands = [
         UserCommand::UpsertDevice { uid: uid(), flag: p.flags[1].into(), device },
         UserCommand::ClearTokens { uid: uid(), flags: vec![0, 1, 2] },
-        UserCommand::UpsertMembership { uid: uid(), channel: channel(), version, now_ms },
+        UserCommand::AddParticipants { participants: vec![(uid(), channel()); 2], now_ms },
         UserCommand::UpdateMemberships { channel: channel(), version, membership_change, now_ms, uids: p.uids.clone() },
         UserCommand::Bind { uid: uid(), channel: channel(), last_seq: flag.then_some(to) },
         UserCommand::AckCommands { uid: uid(), up_to: p.up_to.clone(), clear_unacked: flag, device: flag.then_some(1) },

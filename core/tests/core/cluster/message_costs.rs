@@ -127,7 +127,7 @@ fn message_to_busy_channel_needs_four_raft_messages() {
 
 #[test]
 fn message_to_new_channel_has_bounded_cost() {
-    let bound = Cost { rows: 67.0, reads: 23.0, syncs: 11.5, raft_messages: 8.0, slot_entries: 8.0 };
+    let bound = Cost { rows: 52.0, reads: 23.0, syncs: 11.5, raft_messages: 8.0, slot_entries: 4.0 };
     Fixture::new().measure(1, 12 * SECOND).assert_at_most(bound);
 }
 

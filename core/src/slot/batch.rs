@@ -1,0 +1,89 @@
+//! Collects the commands that new channels cause during a turn, and proposes them together at its end.
+//!
+//! All membership rows of a slot share one entry. Each creation needs its own entry, whose index becomes the channel's
+//! generation. If the slot rejects the proposal, every waiter gets [`Outcome::Stale`].
+
+use super::group::Proposals;
+use super::slots::SlotPhase;
+use super::{SlotWaiter, Slots};
+use crate::ids::{Address, ChannelKey, SlotId};
+use crate::instrument::Site;
+use crate::router::Router;
+use crate::shard_msg::ChannelRef;
+use crate::tables::user::UserCommand;
+use crate::tables::{Command, Outcome};
+use alloc::vec::Vec;
+use wukong_proto::Text;
+
+/// The commands for one slot that are not proposed yet.
+#[derive(Clone, Debug, Default)]
+pub(super) struct CommandBatch {
+    commands: Vec<(Command, SlotWaiter)>,
+    participants: Vec<(Text, ChannelKey)>,
+    /// The requesting channel and the user of each item of `participants`.
+    requesters: Vec<(Address<ChannelRef>, Text)>,
+}
+
+impl Slots {
+    /// Proposes `command` by the end of the turn. `waiter` always receives an outcome.
+    pub fn propose_batched(&mut self, ctx: &mut Router, id: SlotId, command: Command, waiter: SlotWaiter) {
+        self.batch_with_capacity(ctx, id).commands.push((command, waiter));
+    }
+
+    /// Proposes the membership row of `uid` in `channel` by the end of the turn. `reply_to` always receives a response.
+    pub fn add_participant(
+        &mut self,
+        ctx: &mut Router,
+        id: SlotId,
+        reply_to: Address<ChannelRef>,
+        uid: Text,
+        channel: ChannelKey,
+    ) {
+        let batch = self.batch_with_capacity(ctx, id);
+        batch.participants.push((uid.clone(), channel));
+        batch.requesters.push((reply_to, uid));
+    }
+
+    /// Proposes the batches of all slots.
+    pub fn flush_batches(&mut self, ctx: &mut Router) {
+        while let Some((id, batch)) = self.batches.pop_first() {
+            self.propose_batch(ctx, id, batch);
+        }
+    }
+
+    /// Proposes all `commands` or none of them. Returns the rejected ones.
+    pub(super) fn propose_all(&mut self, ctx: &mut Router, id: SlotId, commands: Proposals) -> Proposals {
+        let Self { slots, outcomes, .. } = self;
+        let Some(slot) = slots.get_mut(&id.0).filter(|s| s.phase == SlotPhase::Serving) else { return commands };
+        // A leader that has just started to serve has neither a transfer nor uncommitted entries.
+        if slot.serving_since < ctx.now.mono && ctx.instruments.inject(Site::ProposalRejected, id) {
+            return commands;
+        }
+        let count = commands.len();
+        let rejected = slot.propose(ctx, outcomes, commands);
+        ctx.counters.slot.slot_entries += (count - rejected.len()) as u64;
+        self.after_step(ctx, id.0);
+        rejected
+    }
+
+    /// Returns the batch of slot `id`. A full batch is proposed first.
+    fn batch_with_capacity(&mut self, ctx: &mut Router, id: SlotId) -> &mut CommandBatch {
+        if let Some(batch) = self.batches.get_mut(&id)
+            && batch.commands.len() + batch.participants.len() >= ctx.config.page_sizes.command_uids as usize
+        {
+            let batch = core::mem::take(batch);
+            self.propose_batch(ctx, id, batch);
+        }
+        self.batches.entry(id).or_default()
+    }
+
+    fn propose_batch(&mut self, ctx: &mut Router, id: SlotId, batch: CommandBatch) {
+        let CommandBatch { mut commands, participants, requesters } = batch;
+        if !participants.is_empty() {
+            let command = UserCommand::AddParticipants { participants, now_ms: ctx.now.wall.0 };
+            commands.push((Command::User(command), SlotWaiter::Memberships(requesters)));
+        }
+        let rejected = self.propose_all(ctx, id, commands.into());
+        self.outcomes.extend(rejected.into_iter().map(|(_, waiter)| (waiter, Outcome::Stale)));
+    }
+}
