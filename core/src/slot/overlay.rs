@@ -20,6 +20,8 @@ struct CachedRow {
     pins: u32,
     /// The number of writes of the row that are not durable yet.
     dirty: u32,
+    /// Whether only [`Overlay::pin_once`] has pinned the row, which is then evicted as soon as it is idle.
+    is_single_use: bool,
 }
 
 /// The row cache of one slot. Pinned and dirty rows are never evicted, and idle rows are evicted oldest first.
@@ -48,6 +50,15 @@ impl Overlay {
     /// Prevents the row's eviction until the matching [`Self::unpin`]. Returns `true` if the caller must load the row.
     pub fn pin(&mut self, key: &Bytes) -> bool {
         let row = self.rows.entry(key.clone()).or_default();
+        row.pins += 1;
+        row.is_single_use = false;
+        row.value.is_none()
+    }
+
+    /// Like [`Self::pin`], for a row that is unlikely to be needed again soon. Such rows displace no idle row.
+    pub fn pin_once(&mut self, key: &Bytes) -> bool {
+        let new = || CachedRow { is_single_use: true, ..CachedRow::default() };
+        let row = self.rows.entry(key.clone()).or_insert_with(new);
         row.pins += 1;
         row.value.is_none()
     }
@@ -100,13 +111,14 @@ impl Overlay {
         }
     }
 
-    /// Queues the row for eviction if it is neither pinned nor dirty. An oversized row is evicted immediately.
+    /// Queues the row for eviction if it is neither pinned nor dirty. An oversized or single-use row is evicted
+    /// immediately.
     fn release_if_idle(&mut self, key: &Bytes) {
         let Some(row) = self.rows.get_mut(key) else {
             return;
         };
         if row.pins == 0 && row.dirty == 0 {
-            if row.value.iter().flatten().any(|v| v.len() > limits::OVERLAY_ROW_BYTES_MAX) {
+            if row.is_single_use || row.value.iter().flatten().any(|v| v.len() > limits::OVERLAY_ROW_BYTES_MAX) {
                 self.rows.remove(key);
                 return;
             }
@@ -181,6 +193,17 @@ mod tests {
         assert_eq!(overlay.peek(&KEY), Some(Some(NEW)));
         overlay.unpin(&KEY);
         assert_eq!(overlay.peek(&KEY), None, "an overlay with capacity 0 must not keep idle rows");
+    }
+
+    #[test]
+    fn single_use_row_is_kept_only_until_it_is_durable() {
+        let mut overlay = Overlay::new(9, 1);
+        assert!(overlay.pin_once(&KEY));
+        overlay.write(KEY, Some(NEW));
+        overlay.unpin(&KEY);
+        assert_eq!(overlay.peek(&KEY), Some(Some(NEW)));
+        overlay.on_persisted(&KEY);
+        assert!(overlay.is_empty());
     }
 
     #[test]

@@ -39,6 +39,7 @@ use crate::store::rows::{self, Counter, RowFormat};
 use crate::store::{Family, Query, QueryResult, keys};
 use crate::tables::Command;
 use crate::tables::command::{ApplyResult, Outcome};
+use crate::tables::user::UserCommand;
 use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -374,6 +375,11 @@ impl Slots {
         self.slot(id).overlay.pin(key)
     }
 
+    /// Like [`Self::start_read`], but the caller always loads the row, and the overlay need not keep it afterwards.
+    pub(crate) fn start_single_read(&mut self, id: SlotId, key: &Bytes) {
+        self.slot(id).overlay.pin_once(key);
+    }
+
     /// Ends a read that [`Self::start_read`] started, and returns the applied value of the row. Returns `None` if the
     /// row does not exist, or if it is neither cached nor loaded.
     ///
@@ -634,7 +640,9 @@ impl Slot {
     pub(super) fn enqueue(&mut self, ctx: &mut Ctx, index: u64, command: Command, waiter: SlotWaiter) {
         let keys = command.read_keys(self.id);
         assert!(keys.len() <= limits::READ_SET_MAX, "a command reads more than READ_SET_MAX rows");
-        let missing: Vec<Bytes> = keys.iter().filter(|k| self.overlay.pin(k)).cloned().collect();
+        let is_single_use = matches!(command, Command::Channel(_) | Command::User(UserCommand::AddParticipants { .. }));
+        let pin = if is_single_use { Overlay::pin_once } else { Overlay::pin };
+        let missing: Vec<Bytes> = keys.iter().filter(|k| pin(&mut self.overlay, k)).cloned().collect();
         if !missing.is_empty() {
             self.load_rows(ctx, missing);
         }
@@ -660,7 +668,7 @@ impl Slot {
         // The load holds its own pins, in addition to those of the queued entry. Another load may return the same row
         // first, so the entry can be applied and overwrite the row while this load is in flight. Without the extra pin,
         // the new value could be evicted, and this load would then cache the old value.
-        keys.iter().for_each(|key| _ = self.overlay.pin(key));
+        keys.iter().for_each(|key| _ = self.overlay.pin_once(key));
         let get = |key: &Bytes| Query::Get { family: Family::Meta, key: key.clone() };
         ctx.load(SlotLoad::Rows { slot: self.id, load_id: load }, keys.iter().map(get));
         self.loads.insert(load, keys);

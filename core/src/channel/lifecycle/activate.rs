@@ -85,8 +85,10 @@ impl Channels {
         channel.last_active = ctx.now.mono;
         let (slot, activation) = (channel.slot, channel.activation);
         let row_keys = metadata_keys(channel);
-        for row_key in &row_keys {
-            slots.start_read(slot, row_key);
+        // The creation of the channel and the commands on its messages read the generation row again.
+        slots.start_read(slot, &row_keys[0]);
+        for row_key in &row_keys[1..] {
+            slots.start_single_read(slot, row_key);
         }
         let get = |key| Query::Get { family: Family::Meta, key };
         ctx.load(ChannelLoad::Metadata { index, activation }, row_keys.map(get));

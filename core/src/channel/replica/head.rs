@@ -303,7 +303,7 @@ impl HeadState {
 /// but not durable yet, so this function pins the row. The caller must pass the loaded row to `Slots::finish_read`.
 pub(in crate::channel) fn start_head_load(slots: &mut Slots, slot: SlotId, key: &ChannelKey) -> [Query; 3] {
     let (get, generation_row_key) = (|family, key| Query::Get { family, key }, keys::generation_row(slot, key));
-    slots.start_read(slot, &generation_row_key);
+    slots.start_single_read(slot, &generation_row_key);
     [
         get(Family::Raft, keys::head(slot, key)),
         get(Family::Raft, keys::dirty(slot, key)),
