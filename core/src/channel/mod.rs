@@ -33,6 +33,7 @@
 
 mod access_rows;
 mod change_filter;
+mod chunked_slab;
 mod copy;
 mod counters;
 mod fanout;
@@ -63,13 +64,13 @@ use crate::shard_msg::ChannelRef;
 use crate::slot::Slots;
 use crate::store::lists::ChannelRecord;
 use crate::time::Instant;
+use chunked_slab::ChunkedSlab;
 use copy::Copies;
 use fanout::{Fanout, FanoutScheduler};
 use gc::GarbageCollector;
 use lifecycle::{Activations, LifecycleState};
 use read::{ReadQueue, Reads};
 use replica::{ReplicaDriver, ReplicaState};
-use slab::Slab;
 use stream::Streams;
 use write::{WriteState, Writes};
 
@@ -104,7 +105,7 @@ struct Channel {
 pub struct Channels {
     /// The slab index of each channel.
     by_key: Map<ChannelKey, u32>,
-    slab: Slab<Channel>,
+    slab: ChunkedSlab<Channel>,
     activations: Activations,
     replicas: ReplicaDriver,
     writes: Writes,
@@ -124,7 +125,7 @@ impl Channels {
     pub fn new(config: &ShardConfig, seeds: [u64; 3]) -> Self {
         Self {
             by_key: Map::with_hasher(hasher(seeds[2])),
-            slab: Slab::new(),
+            slab: ChunkedSlab::new(),
             activations: Activations::default(),
             replicas: ReplicaDriver::default(),
             writes: Writes::new(config, [seeds[0], seeds[1]]),

@@ -330,7 +330,7 @@ impl Channels {
     /// that a key is new, so every loaded channel must check the disk after a miss.
     pub(super) fn cache_dedup_key(&mut self, key: Fingerprint, stored: DedupEntry) {
         if self.writes.dedup.commit(key, stored) {
-            for (_, channel) in &mut self.slab {
+            for channel in self.slab.values_mut() {
                 channel.write.admission.mark_keys_incomplete();
             }
         }
