@@ -95,9 +95,12 @@ pub const PREFETCH_CHANNELS: usize = 16;
 /// Delay before a channel repeats its request to write the membership rows of its participants. A *membership row*
 /// records in a user's slot that the user belongs to a channel.
 pub const MEMBERSHIP_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum time by which the `distributed` watermark in the stored head row may lag behind the value in memory. The
-/// watermark is the seq up to which the channel has pushed its messages.
+/// Maximum time by which the `distributed` watermark in a leader's stored head row may lag behind the value in memory.
+/// The watermark is the seq up to which the channel has pushed its messages.
 pub const HEAD_FLUSH_INTERVAL: Duration = Duration::from_secs(1);
+/// [`HEAD_FLUSH_INTERVAL`] for a follower, which reports its watermark to a new leader from memory. It exceeds the idle
+/// time before quiescing, so that a short exchange of messages needs only one write.
+pub const FOLLOWER_HEAD_FLUSH_INTERVAL: Duration = Duration::from_secs(15);
 /// Idle time after which a quiesced channel is evicted from memory.
 pub const EVICT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of channels in one request for another voter's head rows. [`HEAD_REQUEST_TIMEOUT`] explains the

@@ -332,14 +332,14 @@ impl Channels {
     /// Queues the log for pruning and makes the channel's reads skip the deleted messages.
     pub fn on_messages_deleted(&mut self, ctx: &mut Ctx, key: &ChannelKey, id: JobId) {
         self.gc.schedule_pruning(ctx, id);
-        self.record_deletions(key);
+        self.record_deletions(ctx, key);
     }
 
     /// Marks the channel as having deletions and restarts its reads in flight.
-    fn record_deletions(&mut self, key: &ChannelKey) {
+    fn record_deletions(&mut self, ctx: &mut Ctx, key: &ChannelKey) {
         self.reads.invalidate(key);
         if let Some(index) = self.by_key.get(key) {
-            self.slab[*index as usize].replica.record_deletions(true);
+            self.slab[*index as usize].on_deletion_or_edit(ctx, *index);
         }
     }
 
@@ -393,7 +393,7 @@ impl Channels {
             // return the redacted row as it is.
             let must_notify = core::mem::take(&mut job.redaction.has_written) || (was_head_stage && !finished);
             if let Some(key) = must_notify.then(|| job.deleted.channel.clone()) {
-                self.record_deletions(&key);
+                self.record_deletions(ctx, &key);
             }
         }
         retry_up_to.into_iter().for_each(|prunable_to| self.gc.pruner.delay_job(ctx, id, prunable_to));

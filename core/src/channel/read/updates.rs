@@ -135,7 +135,7 @@ impl Channels {
     pub fn on_message_updated(&mut self, ctx: &mut Router, update: &AppliedUpdate) {
         self.changes.record(&update.channel);
         if let Some(index) = self.by_key.get(&update.channel) {
-            self.slab[*index as usize].replica.record_deletions(true);
+            self.slab[*index as usize].on_deletion_or_edit(ctx, *index);
         }
         let slot = slot_of(&update.channel.id, ctx.config.slots);
         self.gc.schedule_pruning(ctx, (slot, update.generation));

@@ -159,7 +159,7 @@ impl HeadState {
     /// Records that the log now ends at `end`, and marks the channel as dirty.
     ///
     /// Requests a write of the head row on the log's first append, and after that once per `page_sizes.head` entries.
-    /// Also schedules a delayed flush.
+    /// Also schedules the flush of a follower. A leader must call [`Self::advance_flush`] afterwards.
     pub(super) fn on_append(&mut self, ctx: &mut Ctx, slot: SlotId, key: &ChannelKey, end: u64) {
         if !self.dirty {
             self.dirty = true;
@@ -167,14 +167,21 @@ impl HeadState {
         }
         self.write_needed |= !self.exists || end - self.written_end >= u64::from(ctx.config.page_sizes.head);
         self.write_needed |= ctx.instruments.inject(Site::HeadWritten, slot);
-        self.schedule_flush(ctx.now.mono);
+        // Pruning and redaction wait for the stored `distributed` watermark.
+        let delay = if self.has_deletions { limits::HEAD_FLUSH_INTERVAL } else { limits::FOLLOWER_HEAD_FLUSH_INTERVAL };
+        self.flush_at = self.flush_at.min(ctx.now.mono + delay);
     }
 
-    /// Schedules a flush of the row after `HEAD_FLUSH_INTERVAL`, unless one is already scheduled.
-    pub(super) fn schedule_flush(&mut self, now: Instant) {
-        if self.flush_at == Instant::NEVER {
-            self.flush_at = now + limits::HEAD_FLUSH_INTERVAL;
+    /// Makes the scheduled flush, if there is one, run within `HEAD_FLUSH_INTERVAL`.
+    pub(super) fn advance_flush(&mut self, now: Instant) {
+        if self.flush_at != Instant::NEVER {
+            self.schedule_flush(now);
         }
+    }
+
+    /// Schedules a flush of the row after `HEAD_FLUSH_INTERVAL`, unless an earlier one is scheduled.
+    pub(super) fn schedule_flush(&mut self, now: Instant) {
+        self.flush_at = self.flush_at.min(now + limits::HEAD_FLUSH_INTERVAL);
     }
 
     /// Records that the message at `seq` has an audience (a restricted set of viewers). Reads use `audience_to` to

@@ -160,7 +160,7 @@ impl ReplicaState {
         self.group.iter_mut().for_each(|group| group.advance_distributed(seq));
     }
 
-    /// Schedules a write of the head row, unless one is already scheduled.
+    /// Schedules a write of the head row, unless an earlier one is scheduled.
     pub fn schedule_head_flush(&mut self, now: Instant) {
         self.head.schedule_flush(now);
     }
@@ -196,9 +196,19 @@ impl Channel {
         is_behind
     }
 
+    /// Records that a message was deleted or edited. Pruning and redaction wait for the head row, which a follower
+    /// would otherwise write much later.
+    pub(super) fn on_deletion_or_edit(&mut self, ctx: &mut Ctx, index: u32) {
+        self.replica.record_deletions(true);
+        if self.replica.head.flush_at() != Instant::NEVER {
+            self.replica.head.schedule_flush(ctx.now.mono);
+            self.arm(ctx, index);
+        }
+    }
+
     /// Runs the scheduled flush of the head row if it is due.
     ///
-    /// The flush keeps the stored `distributed` seq at most one second behind (semantics 4.10.5). The write is lazy: it
+    /// The flush limits how far the stored `distributed` seq is behind (semantics 4.10.5). The write is lazy: it
     /// tries to share the disk sync of another write.
     pub(super) fn on_head_timer(&mut self, ctx: &mut Ctx) {
         if self.replica.head.take_flush_due(ctx.now.mono) && self.write_head_if_behind(ctx) {

@@ -107,6 +107,7 @@ impl Channels {
         channel.replica.head.on_append(ctx, channel.slot, &channel.key, entry.index);
         match self.writes.take_staged() {
             Some(staged) => {
+                channel.replica.head.advance_flush(ctx.now.mono);
                 let hash = staged.dedup_hash();
                 channel.write_entry_rows(ctx, &mut self.replicas.scratch, entry.index, row, &staged.record, hash);
                 if hash.is_some() {

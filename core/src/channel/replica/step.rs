@@ -264,6 +264,7 @@ impl Channels {
         channel.replica.lag_check = LagCheck::default();
         cover!(ctx, "read waited for a new leader", channel.read_queue.has_waiting());
         channel.write.on_become_leader();
+        channel.replica.head.advance_flush(ctx.now.mono);
         channel.recover_directory(ctx, index);
         channel.start_redelivery(ctx);
         channel.schedule(ctx, index);

@@ -126,6 +126,15 @@ fn message_to_busy_channel_needs_four_raft_messages() {
 }
 
 #[test]
+fn only_the_leader_writes_its_head_row_after_a_short_pause() {
+    let mut f = Fixture::new();
+    (0..2).for_each(|_| f.send_round(3 * SECOND));
+    // Nine rows for the message, and the leader's head and sender rows.
+    let rows = f.measure(10, 3 * SECOND).rows;
+    assert!((11.0..12.2).contains(&rows), "{rows}");
+}
+
+#[test]
 fn message_to_new_channel_has_bounded_cost() {
     let bound = Cost { rows: 52.0, reads: 23.0, syncs: 11.5, raft_messages: 8.0, slot_entries: 4.0 };
     Fixture::new().measure(1, 12 * SECOND).assert_at_most(bound);
