@@ -64,12 +64,13 @@ fn set_memtable_sizes(o: &mut Options, family: Family, budget: usize) {
 /// With a hint, the skip list search starts at the position of the previous insert with the same key prefix. This helps
 /// because such keys mostly arrive in order:
 /// - In `log`, the 10-byte prefix (slot and channel number) selects the messages of one channel.
-/// - In `index`, the 3-byte prefix (slot and table id) selects one table, such as the message ids of a slot.
+/// - In `marks`, the 2-byte prefix selects a slot, whose new channels have ascending numbers.
+/// - Elsewhere, the 3-byte prefix (slot and table id) selects one table, such as the message ids or the log of a slot.
 fn options_without_setters(family: Family) -> Options {
     let hints = match family {
         Family::Log => "memtable_insert_with_hint_prefix_extractor=rocksdb.CappedPrefix.10;",
-        Family::Index => "memtable_insert_with_hint_prefix_extractor=rocksdb.CappedPrefix.3;",
-        _ => "",
+        Family::EpochMarkers => "memtable_insert_with_hint_prefix_extractor=rocksdb.CappedPrefix.2;",
+        _ => "memtable_insert_with_hint_prefix_extractor=rocksdb.CappedPrefix.3;",
     };
     let text = format!("{hints}memtable_max_range_deletions={MEMTABLE_RANGE_DELETIONS_MAX}");
     Options::default().get_options_from_string(text).expect("the pinned RocksDB version supports these options")
