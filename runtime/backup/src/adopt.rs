@@ -61,14 +61,12 @@ pub fn adopt<E: std::error::Error + Send + Sync + 'static>(
     }
     let db = BulkDb::open(path)?;
     db.check_level(FEATURE_LEVEL)?;
-    info.slot_indexes = vec![0; usize::from(SLOTS)];
+    record_slot_indexes(&db, path, &mut info)?;
     for slot in (0..SLOTS).map(SlotId) {
         if topology.is_some_and(|topology| !topology.initial_target(slot).voters.contains(&own)) {
             db.delete_slot(slot)?;
         } else if is_slot_restored(&db, slot)? {
             adopt_channels(&db, slot, &info)?;
-            let applied = read_row::<AppliedIndex>(&db, Family::Meta, keys::singleton(slot, table::APPLIED))?;
-            info.slot_indexes[usize::from(slot.0)] = applied.map_or(0, |applied| applied.index);
         } else {
             return Err(Error::Corrupt(format!(
                 "{} is missing slot {slot} of backup {backup}. Empty the directory and restore again.",
@@ -84,6 +82,18 @@ pub fn adopt<E: std::error::Error + Send + Sync + 'static>(
     removed.map_err(|e| Error::File("write to", path.to_owned(), e))?;
     tracing::info!(%backup, restore_epoch = info.epoch, seq_skip = info.seq_skip, "starting from restored backup");
     Ok(info)
+}
+
+/// Stores the last index of every slot before any slot is deleted, because a slot can move to this node later.
+fn record_slot_indexes(db: &BulkDb, dir: &Path, info: &mut RestoreInfo) -> Result<()> {
+    if !info.slot_indexes.is_empty() {
+        return Ok(());
+    }
+    for slot in (0..SLOTS).map(SlotId) {
+        let applied = read_row::<AppliedIndex>(db, Family::Meta, keys::singleton(slot, table::APPLIED))?;
+        info.slot_indexes.push(applied.map_or(0, |applied| applied.index));
+    }
+    info.write(dir)
 }
 
 /// Makes each channel in `slot` skip the seqs that `info` specifies.
@@ -124,6 +134,20 @@ mod tests {
     use crate::RestoreHistory;
     use wukong_api::ids::{ChannelKey, Position};
     use wukong_api::store::rows::ChannelHead;
+
+    #[test]
+    fn repeated_adoption_keeps_the_index_of_a_deleted_slot() {
+        let dir = tempfile::tempdir().unwrap();
+        let db = BulkDb::open(dir.path()).unwrap();
+        let (key, row) = (keys::singleton(SlotId(3), table::APPLIED), AppliedIndex { index: 9 }.to_bytes());
+        db.write(std::iter::once((Family::Meta, &key[..], &row[..]))).unwrap();
+        for _ in 0..2 {
+            let mut info = RestoreInfo::read(dir.path()).unwrap();
+            record_slot_indexes(&db, dir.path(), &mut info).unwrap();
+            db.delete_slot(SlotId(3)).unwrap();
+            assert!(info.new_channel_skip().is_restored(SlotId(3), 9));
+        }
+    }
 
     /// The backup is from a restored server, and was taken between the creation of the channel and its first write.
     #[test]
