@@ -77,7 +77,18 @@ pub fn seqs() -> SeqSet {
 }
 
 pub fn deletions(s: &Sampler<'_>) -> Deletions {
-    build!(s, Deletions { channel, seqs: seqs(), non_expiring_to, has_reactions, unswept: seqs(), recalled: seqs() })
+    build!(
+        s,
+        Deletions {
+            channel,
+            seqs: seqs(),
+            non_expiring_to,
+            has_reactions,
+            unswept: seqs(),
+            recalled: seqs(),
+            unlisted_recalls_to
+        }
+    )
 }
 
 /// Returns a valid topology. The samples of the shard messages cover all of its fields and variants.
@@ -134,7 +145,7 @@ fn add_meta_rows(suite: &mut Suite) {
         "events": keys::events(SLOT, &channel(), 6) => message_events(s);
         "stream": keys::stream(SLOT, &channel(), "m") => s.value::<StreamSession>();
         "deletions": keys::deletions(SLOT, 6)
-            => Deletions { unswept: SeqSet::default(), recalled: SeqSet::default(), ..deletions(s) };
+            => Deletions { unswept: <_>::default(), recalled: <_>::default(), unlisted_recalls_to: 0, ..deletions(s) };
         "unswept-deletions": keys::deletions(SLOT, 6) => deletions(s);
         "replacements": keys::replacements(SLOT, 6) => s.value::<Replacements>();
         "erased": keys::erased(SLOT, 6) => seqs();

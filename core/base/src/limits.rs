@@ -195,6 +195,8 @@ pub const DELETED_RANGES_MAX: usize = 100_000;
 /// Maximum number of entries between two writes of a channel's head row. This bounds how much of the log must be read
 /// when the channel is activated.
 pub const HEAD_INTERVAL_ENTRIES: u64 = 256;
+/// Number of runs of silent messages, and of recalled messages, that a log lists for unread counts.
+pub const UNCOUNTED_RUNS_MAX: usize = 256;
 
 // Channel lifecycle
 

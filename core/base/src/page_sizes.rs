@@ -152,4 +152,6 @@ page_sizes! {
     snapshot = limits::SNAPSHOT_CHUNK_ROWS,
     /// Connections per page of a presence resync, in which a shard reports its connections to a new slot leader.
     presence = limits::PRESENCE_RESYNC_PAGE,
+    /// Runs of silent messages, and of recalled messages, that an unread count skips without reading their rows.
+    uncounted_runs = limits::UNCOUNTED_RUNS_MAX,
 }

@@ -80,8 +80,11 @@ pub const UNSENT_PUSH_BYTES_MAX: usize = 32 * MIB;
 
 // Deletion and channel activation
 
-/// Maximum number of log rows that one read examines to find expired messages, in addition to the requested rows.
-pub const EXPIRY_SCAN_ROWS_MAX: u64 = 10_000;
+/// Maximum number of log rows that one read examines in addition to the requested rows, to find expired, silent and
+/// recalled messages.
+pub const EXTRA_LOG_ROWS_MAX: u64 = 10_000;
+/// Maximum number of messages with an audience that one unread count examines.
+pub const COUNTED_AUDIENCES_MAX: usize = 10_000;
 /// Maximum number of Raft inputs buffered for a replica that is still loading. Further inputs are dropped, and their
 /// sender retries.
 pub const EARLY_INPUTS_MAX: usize = 16;

@@ -1,11 +1,10 @@
 //! Limits of the tables, the cluster bootstrap and the topology.
 
+pub use wukong_base::limits::UNCOUNTED_RUNS_MAX;
 pub(crate) use wukong_base::limits::*;
 
 use core::time::Duration;
 
-/// Number of runs of silent messages, and of recalled messages, that a log remembers. Older ones count as unread.
-pub const UNCOUNTED_RUNS_MAX: usize = 256;
 /// Maximum number of lanes per message, not counting the lane of the event that finishes the message. An event that
 /// would open another lane is rejected.
 pub const EVENT_LANES_MAX: usize = 64;

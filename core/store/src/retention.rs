@@ -37,15 +37,25 @@ pub struct Deletions {
     pub unswept: SeqSet,
     /// The newest runs of recalled messages, for unread counts.
     pub recalled: SeqSet,
+    /// The highest seq that was dropped from `recalled`, or 0.
+    pub unlisted_recalls_to: u64,
 }
 
-row!(Deletions { 1 channel, 2 seqs, 3 non_expiring_to, 4 has_reactions, 5 unswept, 6 recalled });
+row!(Deletions { 1 channel, 2 seqs, 3 non_expiring_to, 4 has_reactions, 5 unswept, 6 recalled, 7 unlisted_recalls_to });
 
 impl Deletions {
     /// Creates the row for a channel that has no deleted messages.
     #[must_use]
     pub fn empty(channel: &ChannelKey) -> Self {
-        let (seqs, unswept, recalled) = Default::default();
-        Self { channel: channel.clone(), seqs, non_expiring_to: 0, has_reactions: false, unswept, recalled }
+        let (seqs, unswept, recalled, unlisted_recalls_to) = Default::default();
+        Self {
+            channel: channel.clone(),
+            seqs,
+            non_expiring_to: 0,
+            has_reactions: false,
+            unswept,
+            recalled,
+            unlisted_recalls_to,
+        }
     }
 }

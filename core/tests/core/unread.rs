@@ -2,7 +2,7 @@
 
 use crate::receipts::{Chat, change_members, key, message, move_cursor, node, send};
 use crate::support::{Node, config};
-use crate::updates::recall;
+use crate::updates::{edit, recall};
 use wukong_core::ShardConfig;
 use wukong_core::api::{
     ChangeList, ConversationSync, CountUnread, CursorMove, ListChange, ListConversations, MarkRead, SendRequest,
@@ -71,22 +71,83 @@ fn silent_and_recalled_messages_do_not_count() {
     }
 }
 
-#[test]
-fn counting_scans_no_messages_and_is_exact_for_the_newest_runs() {
-    let (mut n, runs) = (node(), UNCOUNTED_RUNS_MAX as u64);
-    for _ in 0..=runs {
-        send(&mut n, silent("alice", BOB));
-        send(&mut n, message("alice", BOB));
-    }
+/// Returns the unread count of Bob's only conversation, and the number of scans of `family` that one sync needs.
+fn unread_and_scans(n: &mut Node, family: Family) -> (u64, usize) {
     n.scanned_ranges.clear();
-    assert_eq!(n.request(ConversationSync { msg_count: 1, ..sync() })[0].unread, runs + 2);
-    let log_reads = Vec::from_iter(n.scanned_ranges.iter().filter(|range| range.0 == Family::Log));
-    assert!(log_reads.len() <= 1, "only the returned message may be read: {log_reads:?}");
-    move_cursor(&mut n, "bob", ALICE, CursorMove::ReadTo(2));
-    assert_eq!(unread(&mut n), runs);
-    // This run was uncommitted when it was recorded, so it has displaced no older one on this replica.
-    send(&mut n, silent("alice", BOB));
-    assert_eq!(unread(&mut n), runs + 1, "the count must depend only on the committed log");
+    let unread = n.request(ConversationSync { msg_count: 1, ..sync() })[0].unread;
+    (unread, n.scanned_ranges.iter().filter(|range| range.0 == family).count())
+}
+
+#[test]
+fn count_is_exact_beyond_the_listed_runs() {
+    for is_recall in [false, true] {
+        let (mut n, runs) = (node(), UNCOUNTED_RUNS_MAX as u64 + 5);
+        let mut ids = Vec::new();
+        for _ in 0..runs {
+            if is_recall {
+                let id = n.request(message("alice", BOB)).message_id;
+                n.request(recall(id));
+            } else {
+                send(&mut n, silent("alice", BOB));
+            }
+            ids.push(n.request(message("alice", BOB)).message_id);
+        }
+        assert_eq!(unread(&mut n), runs);
+        // This merges two runs of recalls, so that their number no longer shows that older ones were dropped.
+        n.request(recall(ids[100]));
+        let mut n = n.crash_and_restart();
+        assert_eq!(unread(&mut n), runs - 1);
+        move_cursor(&mut n, "bob", ALICE, CursorMove::Unread(runs - 2));
+        assert_eq!(unread(&mut n), runs - 2);
+        move_cursor(&mut n, "bob", ALICE, CursorMove::ReadTo(10));
+        let (count, scans) = unread_and_scans(&mut n, Family::Log);
+        assert!(count == runs - 6 && scans <= 1, "the listed runs need no rows: {count} unread, {scans} scans");
+    }
+}
+
+#[test]
+fn count_finds_recalls_between_large_edits() {
+    let mut config = config(2);
+    (config.page_sizes.uncounted_runs, config.page_sizes.scan_bytes) = (1, 1_000);
+    let mut n = Node::new(config);
+    for request in [message("alice", BOB), silent("alice", BOB)].iter().cycle().take(8) {
+        let id = n.request(request.clone()).message_id;
+        n.request(recall(id));
+        let id = n.request(message("alice", BOB)).message_id;
+        n.request(edit(id, 0, &"x".repeat(600)));
+    }
+    assert_eq!(unread(&mut n), 8);
+    move_cursor(&mut n, "bob", ALICE, CursorMove::Unread(7));
+    assert_eq!(unread(&mut n), 7);
+}
+
+#[test]
+fn count_examines_a_limited_number_of_log_rows() {
+    let mut config = config(2);
+    config.page_sizes.uncounted_runs = 1;
+    let mut n = Node::new(config);
+    (0..12_000).for_each(|_| send(&mut n, message("alice", BOB)));
+    for request in [silent("alice", BOB), message("alice", BOB), silent("alice", BOB)] {
+        send(&mut n, request);
+    }
+    // The head row still has the first run, but that of another replica might not.
+    assert_eq!(unread_and_scans(&mut n, Family::Log).0, 12_002, "the first run is beyond the limit (KI-246)");
+    move_cursor(&mut n, "bob", ALICE, CursorMove::ReadTo(2_002));
+    assert_eq!(unread_and_scans(&mut n, Family::Log).0, 9_999);
+}
+
+#[test]
+fn count_examines_a_limited_number_of_audiences() {
+    let mut n = node();
+    change_members(&mut n, GROUP, ListChange::Add, &["alice", "bob", "carol"]);
+    let only_for = |uid: &str| SendRequest { subscribers: vec![uid.into()], ..message("alice", GROUP) };
+    send(&mut n, message("alice", GROUP));
+    (0..12_000).for_each(|_| send(&mut n, only_for("carol")));
+    assert_eq!(unread(&mut n), 1, "the newest visible message always counts");
+    send(&mut n, only_for("bob"));
+    send(&mut n, message("alice", GROUP));
+    let (count, scans) = unread_and_scans(&mut n, Family::Index);
+    assert!(count == 2 && scans <= 20, "the first message is beyond the limit: {count} unread, {scans} scans");
 }
 
 #[test]

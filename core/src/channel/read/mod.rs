@@ -19,6 +19,7 @@ mod queue;
 mod quiesced;
 mod range;
 mod recent_cache;
+mod uncounted;
 mod updates;
 
 pub(super) use queue::ReadQueue;
@@ -35,7 +36,6 @@ use crate::map::BTreeMap;
 use crate::router::Router;
 use crate::shard_msg::{Access, ReadJob, ReadKind, ReadResponse, ShardResponse};
 use crate::slot::Slots;
-use crate::store::limits::UNCOUNTED_RUNS_MAX;
 use crate::store::retention::{Deletions, SeqSet};
 use crate::store::rows::{ChannelHead, Counter};
 use crate::store::{Family, Query, QueryResult, keys};
@@ -47,6 +47,7 @@ use find_message::FindMessage;
 use quiesced::{QuiescedReads, config_version};
 use range::RangeRead;
 use recent_cache::RecentCache;
+use uncounted::UncountedSeqs;
 use updates::UpdateRead;
 
 const CORRUPT: Refusal = Refusal::Store(StoreFault::Corrupt);
@@ -218,16 +219,14 @@ impl Channels {
                     return refuse(ctx, &job, CORRUPT);
                 };
                 let has_reactions = row.as_ref().is_some_and(|row| row.has_reactions);
-                let (deleted, recalled, non_expiring_to) =
-                    row.map(|row| (row.seqs, row.recalled, row.non_expiring_to)).unwrap_or_default();
-                // The read counts a recalled message like a silent one.
-                head.silent = head.silent.union(&recalled);
+                let uncounted = UncountedSeqs::new(ctx, &head, last_seq, row.as_ref());
+                let (deleted, non_expiring_to) = row.map(|row| (row.seqs, row.non_expiring_to)).unwrap_or_default();
                 // If all messages with an expiry time are deleted, the read need not look for expired ones.
                 if head.expiring_to <= non_expiring_to {
                     head.expiring_to = 0;
                 }
                 let updated_to = updated_to.unwrap_or_default().value;
-                self.read_messages(ctx, slots, job, &head, last_seq, (deleted, updated_to, has_reactions));
+                self.read_messages(ctx, slots, job, &head, last_seq, (deleted, uncounted, updated_to, has_reactions));
             }
             ReadStage::Log(read) => self.on_messages_loaded(ctx, slots, job, read, results),
             ReadStage::Outdated => self.on_read(ctx, slots, job),
@@ -244,15 +243,13 @@ impl Channels {
         last_seq: u64,
         has_deletions: bool,
     ) {
-        // A replica has further old runs if its commit index has lagged. All replicas must give the same unread count.
-        let mut head = head.clone();
-        head.silent.keep_newest_runs(UNCOUNTED_RUNS_MAX, last_seq);
         if !has_deletions || job.kind == ReadKind::END {
-            return self.read_messages(ctx, slots, job, &head, last_seq, (SeqSet::default(), 0, false));
+            let uncounted = UncountedSeqs::new(ctx, head, last_seq, None);
+            return self.read_messages(ctx, slots, job, head, last_seq, (SeqSet::default(), uncounted, 0, false));
         }
         let slot = slot_of(&job.channel.id, ctx.config.slots);
         let row_keys = [keys::deletions(slot, head.generation), keys::updated_to(slot, head.generation)];
-        let stage = ReadStage::Deletions(Box::new(head), last_seq);
+        let stage = ReadStage::Deletions(Box::new(head.clone()), last_seq);
         self.reads.load(ctx, job, stage, row_keys.map(|key| Query::Get { family: Family::Meta, key }).into());
     }
 
@@ -264,7 +261,7 @@ impl Channels {
         mut job: Box<ReadJob>,
         head: &ChannelHead,
         last_seq: u64,
-        (deleted, updated_to, has_reactions): (SeqSet, u64, bool),
+        (deleted, uncounted, updated_to, has_reactions): (SeqSet, UncountedSeqs, u64, bool),
     ) {
         job.mark = job.mark.filter(|_| head.expiring_to == 0);
         let last_seq = job.kind.last_visible_seq(head.generation, last_seq);
@@ -276,7 +273,7 @@ impl Channels {
             ReadKind::Find { .. } => Selection::Find(FindRead::default()),
             ReadKind::Message(query) => Selection::Message(FindMessage::new(query, head.generation)),
             _ => {
-                let Some(range) = RangeRead::new(ctx, &job, head, last_seq) else {
+                let Some(range) = RangeRead::new(ctx, &job, head, last_seq, uncounted) else {
                     return respond(ctx, &job, response);
                 };
                 response.deleted_to = deleted.prefix_end();
@@ -311,6 +308,7 @@ impl Channels {
         let result = match selection {
             // A Raft snapshot of the slot may be replacing the update rows.
             _ if updates.has_started && !slots.leads(log.id.slot) => Err(Refusal::Busy),
+            Selection::Range(range) if range.may_read_updates() && !slots.leads(log.id.slot) => Err(Refusal::Busy),
             _ if updates.has_started => updates.on_loaded(response, results).map_err(|_| CORRUPT),
             Selection::Range(range) if range.has_timed_out(ctx) => Err(Refusal::Timeout),
             Selection::Range(range) => range.on_loaded(ctx, &job, log, response, results).map_err(|_| CORRUPT),

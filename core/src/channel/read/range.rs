@@ -5,21 +5,22 @@
 //! limit, or as unread. A read therefore selects the seqs to return before it loads them. It finds most hidden messages
 //! without a read of the log:
 //!
-//! - The set of deleted seqs is in memory. So are the silent and recalled seqs, which are visible but never unread.
+//! - The set of deleted seqs is in memory. So are the newest silent and recalled seqs (`uncounted.rs`).
 //! - The *audience index* lists the seqs of all messages that have an audience. For each user, it also lists which of
 //!   those seqs the user may see. The head row has the last such seq, and the index is not loaded for later ones.
+//!   An unread count ends after the newest `COUNTED_AUDIENCES_MAX` of these messages.
 //! - Only a log row shows whether its message has expired. The head row has the last seq with an expiry time, and later
-//!   messages are counted without their rows. A read examines at most `EXPIRY_SCAN_ROWS_MAX` additional rows. The next
+//!   messages are counted without their rows. A read examines at most `EXTRA_LOG_ROWS_MAX` additional rows. The next
 //!   retention pass deletes the expired messages beyond this limit. Only a window continues until it finds an unexpired
 //!   message or times out, because an empty page would give the client no seq from which to continue.
 //!
 //! A read that meets no hidden message thus needs one load per page of the log.
 
+use super::uncounted::UncountedSeqs;
 use crate::channel::limits;
-use crate::channel::log::{LogReader, SeqRange, Visibility, decode_point, decode_row};
+use crate::channel::log::{LogReader, SeqRange, Visibility, decode_point, decode_row, decode_update};
 use crate::ctx::Ctx;
 use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
-use crate::store::retention::SeqSet;
 use crate::store::rows::{ChannelHead, CorruptRow, Counter};
 use crate::store::{Family, Page, Query, QueryResult, Record, keys};
 use crate::time::Instant;
@@ -75,12 +76,14 @@ pub(super) struct RangeRead {
     /// No message above this seq has an expiry time.
     expiring_to: u64,
     /// The visible messages that do not count as unread.
-    uncounted: SeqSet,
-    /// Number of log rows that the read may still examine to find expired messages.
-    expiry_rows_left: u64,
+    uncounted: UncountedSeqs,
+    /// Number of log rows that the read may still examine to find expired, silent and recalled messages.
+    extra_rows_left: u64,
+    /// Number of messages with an audience that the count has examined.
+    audiences_counted: usize,
     /// Number of visible or expired messages that were read.
     examined: u64,
-    /// When a read that skips expired windows gives up, because its requester no longer waits.
+    /// When a read that skips expired windows or hidden messages gives up, because its requester no longer waits.
     deadline: Instant,
 }
 
@@ -101,7 +104,7 @@ fn window_range(start: u64, end: u64, pull_up: bool, last_seq: u64) -> SeqRange 
 
 impl RangeRead {
     /// Creates a read of a log that is committed up to `last_seq`. Returns `None` if the job selects no seq.
-    pub fn new(ctx: &Ctx, job: &ReadJob, head: &ChannelHead, last_seq: u64) -> Option<Self> {
+    pub fn new(ctx: &Ctx, job: &ReadJob, head: &ChannelHead, last_seq: u64, uncounted: UncountedSeqs) -> Option<Self> {
         let newest = |from: u64| SeqRange::descending(from.max(1), last_seq);
         let (unscanned, remaining, bytes) = match job.kind {
             ReadKind::Window { start, end, limit, pull_up, bytes } => {
@@ -140,8 +143,9 @@ impl RangeRead {
             own_seen_seq: 0,
             restricted_to: if job.is_outsider() { last_seq } else { audience_to },
             expiring_to: head.expiring_to,
-            uncounted: head.silent.clone(),
-            expiry_rows_left: limits::EXPIRY_SCAN_ROWS_MAX,
+            uncounted,
+            extra_rows_left: limits::EXTRA_LOG_ROWS_MAX,
+            audiences_counted: 0,
             examined: 0,
             deadline: Instant::NEVER,
         };
@@ -151,6 +155,11 @@ impl RangeRead {
     /// Returns whether the read may load the viewer's sender row.
     pub fn needs_sender_row(&self) -> bool {
         self.sender_row != SenderRow::Unneeded
+    }
+
+    /// Returns whether the current load may include rows of the slot's table of updates.
+    pub fn may_read_updates(&self) -> bool {
+        self.phase == RangePhase::Counting && self.uncounted.has_unlisted_recalls()
     }
 
     pub fn has_timed_out(&self, ctx: &Ctx) -> bool {
@@ -167,7 +176,7 @@ impl RangeRead {
     ) -> Vec<Query> {
         let page_sizes = &ctx.config.page_sizes;
         let mut queries = loop {
-            if self.phase == RangePhase::Counting && self.expiry_rows_left == 0 {
+            if self.phase == RangePhase::Counting && self.extra_rows_left == 0 {
                 self.selected.clear();
             }
             match (self.phase, self.selected.front().copied()) {
@@ -181,7 +190,8 @@ impl RangeRead {
                 }
                 (RangePhase::Reading, None) => self.finish_reading(ctx, job, response),
                 (RangePhase::Counting, Some(seqs)) => {
-                    break vec![log.id.scan(seqs, page_sizes.log, page_sizes.scan_bytes as usize)];
+                    let page = log.id.scan(seqs, page_sizes.log, page_sizes.scan_bytes as usize);
+                    break self.uncounted.recalls_query(ctx, log.id, seqs).into_iter().chain([page]).collect();
                 }
                 (RangePhase::Counting, None) if self.is_scan_done() => return Vec::new(),
                 (RangePhase::Selecting, _) if self.is_scan_done() => {
@@ -190,6 +200,11 @@ impl RangeRead {
                 _ if self.unscanned.first() > self.restricted_to => {
                     let unrestricted = SeqRange { lo: self.unscanned.lo.max(self.restricted_to + 1), ..self.unscanned };
                     response.hidden += self.select(ctx, log, unrestricted.len());
+                }
+                _ if self.audiences_counted >= limits::COUNTED_AUDIENCES_MAX => {
+                    // Counting the older messages as unread could give a badge for messages that the viewer cannot see.
+                    let older = self.unscanned.take(u64::MAX).len();
+                    response.hidden += if matches!(job.kind, ReadKind::Newest { .. }) { older } else { 0 };
                 }
                 _ => break ["", &job.viewer].map(|uid| self.index_query(ctx, log, uid, response.hidden)).into(),
             }
@@ -253,10 +268,10 @@ impl RangeRead {
         if let ReadKind::Newest { count, .. } | ReadKind::Latest { count, .. } = job.kind {
             // A repeated selection can find more messages than were requested. The newest ones come first.
             response.records.truncate(count as usize);
-            let page = u64::from(ctx.config.page_sizes.find).min(self.expiry_rows_left);
+            let page = u64::from(ctx.config.page_sizes.find).min(self.extra_rows_left);
             if response.records.is_empty() && page > 0 && self.unscanned.len() > 0 {
                 (self.phase, self.remaining) = (RangePhase::Selecting, page);
-                self.expiry_rows_left -= page;
+                self.extra_rows_left -= page;
                 return;
             }
         }
@@ -273,6 +288,12 @@ impl RangeRead {
         };
         self.unscanned = SeqRange::ascending(read_to.min(response.last) + 1, response.last);
         (self.phase, self.remaining, response.hidden) = (RangePhase::Counting, u64::MAX, 0);
+        // The count may end early, so it starts at the newest message that is not known to be hidden.
+        if self.restricted_to > read_to {
+            self.unscanned.reverse = true;
+            let newest = if response.scanned.1 > 0 { response.scanned.1 } else { response.last };
+            response.hidden = self.unscanned.take(self.unscanned.offset_of(newest)).len();
+        }
     }
 
     /// Handles the results of the queries from [`Self::next_queries`].
@@ -298,13 +319,21 @@ impl RangeRead {
                 record.into_iter().for_each(|record| _ = self.add_record(ctx, job, log, response, record));
             }
             (RangePhase::Reading, Some(_)) => self.on_log_page(ctx, job, log, response, pop_page(&mut results)?)?,
-            (RangePhase::Counting, Some(_)) => {
-                response.hidden += self.count_expired(ctx, job, log, pop_page(&mut results)?)?;
+            (RangePhase::Counting, Some(seqs)) => {
+                response.hidden += self.correct_count(ctx, job, log, seqs, results)?
             }
-            _ if job.is_outsider() => response.hidden += self.on_outsider_page(ctx, log, pop_page(&mut results)?)?,
             _ => {
                 let (visible, all) = (pop_page(&mut results)?, pop_page(&mut results)?);
-                response.hidden += self.on_index_page(ctx, log, all, visible)?;
+                if self.phase == RangePhase::Counting {
+                    self.audiences_counted += if job.is_outsider() { visible.0.len() } else { all.0.len() };
+                } else if matches!(job.kind, ReadKind::Newest { .. } | ReadKind::Latest { .. }) {
+                    self.deadline = self.deadline.min(ctx.now.mono + crate::limits::CALL_TIMEOUT);
+                }
+                response.hidden += if job.is_outsider() {
+                    self.on_outsider_page(ctx, log, visible)?
+                } else {
+                    self.on_index_page(ctx, log, all, visible)?
+                };
             }
         }
         Ok(())
@@ -359,7 +388,7 @@ impl RangeRead {
             let SeqRange { lo, hi, reverse } = self.unscanned;
             let (mut is_skipped, mut run) = log.deleted.run_at(self.unscanned.first());
             if !is_skipped && self.phase == RangePhase::Counting {
-                let (is_uncounted, other) = self.uncounted.run_at(self.unscanned.first());
+                let (is_uncounted, other) = self.uncounted.listed.run_at(self.unscanned.first());
                 (is_skipped, run) = (is_uncounted, run.start.max(other.start)..run.end.min(other.end));
             }
             let run_len = count.min(if reverse { hi + 1 - run.start } else { run.end - lo });
@@ -374,12 +403,13 @@ impl RangeRead {
     }
 
     /// Consumes the next `count` seqs, which are all visible. Selects them for reading, unless they are only counted
-    /// and cannot have expired.
+    /// and their rows cannot change the count.
     fn select_run(&mut self, ctx: &Ctx, count: u64) {
         let next = self.unscanned.take(count.min(self.remaining));
         self.remaining -= next.len();
         let is_selecting = self.phase == RangePhase::Selecting;
-        let next = SeqRange { hi: if is_selecting { next.hi } else { next.hi.min(self.expiring_to) }, ..next };
+        let uncertain_to = self.expiring_to.max(self.uncounted.unlisted_to());
+        let next = SeqRange { hi: if is_selecting { next.hi } else { next.hi.min(uncertain_to) }, ..next };
         if next.len() == 0 {
             return;
         }
@@ -471,26 +501,44 @@ impl RangeRead {
         self.selected.clear();
     }
 
-    /// Returns the number of expired messages in a log page. These messages were counted as visible before.
-    fn count_expired(
+    /// Returns how many messages at the start of `seqs` were counted as unread, but are expired, silent or recalled.
+    /// `results` has an optional page of updates, and a page of the log.
+    fn correct_count(
         &mut self,
         ctx: &mut Ctx,
         job: &ReadJob,
         log: &LogReader,
-        (rows, more): Page,
+        seqs: SeqRange,
+        mut results: Vec<QueryResult>,
     ) -> Result<u64, CorruptRow> {
-        let (mut expired, mut seq) = (0, 0);
+        let (rows, more) = pop_page(&mut results)?;
+        let (updates, more_updates) = if results.is_empty() { Page::default() } else { pop_page(&mut results)? };
+        // Large rows use up the limit faster, so that the limit also bounds the bytes that are read.
+        let cost = rows.len() + rows.iter().chain(&updates).map(|row| row.1.len() / 4_096).sum::<usize>();
+        self.extra_rows_left = self.extra_rows_left.saturating_sub(cost as u64);
+        let updates = updates.iter().map(decode_update).collect::<Result<Vec<_>, _>>()?;
+        let updates_end = updates.last().filter(|_| more_updates).map(|(seq, _)| *seq);
+        let (mut excess, mut end) = (0, (0, false));
         for row in &rows {
-            let record = decode_row(row).inspect_err(|_| ctx.report_invalid_row(&row.1))?;
-            seq = record.seq;
-            // Large messages use up the limit faster, so that the limit also bounds the bytes that are read.
-            self.expiry_rows_left = self.expiry_rows_left.saturating_sub(1 + row.1.len() as u64 / 4_096);
-            let was_counted = !self.uncounted.contains(seq);
-            expired += u64::from(was_counted && log.visibility(ctx, job, &record) == Visibility::Expired);
+            let mut record = decode_row(row).inspect_err(|_| ctx.report_invalid_row(&row.1))?;
+            let offset = seqs.offset_of(record.seq);
+            // The messages after the page of updates are loaded again.
+            if let Some(seq) = updates_end.filter(|seq| seqs.offset_of(*seq) < offset) {
+                end = (seq, true);
+                break;
+            }
+            end = (record.seq, more);
+            if let Ok(at) = updates.binary_search_by_key(&offset, |(seq, _)| seqs.offset_of(*seq)) {
+                updates[at].1.apply_to(&mut record);
+            }
+            let visibility = log.visibility(ctx, job, &record);
+            let was_counted = visibility != Visibility::Hidden && !self.uncounted.listed.contains(record.seq);
+            let is_unread = visibility == Visibility::Visible && !record.is_silent && !record.is_recalled();
+            excess += u64::from(was_counted && !is_unread);
         }
-        self.advance_past(seq, more);
-        self.remaining = self.remaining.saturating_add(expired);
-        Ok(expired)
+        self.advance_past(end.0, end.1);
+        self.remaining = self.remaining.saturating_add(excess);
+        Ok(excess)
     }
 }
 

@@ -128,12 +128,14 @@ impl SeqSet {
         }
     }
 
-    /// Keeps only the highest `count` of the runs that start at or below `seq`, and all later runs.
-    pub fn keep_newest_runs(&mut self, count: usize, seq: u64) {
-        if self.0.len() > count {
-            let excess = self.0.partition_point(|run| run.start <= seq).saturating_sub(count);
-            self.0.drain(..excess);
+    /// Keeps only the highest `count` of the runs that start at or below `seq`, and all later runs. Returns the
+    /// highest removed seq, or 0.
+    pub fn keep_newest_runs(&mut self, count: usize, seq: u64) -> u64 {
+        if self.0.len() <= count {
+            return 0;
         }
+        let excess = self.0.partition_point(|run| run.start <= seq).saturating_sub(count);
+        self.0.drain(..excess).next_back().map_or(0, |run| run.end - 1)
     }
 
     /// Encodes the differences between consecutive run boundaries as varints. A run of one seq typically takes two or

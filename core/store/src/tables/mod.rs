@@ -206,7 +206,7 @@ tables! {
             .kept("it hides the erased messages")
             .seqs(|row, clamp| {
                 let clamp = clamp.of(&row.channel).set(&mut row.seqs).set(&mut row.unswept);
-                clamp.set(&mut row.recalled).seq(&mut row.non_expiring_to)
+                clamp.set(&mut row.recalled).seq(&mut row.unlisted_recalls_to).seq(&mut row.non_expiring_to)
             });
         /// The erased messages of each channel log, whose `client_msg_no` values may be used again.
         ERASED = 0x2f, "logs with erased messages", erased(generation: Generation) -> SeqSet, owner: Channel

@@ -122,7 +122,8 @@ impl SetAttribute for Box<UpdateCommand> {
         if deletions.is_none() || is_recall {
             let mut deletions = decode::<Deletions>(deletions)?.unwrap_or_else(|| Deletions::empty(channel));
             deletions.recalled = deletions.recalled.union(&SeqSet::from_iter(is_recall.then_some(seq)));
-            deletions.recalled.keep_newest_runs(limits::UNCOUNTED_RUNS_MAX, u64::MAX);
+            let dropped_to = deletions.recalled.keep_newest_runs(limits::UNCOUNTED_RUNS_MAX, u64::MAX);
+            deletions.unlisted_recalls_to = deletions.unlisted_recalls_to.max(dropped_to);
             written.push(table::deletions::put(slot, generation, &deletions));
         }
         if !generation_row.has_deletions {

@@ -19,7 +19,6 @@ use wukong_api::api::{ApiRequest, ApiResponse, Conversation, ConversationState, 
 use wukong_api::ids::channel::SYSTEM_UID;
 use wukong_api::ids::channel_type as t;
 use wukong_api::store::Record;
-use wukong_api::store::limits::UNCOUNTED_RUNS_MAX;
 
 pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let outbox_lag = OutboxLag::new(h);
@@ -270,17 +269,13 @@ fn check_unread(
     (last, high): (u64, u64),
     wall: (u64, u64),
 ) -> Result<(), String> {
-    // Counts the unread messages up to the seq `end` that have not expired at `wall_ms`. Silent messages count only
-    // below the seq `silent_from`.
-    let count_unread = |end: u64, wall_ms: u64, silent_from: u64| {
+    // Counts the unread messages up to the seq `end` that have not expired at `wall_ms`.
+    let count_unread = |end: u64, wall_ms: u64| {
         let is_unread = |r: &&Record| r.seq > c.read_to && is_visible_to(&q.uid, r) && !r.is_expired(wall_ms);
-        let counted = log.iter().take_while(|r| r.seq <= end).filter(|r| !r.is_silent || r.seq < silent_from);
+        let counted = log.iter().take_while(|r| r.seq <= end).filter(|r| !r.is_silent);
         counted.filter(is_unread).count() as u64
     };
-    // The server remembers only the newest runs of silent messages.
-    let mut runs = log.chunk_by(|a, b| a.is_silent == b.is_silent).filter(|run| run[0].is_silent && run[0].seq <= high);
-    let silent_from = runs.nth_back(UNCOUNTED_RUNS_MAX - 1).map_or(0, |run| run[0].seq);
-    let count_max = |end: u64| count_unread(end, wall.0, silent_from).max(u64::from(c.read_to < state.marked.high));
+    let count_max = |end: u64| count_unread(end, wall.0).max(u64::from(c.read_to < state.marked.high));
     // The server counts unread messages up to the end of the log. If the last messages may have expired, the response
     // does not show where the log ended, so check only an upper bound.
     if log.iter().any(|r| r.seq > last && r.expire > 0) || log.get(last as usize - 1).is_some_and(|r| r.expire > 0) {
@@ -299,7 +294,7 @@ fn check_unread(
     let end =
         last + log[prefix.len()..].iter().take_while(|r| r.seq <= high && !is_visible_to(&q.uid, r)).count() as u64;
     let read_max = replied_to(state.marked.low).max(state.read.high).max(state.hidden_up_to.high).min(end);
-    let unread = count_unread(last, wall.1, 0)..=count_max(last);
+    let unread = count_unread(last, wall.1)..=count_max(last);
     // A message from this user may have been in flight during the call. Sending a message marks the conversation as
     // read, so the unread count may already be 0.
     let own_in_flight = high > end && c.unread == 0 && (last..=end).contains(&c.read_to);
