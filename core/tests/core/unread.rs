@@ -239,3 +239,26 @@ fn total_omits_muted_conversations_and_reports_its_limit() {
     send(&mut n, message("d", BOB));
     assert!(total(&mut n, true).is_partial);
 }
+
+/// A message has a log row and two index rows. Conversations and unread counts must add none.
+#[test]
+fn send_to_a_group_writes_three_rows_whatever_its_size() {
+    for size in [2, 200] {
+        let mut n = Node::new(config(2));
+        let others = (2..size).map(|i| format!("u{i}").into());
+        let change = ListChange::Add(others.chain(["alice".into(), "bob".into()]).collect());
+        n.request(ChangeList { channel: key(GROUP), list: ListKind::Members, change });
+        send(&mut n, message("alice", GROUP));
+        assert_eq!(unread(&mut n), 1);
+        n.idle_for_secs(12);
+        let before = n.rows_written;
+        for i in 0..200 {
+            let request = if i % 2 == 0 { message("alice", GROUP) } else { silent("alice", GROUP) };
+            send(&mut n, SendRequest { client_msg_no: format!("m{i}").into(), ..request });
+        }
+        n.idle_for_secs(12);
+        // The channel also writes a few rows when it wakes and when it quiesces.
+        let rows = n.rows_written - before;
+        assert!(rows <= 3 * 200 + 30, "{rows} rows for {size} members");
+    }
+}
