@@ -541,6 +541,7 @@ impl Shard {
                 feeds,
                 interceptors,
                 newest_syncs: &mut self.newest_syncs,
+                changes: &self.channels.changes,
                 page_orders: &mut self.page_orders,
                 reaction_hints: &mut self.reaction_hints,
                 unpruned_logs,

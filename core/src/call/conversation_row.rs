@@ -172,8 +172,9 @@ impl ClientSeqs {
     }
 
     /// Returns the client's last seq in a channel, and records that the channel has a row.
-    pub fn find(&mut self, query: &ConversationSync, id: &Text, channel_type: u8) -> Option<u64> {
-        let index = query.last_seqs.binary_search_by(|entry| (&entry.0, entry.1).cmp(&(id, channel_type))).ok()?;
+    pub fn find(&mut self, query: &ConversationSync, id: &str, channel_type: u8) -> Option<u64> {
+        let wanted = (id.as_bytes(), channel_type);
+        let index = query.last_seqs.binary_search_by(|entry| (entry.0.as_bytes(), entry.1).cmp(&wanted)).ok()?;
         self.has_row[index] = true;
         Some(query.last_seqs[index].2)
     }

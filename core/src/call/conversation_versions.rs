@@ -172,12 +172,19 @@ impl Probes {
 
     /// Passes the ids of the unchanged channels to `next`. Waits for a missing leader until `give_up_at`.
     pub fn send(self, env: &mut CallEnv<'_>, give_up_at: Instant, next: impl Step<Vec<u32>>) -> StepResult {
-        let pending = self.0.len();
+        let (mut pending, mut found) = (0, Vec::new());
         for (slot, probes) in self.0 {
+            // A sole voter needs no confirmation of its leadership.
+            if let Some(epoch) = env.slots.leader_epoch(slot).filter(|_| env.slots.is_sole_voter()) {
+                let unchanged = probes.iter().filter(|probe| env.changes.is_unchanged(epoch, probe.bucket, probe.mark));
+                found.extend(unchanged.map(|probe| probe.id));
+                continue;
+            }
+            pending += 1;
             let (leader, reply_to) = (env.ctx.slot_leader(slot), env.ctx.local_address(env.call));
             env.ctx.send_to_leader_by(leader, ShardRequest::Unchanged { reply_to, slot, probes }, give_up_at);
         }
-        collect(env, pending, Vec::new(), next)
+        collect(env, pending, found, next)
     }
 }
 

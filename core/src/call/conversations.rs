@@ -28,6 +28,7 @@ use crate::api::{ApiResponse, Conversation, ConversationChannels, ConversationSy
 use crate::error::{Refusal, StoreFault};
 use crate::ids::{ChannelKey, access, channel, channel_type, kind};
 use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
+use crate::slot::Memberships;
 use crate::store::Record;
 use crate::store::keys::{self, table};
 use crate::store::rows::Membership;
@@ -221,61 +222,87 @@ impl ConversationSyncCall {
         if self.after_key.is_some() || !self.has_versions() {
             return env.load(scan).then(move |env, page| Box::new(self).on_page(env, &page));
         }
-        let highest = table::sync_version::get(env.slot_of(uid), uid);
+        let slot = env.slot_of(uid);
+        let highest = table::sync_version::get(slot, uid);
+        let cache = env.slots.membership_cache(slot).filter(|_| self.query.version > 0);
+        let cached =
+            cache.and_then(|cache| cache.get_or_start_scan(env.call, &scan.range.0, keys::sync_version(slot, uid)));
+        if let Some((rows, highest_version)) = cached {
+            self.versions = Versions::new(env, self.query.version, highest_version);
+            return Box::new(self).probe(env, rows);
+        }
         env.load((highest, scan)).then(move |env, (highest, page)| {
-            self.versions = Versions::new(env, self.query.version, highest.map_or(0, |row| row.value));
-            Box::new(self).on_page(env, &page)
+            let highest_version = highest.map_or(0, |row| row.value);
+            self.versions = Versions::new(env, self.query.version, highest_version);
+            let rows = Arc::new(memberships(&page)?);
+            let rows_min = (env.ctx.config.page_sizes.rows / limits::CACHED_PAGE_DIVISOR) as usize;
+            if page.next.is_none()
+                && rows.len() >= rows_min
+                && let Some(cache) = env.slots.membership_cache(slot)
+            {
+                cache.finish_scan(env.call, &page.rows, &rows, highest_version);
+            }
+            self.after_key = page.next;
+            Box::new(self).probe(env, rows)
         })
     }
 
-    /// Returns `None` if the request excludes the channel (http-api 7.1 steps 3 and 6).
-    fn filter_row(&mut self, channel: ChannelKey, membership: Membership) -> Option<ConversationRow> {
-        let has_access = grants_access(&self.query.uid, &channel, &membership);
+    fn on_page(mut self: Box<Self>, env: &mut CallEnv<'_>, page: &Page) -> StepResult {
+        self.after_key = page.next.clone();
+        self.probe(env, Arc::new(memberships(page)?))
+    }
+
+    /// Returns the client's last seq or 0, or `None` if the request excludes the channel (http-api 7.1 steps 3 and 6).
+    fn filter_row(&mut self, channel: &ChannelKey, membership: &Membership) -> Option<u64> {
+        let uid = self.query.uid.as_str();
+        let has_access = || grants_access(uid, channel, membership);
         if self.query_kind != QueryKind::Newest {
-            let is_listed = has_access && kind::in_conversations(channel.kind);
-            return is_listed.then(|| ConversationRow::new(channel, Text::default(), membership));
+            return (has_access() && kind::in_conversations(channel.kind)).then_some(0);
         }
-        let id = listed_channel_id(&self.query.uid, &channel)?;
-        let listed_seq = self.client_seqs.find(&self.query, &id, channel.kind);
+        let listed_seq = self.client_seqs.find(&self.query, listed_id(uid, channel)?, channel.kind);
         let is_excluded = self.query.exclude_types.contains(&channel.kind) && listed_seq.is_none();
         let client_seq = listed_seq.unwrap_or(0);
         // A client that has the conversation must learn that the user has left.
-        let is_listed = !is_excluded && (has_access || client_seq > 0);
-        is_listed.then(|| ConversationRow { client_seq, ..ConversationRow::new(channel, id, membership) })
+        (!is_excluded && (client_seq > 0 || has_access())).then_some(client_seq)
     }
 
-    /// Adds the loaded membership rows, except those of unchanged conversations.
-    fn on_page(mut self: Box<Self>, env: &mut CallEnv<'_>, page: &Page) -> StepResult {
-        self.after_key = page.next.clone();
+    /// Adds the conversations of `stored`, except the unchanged ones. Most are unchanged, so those are not copied.
+    fn probe(mut self: Box<Self>, env: &mut CallEnv<'_>, stored: Memberships) -> StepResult {
         let ((skip, take), mut probes) = (self.skip_and_take(env), Probes::default());
         let offsets = skip as u64..(skip + take) as u64;
-        self.rows.reserve(page.rows.len());
-        for (channel, membership) in memberships(page)? {
-            let Some(row) = self.filter_row(channel, membership) else { continue };
+        let mut selected: Vec<Option<u64>> = alloc::vec![None; stored.len()];
+        for (index, (channel, row)) in stored.iter().enumerate() {
+            let Some(client_seq) = self.filter_row(channel, row) else { continue };
             if let Some(saved) = &self.saved
-                && !saved.get(&channel_hash(&row.channel)).is_some_and(|offset| offsets.contains(offset))
+                && !saved.get(&channel_hash(channel)).is_some_and(|offset| offsets.contains(offset))
             {
-                self.versions.omit(&row.stamp, row.client_seq);
+                self.versions.omit(&row.stamp, client_seq);
                 continue;
             }
             if let Some(mark) = row.stamp.mark.filter(|_| self.versions.since > 0)
-                && !self.versions.is_needed(&row.stamp, row.client_seq)
-                && row.stamp.user_hash == user_hash(env, &row.membership)
+                && !self.versions.is_needed(&row.stamp, client_seq)
+                && row.stamp.user_hash == user_hash(env, row)
             {
-                probes.add(env, self.rows.len() as u32, &row.channel, mark);
+                probes.add(env, index as u32, channel, mark);
             }
-            self.rows.push(row);
+            selected[index] = Some(client_seq);
         }
         let give_up_at = self.give_up_at;
-        probes.send(env, give_up_at, move |env, unchanged: Vec<u32>| self.on_probed(env, &unchanged))
+        probes.send(env, give_up_at, move |env, unchanged: Vec<u32>| {
+            for index in unchanged {
+                *selected.get_mut(index as usize).ok_or_else(|| env.unexpected_result())? = None;
+            }
+            for ((channel, row), client_seq) in stored.iter().zip(selected) {
+                let Some(client_seq) = client_seq else { continue };
+                let id = listed_channel_id(&self.query.uid, channel).unwrap_or_default();
+                self.rows
+                    .push(ConversationRow { client_seq, ..ConversationRow::new(channel.clone(), id, row.clone()) });
+            }
+            self.on_probed(env)
+        })
     }
 
-    /// Drops the rows with the `unchanged` indexes, and continues with the others.
-    fn on_probed(mut self: Box<Self>, env: &mut CallEnv<'_>, unchanged: &[u32]) -> StepResult {
-        for index in unchanged {
-            self.rows.get_mut(*index as usize).ok_or_else(|| env.unexpected_result())?.status = RowStatus::Unneeded;
-        }
-        self.rows.retain(|row| row.status != RowStatus::Unneeded);
+    fn on_probed(self: Box<Self>, env: &mut CallEnv<'_>) -> StepResult {
         if self.query.is_small && self.rows.len() > limits::SMALL_SYNC_CONVERSATIONS_MAX {
             return Err(ConversationSync::NOT_SMALL);
         }
@@ -586,12 +613,16 @@ fn response_bytes_max(env: &CallEnv<'_>) -> usize {
 
 /// Returns the id under which the conversation lists of `uid` show `channel`, or `None` if they omit it.
 pub(super) fn listed_channel_id(uid: &str, channel: &ChannelKey) -> Option<Text> {
+    listed_id(uid, channel).map(|id| channel.id.slice_ref(id))
+}
+
+fn listed_id<'a>(uid: &str, channel: &'a ChannelKey) -> Option<&'a str> {
     let id = match channel.kind {
-        channel_type::PERSON => Text::from(channel::peer(&channel.id, uid)?),
+        channel_type::PERSON => channel::peer(&channel.id, uid)?,
         // All other types use the stored id. This includes an agent channel (a chat between a user and a bot):
         // the user sends to it with their own uid as the channel id, but reads it by its stored id, which names both
         // the user and the agent (http-api 2.6).
-        _ => channel.id.clone(),
+        _ => channel.id.as_str(),
     };
     kind::in_conversations(channel.kind).then_some(id)
 }

@@ -60,6 +60,7 @@ pub use wait::CallInput;
 
 use crate::api::hooks::SendCheck;
 use crate::api::{ApiRequest, ApiResponse, RequestSpec};
+use crate::channel::ChangeFilter;
 use crate::conn::id_allocator::MessageIdAllocator;
 use crate::ctx::TimerState;
 use crate::error::{Refusal, StoreFault};
@@ -110,6 +111,7 @@ pub struct CallEnv<'a> {
     pub feeds: &'a Feeds,
     pub interceptors: &'a Interceptors,
     pub newest_syncs: &'a mut NewestSyncs,
+    pub(crate) changes: &'a ChangeFilter,
     pub page_orders: &'a mut PageOrders,
     pub reaction_hints: &'a mut ReactionHints,
     /// The number of channel logs on this shard that still store the rows of deleted messages. Removing these rows is

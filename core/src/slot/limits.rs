@@ -48,3 +48,7 @@ pub const CONFIRM_ROUNDS_MAX: usize = 4;
 /// Maximum size in bytes of a row that the overlay caches. A larger row stays in the overlay only while it is pinned
 /// (in use) or dirty (not yet durable).
 pub const OVERLAY_ROW_BYTES_MAX: usize = KIB;
+/// Maximum number of users per slot whose membership rows are cached. Each write is compared with all of them.
+pub const CACHED_USERS_MAX: usize = 16;
+/// Maximum number of cached membership rows per slot. Each takes about 300 bytes.
+pub const CACHED_MEMBERSHIPS_MAX: usize = 4_096;

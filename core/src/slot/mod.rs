@@ -16,6 +16,7 @@ mod install;
 mod lifecycle;
 pub(crate) mod limits;
 mod members;
+mod membership_cache;
 pub mod outbox;
 pub mod overlay;
 mod report;
@@ -28,6 +29,7 @@ mod truncate;
 mod waiters;
 
 pub(crate) use counters::SlotCounters;
+pub(crate) use membership_cache::Memberships;
 pub(crate) use waiters::{SlotEnv, SlotLoad, SlotPersist, SlotTimer};
 
 pub use report::SlotReport;

@@ -8,6 +8,7 @@
 //! evicted, because an operation could then get an older version from disk. Keeping idle rows is only an optimization.
 
 use super::limits;
+use super::membership_cache::MembershipCache;
 use crate::map::{Map, hasher};
 use alloc::collections::VecDeque;
 use bytes::Bytes;
@@ -30,13 +31,19 @@ pub struct Overlay {
     idle: VecDeque<Bytes>,
     /// The maximum length of `idle`.
     rows_max: usize,
+    pub(super) memberships: MembershipCache,
 }
 
 impl Overlay {
     /// Creates an empty overlay that keeps at most `rows_max` idle rows.
     #[must_use]
     pub fn new(rows_max: usize, hash_seed: u64) -> Self {
-        Self { rows: Map::with_hasher(hasher(hash_seed)), idle: VecDeque::new(), rows_max }
+        Self {
+            rows: Map::with_hasher(hasher(hash_seed)),
+            idle: VecDeque::new(),
+            rows_max,
+            memberships: MembershipCache::default(),
+        }
     }
 
     /// Returns the cached row. `None` means that it is not cached, and `Some(None)` that the row does not exist.
@@ -82,6 +89,7 @@ impl Overlay {
     /// The caller must also add the write to the shard's write batch. The row stays dirty until the matching
     /// [`Self::on_persisted`].
     pub fn write(&mut self, key: Bytes, value: Option<Bytes>) {
+        self.memberships.on_write(&key, value.as_ref());
         let row = self.rows.entry(key).or_default();
         row.value = Some(value);
         row.dirty += 1;
@@ -148,6 +156,7 @@ impl Overlay {
         assert!(self.is_idle(), "overlay cleared while rows are pinned or dirty");
         self.rows.clear();
         self.idle.clear();
+        self.memberships = MembershipCache::default();
     }
 
     /// Returns the number of rows in the overlay, including pinned rows that are not loaded yet.

@@ -264,6 +264,26 @@ fn one_change_among_1000_conversations_reads_few_rows() {
     }
 }
 
+/// Returns a node on which Bob has enough conversations for the cache, and a device after its first sync.
+fn node_with_many_chats() -> (Node, Phone) {
+    let (mut n, mut phone) = (Node::new(config(1)), Phone::of("bob"));
+    (0..70).for_each(|i| send_to_bob(&mut n, &[&format!("u{i}")]));
+    phone.sync(&mut n);
+    (n, phone)
+}
+
+#[test]
+fn cached_rows_follow_each_write() {
+    let (mut n, mut phone) = node_with_many_chats();
+    phone.gets_once(&mut n, "");
+    move_cursor(&mut n, "bob", ("u1", 1), CursorMove::Clear);
+    phone.gets_once(&mut n, "u1:0[]");
+    let queries = n.queries;
+    assert_eq!((phone.sync(&mut n), n.queries), (String::new(), queries));
+    send_to_bob(&mut n, &["ann"]);
+    phone.gets_once(&mut n, "ann:1[1]");
+}
+
 #[test]
 fn chat_that_a_restore_has_lost_is_deleted() {
     let (mut n, mut phone) = (node(), Phone::of("bob"));

@@ -136,7 +136,15 @@ impl<'a> Reader<'a> {
         self.field(tag, WireType::LengthDelimited)?.ok_or(CorruptRow)?.read_all(|r| T::get_variant(tag, r))
     }
 
+    #[inline]
     fn varint(&mut self) -> Decoded<u64> {
+        // Most tags, lengths and values have one byte.
+        if let Some((&byte, rest)) = self.rest.split_first()
+            && byte < 0x80
+        {
+            self.rest = rest;
+            return Ok(u64::from(byte));
+        }
         let len = self.rest.len();
         decode_varint(&mut self.rest).ok().filter(|n| encoded_len_varint(*n) == len - self.rest.len()).ok_or(CorruptRow)
     }

@@ -123,8 +123,9 @@ fn parse_last_seqs(text: &str) -> Vec<(Text, u8, u64)> {
             id_prefix.extend([part, "|"]);
             return None;
         };
-        let id = std::mem::take(&mut id_prefix) + id_suffix;
-        Some((Text::from(id), kind.try_into().ok()?, seq.parse().ok()?))
+        let id = Text::concat([id_prefix.as_str(), id_suffix]);
+        id_prefix.clear();
+        Some((id, kind.try_into().ok()?, seq.parse().ok()?))
     };
     text.split('|').filter_map(parse_part).take(limits::LAST_SEQS_MAX + 1).collect()
 }

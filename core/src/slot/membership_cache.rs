@@ -1,0 +1,117 @@
+//! Caches the decoded membership rows of users who have many, so that an incremental sync need not scan them.
+//!
+//! The slot's overlay reports each applied write. A cached list therefore always equals the result of a new scan.
+
+use super::{Slots, limits};
+use crate::ids::{ChannelKey, SlotId};
+use crate::store::rows::{Counter, Membership, RowFormat};
+use alloc::collections::VecDeque;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use bytes::Bytes;
+
+/// Membership rows of one user, in key order.
+pub(crate) type Memberships = Arc<Vec<(ChannelKey, Membership)>>;
+
+#[derive(Clone, Debug)]
+struct CachedUser {
+    /// The start of all keys of the user.
+    prefix: Bytes,
+    /// The key of each of `rows`.
+    keys: Vec<Bytes>,
+    rows: Memberships,
+    version_key: Bytes,
+    /// The highest version of the user's conversations.
+    version: u64,
+}
+
+impl CachedUser {
+    /// Applies a write. Returns `false` if it adds or deletes one of the user's rows, which needs a new scan.
+    fn apply(&mut self, key: &Bytes, value: Option<&Bytes>) -> bool {
+        if *key == self.version_key {
+            let Some(Ok(row)) = value.map(Counter::decode) else { return false };
+            self.version = row.value;
+            return true;
+        }
+        if !key.starts_with(&self.prefix) {
+            return true;
+        }
+        let (Ok(index), Some(Ok(row))) = (self.keys.binary_search(key), value.map(Membership::decode)) else {
+            return false;
+        };
+        Arc::make_mut(&mut self.rows)[index].1 = row;
+        true
+    }
+}
+
+#[derive(Clone, Debug)]
+struct Scan {
+    call: u64,
+    prefix: Bytes,
+    version_key: Bytes,
+}
+
+/// The cached users of one slot.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct MembershipCache {
+    /// The least recently used comes first.
+    users: VecDeque<CachedUser>,
+    /// The latest scan, unless a write has made its result outdated.
+    scan: Option<Scan>,
+}
+
+impl MembershipCache {
+    /// Returns a user's rows and highest version. After `None`, `call` may load them for [`Self::finish_scan`].
+    pub fn get_or_start_scan(&mut self, call: u64, prefix: &Bytes, version_key: Bytes) -> Option<(Memberships, u64)> {
+        let Some(index) = self.users.iter().position(|user| user.prefix == *prefix) else {
+            self.scan = Some(Scan { call, prefix: prefix.clone(), version_key });
+            return None;
+        };
+        let user = self.users.remove(index)?;
+        let found = (Arc::clone(&user.rows), user.version);
+        self.users.push_back(user);
+        Some(found)
+    }
+
+    /// Caches all `rows` of a user, if the scan of `call` is still current. `stored` has them in encoded form.
+    pub fn finish_scan(&mut self, call: u64, stored: &[(Bytes, Bytes)], rows: &Memberships, version: u64) {
+        let Some(Scan { prefix, version_key, .. }) = self.scan.take_if(|scan| scan.call == call) else { return };
+        let keys = stored.iter().map(|(key, _)| key.clone()).collect();
+        self.users.push_back(CachedUser { prefix, keys, rows: Arc::clone(rows), version_key, version });
+        while self.users.len() > limits::CACHED_USERS_MAX
+            || self.users.iter().map(|user| user.keys.len()).sum::<usize>() > limits::CACHED_MEMBERSHIPS_MAX
+        {
+            self.users.pop_front();
+        }
+    }
+
+    /// Records that a command has written a row of any table, or deleted it if `value` is `None`.
+    pub(super) fn on_write(&mut self, key: &Bytes, value: Option<&Bytes>) {
+        self.scan.take_if(|scan| key.starts_with(&scan.prefix) || *key == scan.version_key);
+        self.users.retain_mut(|user| user.apply(key, value));
+    }
+}
+
+impl Slots {
+    /// Returns `None` if this shard does not own the slot.
+    pub(crate) fn membership_cache(&mut self, id: SlotId) -> Option<&mut MembershipCache> {
+        self.slots.get_mut(&id.0).map(|slot| &mut slot.overlay.memberships)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scan_is_not_cached_after_a_write_to_its_rows() {
+        let (prefix, version_key) = (Bytes::from_static(b"bob/"), Bytes::from_static(b"version"));
+        for (key, is_cached) in [("ann/g", true), ("bob/g", false), ("version", false)] {
+            let mut cache = MembershipCache::default();
+            cache.get_or_start_scan(1, &prefix, version_key.clone());
+            cache.on_write(&Bytes::from(key), None);
+            cache.finish_scan(1, &[], &Memberships::default(), 0);
+            assert_eq!(cache.get_or_start_scan(2, &prefix, version_key.clone()).is_some(), is_cached, "{key}");
+        }
+    }
+}
