@@ -177,7 +177,9 @@ impl Execute for SyncByChannels {
                 row.membership = stored.filter(|membership| membership.live).unwrap_or(ended);
             }
             let query = ConversationSync { uid, msg_count, ..ConversationSync::default() };
-            Box::new(ConversationSyncCall::new(query, QueryKind::ByChannels, rows)).read_messages(env)
+            let mut sync = Box::new(ConversationSyncCall::new(query, QueryKind::ByChannels, rows));
+            sync.give_up_at = env.ctx.now.mono + limits::LIST_LEADER_WAIT;
+            sync.read_messages(env)
         })
     }
 }
@@ -512,7 +514,7 @@ impl ConversationSyncCall {
 
     /// Handles the result of reading the channel of `rows[part]`.
     fn on_read(mut self: Box<Self>, env: &mut CallEnv<'_>, part: u32, mut response: Box<ReadResponse>) -> StepResult {
-        let (index, is_sync) = (part as usize, self.query_kind == QueryKind::Newest);
+        let (index, is_sync) = (part as usize, self.query_kind != QueryKind::AllChannels);
         let row = self.rows.get_mut(index).ok_or_else(|| env.unexpected_result())?;
         // A direct read is not retried automatically. Resend it as a leader request, which follows a leader change.
         if matches!(response.result, Err(Refusal::Busy | Refusal::Store(StoreFault::Corrupt)))
@@ -564,6 +566,9 @@ impl ConversationSyncCall {
             return self.restart(env);
         }
         self.drop_unneeded_rows();
+        if self.query_kind == QueryKind::ByChannels && self.rows.is_empty() {
+            return Err(Refusal::Busy);
+        }
         let (skip, take) = self.skip_and_take(env);
         if let Some(saved) = self.saved.as_deref().filter(|_| can_restart && self.unresolved.is_empty())
             && let Some(order) = refill_page(saved, skip, take, self.rows.iter().map(|row| channel_hash(&row.channel)))

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use wukong_core::api::retention::RowSubject;
 use wukong_core::api::{
     ActivateConversation, ApiResponse, Conversation, ConversationState, ConversationSync, CountUnread, CursorMove,
-    ListChange, ListConversations, SendRequest, SetConversationSettings,
+    ListChange, ListConversations, SendRequest, SetConversationSettings, SyncByChannels,
 };
 use wukong_core::error::Refusal;
 use wukong_core::ids::{channel::compose, slot_of};
@@ -238,6 +238,11 @@ fn slot_without_a_leader_leaves_only_its_chats_unresolved() {
     n.idle_for_secs(4);
     let Some(ApiResponse::ConversationPage(page)) = n.responses.pop() else { panic!("the list has failed") };
     assert_eq!((page.conversations.len(), page.unresolved), (1, vec![key((lost.as_str(), 1))]));
+    let channels = vec![(lost.as_str().into(), 1), (kept.as_str().into(), 1)];
+    assert_eq!(n.call_on_shard(home, SyncByChannels { uid: "bob".into(), channels, msg_count: 1 }.into()), None);
+    n.idle_for_secs(4);
+    let Some(ApiResponse::Conversations(list)) = n.responses.pop() else { panic!("the sync by channels has failed") };
+    assert_eq!(Phone::of("bob").apply(&list), format!("{kept}:2[2] ?{lost}"));
     assert_eq!(n.call_on_shard(home, CountUnread { uid: "bob".into(), include_muted: true }.into()), None);
     n.idle_for_secs(4);
     let Some(ApiResponse::UnreadTotal(total)) = n.responses.pop() else { panic!("the total has failed") };

@@ -67,7 +67,8 @@ impl RequestSpec for ConversationSync {
 
 /// Reads the given conversations of a user (`POST /conversation/syncByChannels`, http-api 7.2).
 ///
-/// The response has one entry per channel, in request order.
+/// The response has one entry per channel, in request order, with the unresolved ones last. If all are unresolved, the
+/// call fails with [`Refusal::Busy`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SyncByChannels {
     /// The user whose conversations are read.
