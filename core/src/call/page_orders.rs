@@ -71,9 +71,13 @@ pub struct PageOrders {
 }
 
 impl PageOrders {
-    pub(super) fn get(&self, now: Instant, uid: &Text, route: PagedRoute, query: u64) -> Option<Arc<PageOrder>> {
-        let saved = self.saved.get(&(uid.clone(), route, query))?;
-        (now < saved.expires_at).then(|| Arc::clone(&saved.order))
+    /// Returns an order and extends its lifetime, because a user can scroll for any time.
+    pub(super) fn get(&mut self, now: Instant, uid: &Text, route: PagedRoute, query: u64) -> Option<Arc<PageOrder>> {
+        let saved = self.saved.get_mut(&(uid.clone(), route, query))?;
+        (now < saved.expires_at).then(|| {
+            saved.expires_at = now + limits::PAGE_ORDER_LIFETIME;
+            Arc::clone(&saved.order)
+        })
     }
 
     pub(super) fn remove(&mut self, uid: &Text, route: PagedRoute, query: u64) {

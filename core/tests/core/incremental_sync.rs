@@ -380,3 +380,15 @@ fn offline_device_learns_of_a_deletion_before_a_new_message() {
     send_to_bob(n, &["ann"]);
     assert_eq!(n.request(phone.request())[0].floor, 2);
 }
+
+#[test]
+fn slow_reader_keeps_the_page_order() {
+    let (n, phone) = (&mut node(), &mut Phone::of("bob"));
+    send_to_bob(n, &["a", "b", "c", "d", "e"]);
+    for page in 1..=2 {
+        page_of_two(n, phone, page);
+        n.idle_for_secs(160);
+    }
+    send_to_bob(n, &["a"]);
+    assert_eq!(page_of_two(n, phone, 3), "a:2[2, 1]");
+}
