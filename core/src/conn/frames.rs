@@ -250,6 +250,10 @@ impl Conns {
         handshake.client_version = conn.decoder.on_connect(connect.version, request_id);
         conn.version = handshake.client_version.min(wukong_proto::MAX_VERSION);
         handshake.needs_conn_ack = !conn.decoder.is_json() && is_flutter(&connect);
+        // Only the CONNECT shows whether the client would notice a close without a CONNACK.
+        if let Some(reason) = self.shedding.close_reason(ctx) {
+            return self.close(ctx, id, reason);
+        }
         // The uid lives as long as the connection. Copy it so that it does not keep the receive buffer alive.
         let uid = connect.uid.detached();
         conn.uid = uid.clone();

@@ -381,8 +381,8 @@ impl Conns {
     /// limit, of the same address.
     ///
     /// Returns the client address under which the per-IP limits count the new connection, if any. An error is the
-    /// reason to close the new connection: the shard is shutting down, the node accepts no clients, the shard is full
-    /// of connections that cannot be evicted, or the address has exceeded its connection rate.
+    /// reason to close the new connection: the shard is shutting down, the shard is full of connections that cannot be
+    /// evicted, or the address has exceeded its connection rate.
     fn admit_unauthenticated(
         &mut self,
         ctx: &mut Router,
@@ -391,9 +391,6 @@ impl Conns {
     ) -> Result<Option<Network>, CloseReason> {
         if self.shutting_down {
             return Err(CloseReason::Stopping);
-        }
-        if let Some(reason) = self.shedding.close_reason(ctx) {
-            return Err(reason);
         }
         let full = self.map.len() >= limits::CONNS_MAX;
         if full || self.unauthenticated.len() >= limits::UNAUTHENTICATED_MAX {

@@ -4,7 +4,8 @@ use super::Cluster;
 use super::failover::{MS, OK};
 use super::leases::{slot_leader, sum_counter, three_node_cluster};
 use super::state::cluster_report;
-use crate::support::SECOND;
+use crate::jwt::connack;
+use crate::support::{SECOND, flutter_connect_frame};
 use wukong_core::api::ClusterChange;
 use wukong_core::ids::SlotId;
 use wukong_core::impairment::Impairment;
@@ -75,11 +76,15 @@ fn withdrawn_node_closes_sockets_gradually_without_frames() {
     c.advance(2_500 * MS);
     assert!((5..35).contains(&c.node(1).closed.len()), "{} closed", c.node(1).closed.len());
     c.advance(1_500 * MS);
-    c.node(1).open(0, 41);
+    c.node(1).connect(0, 41, "u41", "dev");
     for conn in 1..=41 {
         assert_eq!(c.node(1).closed.get(&conn), Some(&CloseReason::Impaired));
         assert_eq!(c.node(1).take_frames(conn), []);
     }
+    // The Flutter SDK 1.7.9 does not notice a close before the CONNACK.
+    c.node(1).open(0, 42);
+    c.node(1).send_bytes(42, &flutter_connect_frame("alice"));
+    assert_eq!(connack(c.node(1), 42), Some(ReasonCode::SYSTEM_ERROR));
 }
 
 #[test]

@@ -160,7 +160,7 @@ fn leaving_node_closes_sockets_gradually_and_keeps_voting() {
     publish(&mut c, 0, &leaving);
     assert!(!c.node(1).is_ready() && c.node(1).closed.is_empty());
     assert_eq!(withdrawn_peers(&mut c, 2), [replica(1).node.0]);
-    c.node(1).open(0, 41);
+    c.node(1).connect(0, 41, "u41", "dev");
     c.advance(2 * SECOND);
     assert!((5..35).contains(&c.node(1).closed.len()), "{} closed", c.node(1).closed.len());
     c.advance(2 * SECOND);
