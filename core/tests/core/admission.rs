@@ -482,11 +482,15 @@ fn full_write_queue_causes_few_retries_across_channels() {
 }
 
 #[test]
-fn sends_behind_a_full_activation_queue_are_not_retried() {
+fn sends_behind_a_full_activation_queue_wait_with_few_retries() {
     let mut n = Node::new(ShardConfig { user_limits: UNLIMITED, activations_max: 1, slots: 1, ..config(16) });
     n.log_in(0, 1, "flood");
     n.hold_writes = true;
     (0..150).for_each(|i| api_send(&mut n, "flood", &format!("peer{i}"), vec![b'x'; 1 << 16], true));
     n.send_bytes(1, &send_frame("other", "", "x").repeat(20));
-    assert_eq!((reasons(&mut n, 1), n.counter("sends_retried")), (vec![RATE_LIMIT; 20], 0));
+    assert!(reasons(&mut n, 1).is_empty());
+    n.release_writes();
+    advance_tenths(&mut n, 10);
+    assert_eq!(reasons(&mut n, 1), [OK; 20]);
+    assert!(n.counter("sends_retried") <= 40);
 }

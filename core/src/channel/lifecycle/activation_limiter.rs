@@ -151,6 +151,11 @@ impl Channels {
             return ctx.finish_send(&event, SendOutcome::OutOfOrder);
         }
         if !self.activations.limiter.queue.has_capacity(ctx, &event) {
+            // The owner holds a client's SEND during a burst, because the mobile SDKs would not resend it.
+            if event.conn.id.call().is_none() && !self.activations.limiter.queue.is_overloaded(ctx) {
+                ctx.counters.overload.queue_refusals += 1;
+                return ctx.finish_send(&event, SendOutcome::QueueFull);
+            }
             return reject(ctx, &event);
         }
         self.activations.limiter.queue.push(ctx, key, event);

@@ -101,6 +101,11 @@ impl ActivationQueue {
         is_below(2) || (is_below(1) && self.senders.get(&event.from_uid).is_none_or(|usage| usage.send_count == 0))
     }
 
+    /// Returns whether a client's SEND has recently waited in vain.
+    pub fn is_overloaded(&self, ctx: &Ctx) -> bool {
+        ctx.now.mono < self.overloaded_until
+    }
+
     /// Queues a SEND to `channel`.
     pub fn push(&mut self, ctx: &Ctx, channel: ChannelKey, event: Box<SendEvent>) {
         (self.last_number, self.send_count) = (self.last_number + 1, self.send_count + 1);
@@ -156,7 +161,7 @@ impl ActivationQueue {
     pub fn find_overdue(&mut self, ctx: &Ctx) -> Vec<u64> {
         let (now, timeouts) = (ctx.now.mono, ctx.config.timeouts);
         let short_wait = timeouts.activation_wait / 6;
-        let wait = if now < self.overloaded_until { short_wait } else { timeouts.activation_wait };
+        let wait = if self.is_overloaded(ctx) { short_wait } else { timeouts.activation_wait };
         let has_waited = |ticket: &Ticket| !ticket.from_api && now.since(ticket.eligible_at.min(now)) >= wait;
         let deadline_min = now + timeouts.send / 5;
         let overdue = self.find(|ticket| has_waited(ticket) || ticket.deadline <= deadline_min);
