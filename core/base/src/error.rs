@@ -64,7 +64,10 @@ pub enum IdError {
     #[error("this uid is reserved; choose a different one")]
     ReservedUid,
     /// The channel id is not valid for the channel type.
-    #[error("invalid channel_id or channel_type; for channel_type 1 and 11, give a uid or use an id such as ann@bob")]
+    #[error(
+        "invalid channel_id or channel_type; an id has 1 to 255 bytes; for channel_type 1 and 11, give a uid or use an \
+         id such as ann@bob"
+    )]
     MalformedChannel,
     /// The channel is a chat in which the requesting user does not take part.
     #[error("invalid channel_id: the id names a chat between two other users; use a participant's uid")]

@@ -412,10 +412,15 @@ fn reject_incompatible_data(path: &Path) -> Result<(), OpenError> {
     if any_exists(&UPSTREAM_DB_DIRS) && !any_exists(&[IDENTITY_FILE, IDENTITY_COPY_FILE]) {
         return Err(OpenError::UpstreamData { path: path.to_path_buf() });
     }
-    let is_old = |name| matches!(read_identity(path, name), Err(OpenError::OldFormat { .. }));
+    for name in [IDENTITY_FILE, IDENTITY_COPY_FILE] {
+        if let Err(error @ OpenError::OldFormat { .. }) = read_identity(path, name) {
+            return Err(error);
+        }
+    }
     let restored = file::read_checksummed(&path.join(RESTORED_FILE)).ok().flatten();
-    if is_old(IDENTITY_FILE) || is_old(IDENTITY_COPY_FILE) || restored.is_some_and(|r| !r.contains(RESTORE_FORMAT)) {
-        return Err(OpenError::OldFormat { path: path.to_path_buf() });
+    if restored.is_some_and(|r| !r.contains(RESTORE_FORMAT)) {
+        let stored = format!("a restore from before {RESTORE_FORMAT}");
+        return Err(OpenError::OldFormat { path: path.to_path_buf(), stored });
     }
     Ok(())
 }
@@ -537,7 +542,7 @@ fn read_identity(dir: &Path, name: &str) -> Result<Option<IdentityFile>, OpenErr
     let format = field("format")?;
     let number: u32 = format.parse().unwrap_or(0);
     if (1..STANDALONE_FORMAT).contains(&number) {
-        return Err(OpenError::OldFormat { path: dir.to_path_buf() });
+        return Err(OpenError::OldFormat { path: dir.to_path_buf(), stored: format!("format {number}") });
     }
     let is_standalone = number == STANDALONE_FORMAT;
     if !is_standalone && number != CLUSTER_FORMAT {

@@ -82,13 +82,16 @@ pub enum OpenError {
     },
     /// The directory has a format from before the first release.
     #[error(
-        "the data directory {path} has a pre-release format, which this version cannot read. Nothing was changed. \
-         Start the old binary on it and run `wukongim backup` with that binary. Then run `wukongim restore` with this \
-         binary into a new directory. Formats 10 and 11 cannot be converted. See docs/operations/upgrading.md."
+        "the data directory {path} has a pre-release format ({stored}), which this version cannot read. Nothing was \
+         changed. Start the old binary on it and run `wukongim backup` with that binary. Then run `wukongim restore` \
+         with this binary into a new directory. Formats 10 and 11 cannot be converted. \
+         See docs/operations/upgrading.md."
     )]
     OldFormat {
         /// The data directory.
         path: PathBuf,
+        /// The format that was found, in words.
+        stored: String,
     },
     /// The directory has a format version that this server cannot read.
     #[error(

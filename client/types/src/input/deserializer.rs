@@ -130,7 +130,7 @@ impl<'de> Deserializer<'de> for Input<'_, 'de> {
     }
 
     fn deserialize_i64<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, InputError> {
-        visitor.visit_i64(self.integer("an integer")?)
+        visitor.visit_i64(self.integer("an integer from -2^63 to 2^63-1")?)
     }
 
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, InputError> {

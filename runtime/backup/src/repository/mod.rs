@@ -309,9 +309,11 @@ impl Repository {
         // Format 3 has no converter.
         let is_supported = |m: &Manifest| matches!(m.format, 1 | 2 | FORMAT) && m.slots.len() == usize::from(SLOTS);
         serde_json::from_str(&text).ok().filter(is_supported).map(with_current_level).map(Some).ok_or_else(|| {
+            let fields: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
             Error::Version(format!(
-                "backup {name} has an unsupported format. This version reads formats 1, 2 and {FORMAT}. Use the \
-                 version that created the backup"
+                "backup {name} has an unsupported format ({}). This version reads formats 1, 2 and {FORMAT}. Use the \
+                 version that created the backup",
+                fields["format"]
             ))
         })
     }
