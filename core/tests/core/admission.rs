@@ -482,7 +482,23 @@ fn full_write_queue_causes_few_retries_across_channels() {
 }
 
 #[test]
-fn sends_behind_a_full_activation_queue_wait_with_few_retries() {
+fn sends_behind_a_full_activation_queue_are_not_retried_under_overload() {
+    let mut config = ShardConfig { user_limits: UNLIMITED, activations_max: 1, slots: 1, ..config(16) };
+    config.timeouts.activation_wait = Duration::from_secs(1);
+    let mut n = Node::new(config);
+    n.log_in(0, 1, "flood");
+    n.log_in(0, 2, "ann");
+    n.hold_writes = true;
+    (0..150).for_each(|i| api_send(&mut n, "flood", &format!("peer{i}"), vec![b'x'; 1 << 16], true));
+    n.send(2, "peer", "m", "x");
+    advance_tenths(&mut n, 11);
+    assert_eq!(reasons(&mut n, 2), [RATE_LIMIT]);
+    n.send_bytes(1, &send_frame("other", "", "x").repeat(20));
+    assert_eq!((reasons(&mut n, 1), n.counter("sends_retried")), (vec![RATE_LIMIT; 20], 0));
+}
+
+#[test]
+fn burst_waits_for_a_full_activation_queue() {
     let mut n = Node::new(ShardConfig { user_limits: UNLIMITED, activations_max: 1, slots: 1, ..config(16) });
     n.log_in(0, 1, "flood");
     n.hold_writes = true;

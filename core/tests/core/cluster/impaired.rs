@@ -84,7 +84,7 @@ fn withdrawn_node_closes_sockets_gradually_without_frames() {
     // The Flutter SDK 1.7.9 does not notice a close before the CONNACK.
     c.node(1).open(0, 42);
     c.node(1).send_bytes(42, &flutter_connect_frame("alice"));
-    assert_eq!(connack(c.node(1), 42), Some(ReasonCode::SYSTEM_ERROR));
+    assert_eq!(connack(c.node(1), 42), Some(wukong_proto::ReasonCode::SYSTEM_ERROR));
 }
 
 #[test]
