@@ -132,6 +132,11 @@ impl<'a> BackupWriter<'a> {
     ) -> Result<Self> {
         let write_lock = WriteLock::acquire(repository)?;
         let state = repository.files.list(STATE_DIR)?;
+        let newest = repository.backup_names()?.pop();
+        // A repository with an unsupported backup cannot be pruned.
+        if let Some(Err(Error::Version(reason))) = newest.as_ref().map(|name| repository.try_read_manifest(name)) {
+            return Err(Error::Version(format!("{reason}, or back up into a new repository")));
+        }
         check_encryption(repository, &state, recipients.is_some())?;
         if recipients.is_some() && !state.contains_key(ENCRYPTED_MARKER) {
             repository.files.put(&format!("{STATE_DIR}/{ENCRYPTED_MARKER}"), "age\n".into())?;
@@ -139,7 +144,7 @@ impl<'a> BackupWriter<'a> {
         let read_back = ReadBack::new(
             reuse,
             repository.with_listing(OBJECTS_DIR, |listing| listing.values().sum())?,
-            repository.backup_names()?.last().and_then(|name| backup_number(name)).map_or(1, |n| u64::from(n) + 1),
+            newest.as_deref().and_then(backup_number).map_or(1, |n| u64::from(n) + 1),
             state.keys().filter_map(|name| name.strip_prefix(RECHECK_PREFIX)).map(str::to_owned).collect(),
         );
         let latest_catalogs = repository.files.get(LATEST_PATH)?.and_then(|text| serde_json::from_slice(&text).ok());
