@@ -321,7 +321,7 @@ await test("a truncated list is continued at once", async (client) => {
   }));
   client.api.call = async (_, { version }) => ({
     data: entries.slice(Number(version)).slice(0, 10_000),
-    headers: new Headers(),
+    headers: new Headers(version === "0" ? { "X-WK-Truncated": "true" } : {}),
   });
   await client.syncConversations();
   assert.equal(client.conversations.length, entries.length);

@@ -4,8 +4,6 @@
 export const HISTORY_PAGE_SIZE = 30;
 /** Maximum number of history requests that close a gap. The cached messages before a larger gap are dropped. */
 export const GAP_PAGES_MAX = 3;
-/** After this many changed conversations, the client syncs again: the server does not mark a truncated response. */
-export const LIST_REPEAT_ENTRIES_MIN = 1000;
 /** Maximum number of cached messages per conversation, in addition to those that the user has scrolled through. */
 export const CACHED_MESSAGES_MAX = 1000;
 /** Maximum number of pending and failed messages per conversation. */

@@ -4,7 +4,6 @@ import type { Conversation as Entry } from "./api-types.js";
 import { type ClientApi, toMessage } from "./api.js";
 import { type Channel, Conversation, type Message, channelKey } from "./conversation.js";
 import { ChatError } from "./errors.js";
-import { LIST_REPEAT_ENTRIES_MIN } from "./limits.js";
 import { TaskQueue } from "./queue.js";
 import type { Sync } from "./sync.js";
 
@@ -60,7 +59,7 @@ export class ConversationList {
     for (const conversation of outdated) await this.sync.load(conversation);
     if (headers.has("X-WK-Partial"))
       throw new ChatError("unavailable", "Some conversations are unavailable. Try again.");
-    if (data.length >= LIST_REPEAT_ENTRIES_MIN && String(this.version) !== body.version) await this.readChanges();
+    if (headers.has("X-WK-Truncated") && String(this.version) !== body.version) await this.readChanges();
   }
 }
 

@@ -187,7 +187,7 @@ async fn check_access(api: &Api, mut request: Request, router: &mut Router) -> R
     if cross_origin_error.is_none() {
         response.headers_mut().extend(CORS_HEADERS);
         if has_origin {
-            let exposed = HeaderValue::from_static("X-WK-Content-Epoch, X-WK-Partial");
+            let exposed = HeaderValue::from_static("X-WK-Content-Epoch, X-WK-Partial, X-WK-Truncated");
             response.headers_mut().insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, exposed);
         }
     }

@@ -13,7 +13,10 @@ const HEADERS: [(HeaderName, &str); 5] = [
     (header::ACCESS_CONTROL_ALLOW_ORIGIN, "*"),
     (header::ACCESS_CONTROL_ALLOW_METHODS, "GET, POST"),
     (header::ACCESS_CONTROL_ALLOW_HEADERS, "Authorization, Content-Type, X-WK-Device-Flag"),
-    (header::ACCESS_CONTROL_EXPOSE_HEADERS, "X-WK-Content-Epoch, X-Restore-Epoch, X-WK-Partial, Retry-After"),
+    (
+        header::ACCESS_CONTROL_EXPOSE_HEADERS,
+        "X-WK-Content-Epoch, X-Restore-Epoch, X-WK-Partial, X-WK-Truncated, Retry-After",
+    ),
     (header::ACCESS_CONTROL_MAX_AGE, "7200"),
 ];
 

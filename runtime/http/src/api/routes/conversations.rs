@@ -55,6 +55,7 @@ async fn fetch_conversations(
     let (mut rows, reservation) = streaming::call_with_reservation(api, request).await?;
     let is_partial = rows.iter().any(|row| row.state == ConversationState::Unresolved);
     rows.retain(|row| row.state != ConversationState::Unresolved);
+    let is_truncated = rows.len() >= limits::CONVERSATIONS_MAX as usize;
     let channels = rows.iter().map(|row| ChannelKey { id: row.channel_id.clone(), kind: row.channel_type }).collect();
     let settings = settings_of(api, &uid, channels).await?;
     let peer_channel_id = has_peer_ids || api.settings.peer_channel_id;
@@ -71,6 +72,9 @@ async fn fetch_conversations(
     let mut response = streaming::json_list(&empty, items, reservation).into_response();
     if is_partial {
         response.headers_mut().insert("x-wk-partial", HeaderValue::from_static("true"));
+    }
+    if is_truncated {
+        response.headers_mut().insert("x-wk-truncated", HeaderValue::from_static("true"));
     }
     Ok(Json::from_response(response))
 }
