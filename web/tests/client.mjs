@@ -312,6 +312,18 @@ await test("a reconnect reads only the changed conversations", async (client) =>
   );
 });
 
+await test("only 100 conversations keep their history", async (client) => {
+  client.api.updates = async () => ({ reset_required: true, next_update_cursor: "1" });
+  client.api.reactions = async () => ({ latest_cursor: "1" });
+  client.api.history = async () => ({ messages: [], totals: [], hasOlder: false });
+  const chats = Array.from({ length: 102 }, (_, n) => client.conversation({ id: `peer${n}`, type: 1 }));
+  client.current = chats[0];
+  for (const chat of chats) await client.sync.load(chat);
+  await sleep(0);
+  const dropped = chats.filter(({ cursor }) => !cursor);
+  assert.deepEqual(dropped, chats.slice(1, 3));
+});
+
 await test("a truncated list is continued at once", async (client) => {
   const entries = Array.from({ length: 10_001 }, (_, n) => ({
     channel_id: `peer${n}`,

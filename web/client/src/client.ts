@@ -59,7 +59,11 @@ export class ChatClient {
     this.uid = uid;
     this.token = new Token(token, renewToken && (async () => this.renew(await requestToken(renewToken))));
     this.api = new ClientApi(apiUrl, uid, this.token, sdk.WKSDK.shared().config.deviceFlag);
-    this.sync = new Sync(this.api, () => this.onChange());
+    this.sync = new Sync(
+      this.api,
+      () => this.onChange(),
+      (each) => each === this.current || each.isFollowed,
+    );
     this.settings = new SettingsSync(this.api, () => this.onChange());
     this.list = new ConversationList(this.api, this.sync, uid);
     this.connection = new Connection(sdk, wsUrl, uid, {

@@ -156,6 +156,19 @@ export class Conversation implements Channel {
     return !existing;
   }
 
+  /** Keeps only what the list displays. The next load reads the history again. */
+  dropHistory() {
+    // `unread` counts the messages that the list entry does not cover yet.
+    const first = Math.min(this.lastSeq, this.entry?.last_msg_seq ?? Infinity);
+    this.messages = this.messages.filter(({ seq }) => !seq || seq >= first);
+    this.cursor = this.reactionCursor = "";
+    this.completeFromSeq = this.completeToSeq = 0;
+    this.hasOlder = this.isEndUnknown = false;
+    this.capacity = CACHED_MESSAGES_MAX;
+    this.reactions.clear();
+    this.readSeqs.clear();
+  }
+
   private dropOldest() {
     const seq = this.messages.shift()!.seq!;
     this.reactions.delete(seq);

@@ -6,6 +6,8 @@ export const HISTORY_PAGE_SIZE = 30;
 export const GAP_PAGES_MAX = 3;
 /** Maximum number of cached messages per conversation, in addition to those that the user has scrolled through. */
 export const CACHED_MESSAGES_MAX = 1000;
+/** Maximum number of conversations that cache their history. The others keep only their last and unsent messages. */
+export const CACHED_HISTORIES_MAX = 100;
 /** Maximum number of pending and failed messages per conversation. */
 export const UNSENT_MESSAGES_MAX = 200;
 /** Number of read positions or readers per request. This is the maximum of the client API. */

@@ -3,7 +3,7 @@
 import type { ClientApi } from "./api.js";
 import { type Conversation, type Message, newId } from "./conversation.js";
 import { errorCode } from "./errors.js";
-import { CACHED_MESSAGES_MAX, GAP_PAGES_MAX } from "./limits.js";
+import { CACHED_HISTORIES_MAX, CACHED_MESSAGES_MAX, GAP_PAGES_MAX } from "./limits.js";
 import { TaskQueue } from "./queue.js";
 
 export class Sync {
@@ -11,11 +11,14 @@ export class Sync {
   receiptsDisabled = false;
 
   private readonly queues = new Map<Conversation, TaskQueue>();
+  /** The conversations with a loaded history. The least recently synced comes first. */
+  private readonly loaded = new Set<Conversation>();
 
   /** `onChange` is called after each step that may have changed a conversation. */
   constructor(
     private readonly api: ClientApi,
     private readonly onChange: () => void,
+    private readonly isInUse: (conversation: Conversation) => boolean,
   ) {}
 
   /** Reads the changes of the cached messages, and the newest messages. */
@@ -193,6 +196,20 @@ export class Sync {
       conversation.displayedSeq = 0;
       conversation.hasOlder = false;
     });
+    this.loaded.delete(conversation);
+    if (conversation.cursor) this.loaded.add(conversation);
+    this.dropOldHistories();
     this.onChange();
+  }
+
+  private dropOldHistories() {
+    for (const oldest of this.loaded) {
+      if (this.loaded.size <= CACHED_HISTORIES_MAX) return;
+      if (this.isInUse(oldest)) continue;
+      this.loaded.delete(oldest);
+      this.enqueue(oldest, "drop", async () => {
+        if (!this.isInUse(oldest)) oldest.dropHistory();
+      });
+    }
   }
 }
