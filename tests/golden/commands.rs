@@ -51,7 +51,7 @@ fn command(s: &Sampler<'_>) -> Command {
             by_backend, hooks: build!(s, UpdateHookParams { receivers, now_ms }),
         })) },
         Delete { 0: Box::new(build!(s, DeleteCommand {
-            generation, deletions: deletions(s), reported_ids, queued_ids,
+            generation, deletions: deletions(s), reported_ids, queued_ids, senders,
         })) },
         React { 0: Box::new(build!(s, SetReaction { channel, generation, seq, uid, emoji, now_ms })) },
         Sweep { 0: Box::new(build!(s, SweepRows {

@@ -206,6 +206,7 @@ fn add_meta_rows(suite: &mut Suite) {
         "setting-version": keys::setting_version(SLOT, "group") => build!(s, Counter { value });
         "setting": keys::setting(SLOT, "group", b"key") => SettingRow(s.value());
         "message-update": keys::message_update(SLOT, 6, 7) => s.value::<UpdateRow>();
+        "deleted-sender": keys::deleted_sender(SLOT, 6, "u") => build!(s, Counter { value });
         "updated-to": keys::updated_to(SLOT, 6) => build!(s, Counter { value });
         "recent-deletions": keys::recent_deletions(SLOT, 6) => s.value::<RecentDeletions>();
         "log-feed": keys::log_feed(SLOT, 6, 7) => s.value::<FeedHead>();

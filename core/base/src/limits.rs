@@ -186,7 +186,7 @@ pub const LEASE_RENEW_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Maximum number of messages that one deletion step examines. The same limit applies to the rows that the step reads
 /// in one page.
-pub const DELETE_PAGE: usize = 1_024;
+pub const DELETE_PAGE: usize = 1_000;
 /// Maximum number of deleted seq ranges in one log, not counting a range at the start of the log. Above it, a deletion
 /// is rejected.
 ///
@@ -326,7 +326,7 @@ const _: () = {
     assert!(IDLE_TIMEOUT.as_secs() >= 150, "the idle timeout must exceed the slowest client ping interval (120 s)");
     assert!(CALL_TIMEOUT.as_secs() >= SEND_TIMEOUT.as_secs());
     assert!(LOAD_KEYS_MAX >= READ_SET_MAX);
-    assert!(3 * DELETE_PAGE <= READ_SET_MAX);
+    assert!(4 * DELETE_PAGE + 4 <= READ_SET_MAX);
     // The stored id of a person channel (a one-to-one chat) consists of two uids and an `@`.
     assert!(2 * UID_MAX < CHANNEL_ID_MAX);
 };

@@ -103,6 +103,15 @@ fn is_older_than(ctx: &Ctx, record: &Record, age_ms: u64) -> bool {
     age_ms > 0 && ctx.age_clock().is_older_than(record, age_ms)
 }
 
+/// Returns the highest seq of each sender of `records`. Omits the deleted prefix, which follows no unread message.
+fn last_seqs_above(prefix_end: u64, records: &[&Record]) -> Vec<(Text, u64)> {
+    let needed = records.iter().filter(|record| record.seq > prefix_end && !record.is_tombstone());
+    let mut senders = Vec::from_iter(needed.map(|record| (record.from_uid.detached(), record.seq)));
+    senders.sort_unstable_by(|a, b| b.cmp(a));
+    senders.dedup_by(|a, b| a.0 == b.0);
+    senders
+}
+
 fn check_deleted(outcome: &Outcome) -> Result<(), Refusal> {
     if matches!(outcome, Outcome::Refused(_)) { Err(TOO_MANY_DELETED_RANGES) } else { check_outcome(outcome) }
 }
@@ -345,7 +354,8 @@ impl DeleteMessagesCall {
         let queued_ids = selected.iter().filter(may_be_queued).map(|record| record.message_id).collect();
         let report = if self.is_by_rule() { DeletionReport::default() } else { DeletionReport::new(selected) };
         let generation = self.deletion.progress.generation;
-        let command = DeleteCommand { generation, deletions, reported_ids: report.ids.clone(), queued_ids };
+        let senders = last_seqs_above(self.existing.seqs.union(&deletions.seqs).prefix_end(), selected);
+        let command = DeleteCommand { generation, deletions, reported_ids: report.ids.clone(), queued_ids, senders };
         env.propose(self.slot, Command::Delete(Box::new(command)))?.unchecked().then(move |env, outcome| {
             check_deleted(&outcome)?;
             report.send_hints(env, &self.deletion.channel);

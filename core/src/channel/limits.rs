@@ -158,7 +158,7 @@ pub const DIRTY_ACTIVATION_INTERVAL: Duration = Duration::from_millis(20);
 pub const PEER_UP_PAGE_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum number of channels that are examined to fill one batch of `PEER_UP_PAGE` channels.
 pub const PEER_UP_SCAN_MAX: usize = 4_096;
-/// Maximum size in bytes of the epoch markers, and of the sender rows, that bulk sync reads for one part of a log.
+/// Maximum size in bytes of the epoch markers that bulk sync reads for one part of a log.
 pub const SYNC_INDEX_PAGE_BYTES: u32 = 32 * KIB as u32;
 /// Maximum number of logs whose messages, or whose deleted seqs, bulk sync reads in one load. One message takes up to
 /// 1 MiB, and the deleted seqs of one log take up to 300 KiB.

@@ -9,7 +9,6 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::{ChannelKey, Epoch, Position};
 use wukong_base::replica::Replica;
-use wukong_proto::Text;
 
 /// The estimated encoded size in bytes of a list element, without its strings and rows.
 const ELEMENT_BYTES: usize = 16;
@@ -38,15 +37,6 @@ pub struct HeadSummary {
     pub status: HeadStatus,
 }
 
-/// The position in a paged copy of a log's sender rows, which hold the last seq of each sender.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SenderCursor {
-    /// The last seq of the source log. If that log has grown, the copy of the sender rows starts again.
-    pub last_seq: u64,
-    /// The uid of the last copied row.
-    pub after: Text,
-}
-
 /// The position from which a log must be copied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyCursor {
@@ -56,8 +46,6 @@ pub struct CopyCursor {
     pub generation: u64,
     /// The end of the target's log. Zero if the target has no log.
     pub prev: Position,
-    /// The progress of the sender rows, or `None` if their copy has not started.
-    pub senders: Option<SenderCursor>,
 }
 
 /// A committed section of one channel's log.
@@ -75,10 +63,6 @@ pub struct LogPart {
     pub markers: Vec<(Epoch, u64)>,
     /// The log rows in ascending order, each with its seq. A seq without a row belongs to a pruned message.
     pub rows: Vec<(u64, Bytes)>,
-    /// Sender rows as (uid, seq). They are needed only for pruned messages, from which the target cannot derive them.
-    pub senders: Vec<(Text, u64)>,
-    /// The position of the next page of sender rows, or `None` if this part does not need one.
-    pub next_senders: Option<SenderCursor>,
     /// Whether the part reaches the end of the source log.
     pub is_last: bool,
 }
@@ -97,7 +81,6 @@ impl LogPart {
             channel: self.channel.clone(),
             generation: self.generation,
             prev: self.end(),
-            senders: self.next_senders.clone(),
         })
     }
 
@@ -105,9 +88,8 @@ impl LogPart {
     #[must_use]
     pub fn size(&self) -> usize {
         let rows: usize = self.rows.iter().map(|(_, row)| row.len()).sum();
-        let uids: usize = self.senders.iter().map(|(uid, _)| uid.len()).sum();
-        let elements = 2 + self.markers.len() + self.rows.len() + self.senders.len();
-        self.channel.id.len() + rows + uids + ELEMENT_BYTES * elements
+        let elements = 2 + self.markers.len() + self.rows.len();
+        self.channel.id.len() + rows + ELEMENT_BYTES * elements
     }
 
     /// Returns whether the markers and rows are in order and within the section.
@@ -144,8 +126,6 @@ pub enum VerifySection {
     Tables,
     /// The epoch markers of the channel logs.
     EpochMarkers,
-    /// The sender rows, which are the only index rows that cannot be derived from the messages.
-    Senders,
 }
 
 /// The position of a verification, which reads all rows of a slot before one of its replicas is given up.
@@ -357,8 +337,6 @@ mod tests {
             last_seq: 6,
             markers: vec![(Epoch(3), 4), (Epoch(5), 6)],
             rows: vec![(4, Bytes::new()), (6, Bytes::new())],
-            senders: Vec::new(),
-            next_senders: None,
             is_last: true,
         };
         let decode = |part: LogPart| SyncMsg::decode(&SyncMsg::Request(1, SyncRequest::Write(vec![part])).encode());

@@ -183,8 +183,6 @@ fn sync_msg() -> impl Strategy<Value = SyncMsg> {
             last_seq: index + 2,
             markers: vec![(Epoch(2), index)],
             rows: vec![(index + 1, row.into())],
-            senders: vec![(Text::from("alice"), index + 2)],
-            next_senders: None,
             is_last: true,
         });
     let request = prop_oneof![

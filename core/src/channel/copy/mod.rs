@@ -79,9 +79,9 @@ pub(crate) const fn head_status(head: &ChannelHead, is_dirty: bool) -> HeadStatu
     if is_dirty || head.distributed < head.end.index { HeadStatus::Dirty } else { HeadStatus::Quiesced }
 }
 
-/// Returns whether the target needs its deleted seqs to check or write `part`.
-fn needs_deletions(part: &LogPart) -> bool {
-    !part.senders.is_empty() || part.prev.index + part.rows.len() as u64 != part.last_seq
+/// Returns whether the target needs its deleted seqs to check `part`.
+const fn needs_deletions(part: &LogPart) -> bool {
+    part.prev.index + part.rows.len() as u64 != part.last_seq
 }
 
 const fn get(family: Family, key: Bytes) -> Query {

@@ -10,20 +10,19 @@ use crate::channel::log::{LogId, SeqRange};
 use crate::ctx::Ctx;
 use crate::error::StoreFault;
 use crate::ids::{Epoch, Position, SlotId};
-use crate::link::bulk_sync::{CopyCursor, CopyError, HeadStatus, LogPart, SenderCursor};
+use crate::link::bulk_sync::{CopyCursor, CopyError, HeadStatus, LogPart};
 use crate::raft::Log;
-use crate::store::rows::{ChannelHead, CorruptRow, Counter, EpochMarkerRow, GenerationRow, RowFormat};
+use crate::store::rows::{ChannelHead, CorruptRow, EpochMarkerRow, GenerationRow, RowFormat};
 use crate::store::{Family, Query, QueryResult, Record, keys};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use wukong_proto::Text;
 
 /// A log that the first load has found.
 #[derive(Clone, Debug)]
 struct SourceLog {
     head: ChannelHead,
-    /// Whether messages may have been pruned. The sender rows must then be copied too.
+    /// Whether messages may have been pruned.
     has_deletions: bool,
     /// The last seq to read. It is lowered to find the readable rows before a corrupt one.
     read_to: u64,
@@ -93,8 +92,7 @@ impl ChunkReader {
                 let own_results: [_; 4] = core::array::from_fn(|_| results.next());
                 loaded = cfg!(debug_assertions).then(|| own_results.clone());
                 is_corrupt = own_results[3] == Some(QueryResult::Unreadable(StoreFault::Corrupt));
-                let senders = if log.has_deletions { results.next() } else { None };
-                log.build_part(cursor.clone(), own_results, senders).unwrap_or(Err(CopyError::Retry))
+                log.build_part(cursor.clone(), own_results).unwrap_or(Err(CopyError::Retry))
             });
             if let (Ok(part), Some(loaded)) = (&part, loaded) {
                 super::safety::check_source(part, loaded);
@@ -146,8 +144,8 @@ fn decode_page<T>(
 }
 
 impl SourceLog {
-    /// Adds the queries for the head row, the dirty row, the epoch markers, the log rows and, if the log has deletions,
-    /// the sender rows. The chunk is shared by `log_count` logs.
+    /// Adds the queries for the head row, the dirty row, the epoch markers and the log rows. The chunk is shared by
+    /// `log_count` logs.
     fn add_queries(&self, ctx: &Ctx, slot: SlotId, cursor: &CopyCursor, log_count: usize, queries: &mut Vec<Query>) {
         let (channel_no, last_seq, rows_max) = (self.head.channel_no, self.head.end.index, ctx.config.page_sizes.log);
         let page =
@@ -161,13 +159,6 @@ impl SourceLog {
             page(Family::EpochMarkers, marker_key(cursor.prev.epoch), marker_key(Epoch(u64::MAX)), rows_max + 1),
             LogId { slot, channel_no }.scan(seqs, rows_max, ctx.config.page_sizes.sync_bytes as usize / log_count),
         ]);
-        if self.has_deletions {
-            let (first, to) = keys::index_range(slot, keys::table::SENDER, channel_no);
-            let senders = cursor.senders.as_ref().filter(|senders| senders.last_seq == last_seq);
-            let from = senders.map_or(first, |senders| keys::after(&keys::sender(slot, channel_no, &senders.after)));
-            // The target looks up all sender rows of a chunk in one load.
-            queries.push(page(Family::Index, from, to, rows_max.min((limits::LOAD_KEYS_MAX / log_count) as u32)));
-        }
     }
 
     /// Builds the part that follows `cursor` from the results of [`Self::add_queries`].
@@ -175,7 +166,6 @@ impl SourceLog {
         &self,
         cursor: CopyCursor,
         [head, dirty, markers, rows]: [Option<QueryResult>; 4],
-        senders_page: Option<QueryResult>,
     ) -> Result<Result<LogPart, CopyError>, CorruptRow> {
         let head = QueryResult::decode_row::<ChannelHead>(head)?.ok_or(CorruptRow)?;
         let is_dirty = dirty.ok_or(CorruptRow)?.into_row().map_err(|_| CorruptRow)?.is_some();
@@ -184,7 +174,7 @@ impl SourceLog {
             Some((Epoch(keys::parse_log_seq(&key)?), EpochMarkerRow::decode(&row).ok()?.at))
         })?;
         let (rows, more_rows) = decode_page(rows, |key, row| Some((keys::parse_log_seq(&key)?, row)))?;
-        let CopyCursor { channel, generation, prev, .. } = cursor;
+        let CopyCursor { channel, generation, prev } = cursor;
         let log = Log::recover(Position::default(), markers, head.end.index);
         if head != self.head || head_status(&head, is_dirty) != HeadStatus::Quiesced || !log.contains(prev) {
             return Ok(Err(CopyError::NeedsRaft));
@@ -192,33 +182,12 @@ impl SourceLog {
         let markers_end = log.markers().last().filter(|_| more_markers).map_or(head.end.index, |(_, at)| *at);
         let last_seq = rows.last().filter(|_| more_rows).map_or(self.read_to, |(seq, _)| *seq).min(markers_end);
         let markers = log.markers_after(prev.epoch).collect();
-        let (senders, next_senders, is_last) = (Vec::new(), None, false);
-        let mut part = LogPart { channel, generation, prev, last_seq, markers, rows, senders, next_senders, is_last };
-        if self.has_deletions && prev.index < last_seq && last_seq == head.end.index {
-            add_senders(&mut part, senders_page)?;
-        }
-        let last_seq = part.last_seq;
+        let mut part = LogPart { channel, generation, prev, last_seq, markers, rows, is_last: false };
         part.markers.retain(|(_, at)| *at <= last_seq);
         part.rows.retain(|(seq, _)| *seq <= last_seq);
         part.is_last = part.end() == head.end;
         let has_gaps = prev.index + part.rows.len() as u64 != last_seq;
-        let is_stuck = !part.is_last && part.end() <= prev && part.next_senders.is_none();
+        let is_stuck = !part.is_last && part.end() <= prev;
         Ok(if (has_gaps && !self.has_deletions) || is_stuck { Err(CopyError::Retry) } else { Ok(part) })
     }
-}
-
-/// Adds a page of sender rows to `part`, which reaches the last seq of the source log.
-///
-/// If more pages follow, the part ends one seq earlier. The logs then differ until the last page is written, so a copy
-/// that is interrupted is always resumed.
-fn add_senders(part: &mut LogPart, page: Option<QueryResult>) -> Result<(), CorruptRow> {
-    let decode =
-        |key: Bytes, row: Bytes| Some((keys::table::sender::parse(&key)?.1, Counter::decode(&row).ok()?.value));
-    let (senders, more): (Vec<(Text, u64)>, bool) = decode_page(page, decode)?;
-    if let Some((uid, _)) = senders.last().filter(|_| more) {
-        part.next_senders = Some(SenderCursor { last_seq: part.last_seq, after: uid.clone() });
-        part.last_seq -= 1;
-    }
-    part.senders = senders;
-    Ok(())
 }

@@ -29,8 +29,6 @@ pub(crate) struct ChunkWriter {
     slot: SlotId,
     /// The parts whose channels this writer has locked, each with its position in the chunk.
     parts: Vec<(usize, LogPart)>,
-    /// The target's state for each element of `parts`. Empty until the first load has completed.
-    targets: Vec<Result<TargetLog, CopyError>>,
     /// The result for each part of the chunk. A part counts as failed until it is written.
     results: Vec<Result<(), CopyError>>,
 }
@@ -70,28 +68,6 @@ impl TargetLog {
         Ok(Self { head, deleted: deletions.map(|row| row.seqs).unwrap_or_default() })
     }
 
-    /// Returns the sender rows of `part` whose messages are deleted. The target derives all others from the messages.
-    fn deleted_senders<'a>(&self, part: &'a LogPart) -> impl Iterator<Item = &'a (Text, u64)> {
-        part.senders.iter().filter(|(_, seq)| self.deleted.contains(*seq))
-    }
-
-    /// Consumes the results of the second load, and returns the [`Self::deleted_senders`] that are newer than the
-    /// target's own rows. The source's row is older if the source never received the sender's last message.
-    fn newer_senders<'a>(
-        &self,
-        part: &'a LogPart,
-        results: &mut impl Iterator<Item = QueryResult>,
-    ) -> Result<Vec<&'a (Text, u64)>, CopyError> {
-        let (mut newer, mut is_readable) = (Vec::new(), true);
-        for sender in self.deleted_senders(part) {
-            let stored =
-                if self.head.is_some() { QueryResult::decode_row::<Counter>(results.next()) } else { Ok(None) };
-            is_readable &= stored.is_ok();
-            newer.extend(stored.is_ok_and(|row| row.is_none_or(|row| row.value < sender.1)).then_some(sender));
-        }
-        if is_readable { Ok(newer) } else { Err(CopyError::Retry) }
-    }
-
     /// Decodes the rows of `part`. Fails if a row is corrupt, or if a seq has no row and is not known to be deleted.
     fn decode_rows(&self, part: &LogPart) -> Result<Vec<Record>, CopyError> {
         let log = Log::recover(part.prev, part.markers.clone(), part.last_seq);
@@ -108,30 +84,9 @@ impl TargetLog {
     }
 }
 
-impl ChunkWriter {
-    /// Handles the results of the first load. Returns the queries of the second load, which may be none. They read the
-    /// sender rows that the chunk may replace.
-    pub fn on_heads_loaded(&mut self, results: Vec<QueryResult>) -> Vec<Query> {
-        let (mut results, mut queries) = (results.into_iter(), Vec::new());
-        for (_, part) in &self.parts {
-            let target = TargetLog::load(part, &mut results);
-            if let Ok(target @ TargetLog { head: Some(head), .. }) = &target {
-                let keys = target.deleted_senders(part).map(|(uid, _)| keys::sender(self.slot, head.channel_no, uid));
-                queries.extend(keys.map(|key| get(Family::Index, key)));
-            }
-            self.targets.push(target);
-        }
-        // A load that has only index queries may miss the writes in flight, so add a query for another family.
-        if !queries.is_empty() {
-            queries.push(get(Family::Raft, keys::singleton(self.slot, keys::table::NEXT_CHANNEL_NO)));
-        }
-        queries
-    }
-}
-
 impl Channels {
     /// Starts writing a chunk: evicts its idle channels and locks them against activation. Returns the writer and the
-    /// queries of the first load, whose results [`ChunkWriter::on_heads_loaded`] needs.
+    /// queries of the load whose results [`Self::write_copy`] needs.
     pub(crate) fn start_copy(
         &mut self,
         ctx: &mut Router,
@@ -140,8 +95,7 @@ impl Channels {
         chunk: Vec<LogPart>,
     ) -> (ChunkWriter, Vec<Query>) {
         let results = alloc::vec![Err(CopyError::Retry); chunk.len()];
-        let (mut writer, mut queries) =
-            (ChunkWriter { slot, parts: Vec::new(), targets: Vec::new(), results }, Vec::new());
+        let (mut writer, mut queries) = (ChunkWriter { slot, parts: Vec::new(), results }, Vec::new());
         let mut parts_with_deletions = 0;
         for (at, part) in chunk.into_iter().enumerate() {
             // A correct source ends its chunk at this limit.
@@ -168,8 +122,7 @@ impl Channels {
         (writer, queries)
     }
 
-    /// Adds the parts that continue their stored logs to the write batch. `results` are those of the second load.
-    /// Returns whether there was such a part.
+    /// Adds the parts that continue their stored logs to the write batch. Returns whether there was such a part.
     pub(crate) fn write_copy(
         &mut self,
         ctx: &mut Ctx,
@@ -178,9 +131,8 @@ impl Channels {
         results: Vec<QueryResult>,
     ) -> bool {
         let (slot, mut results, mut scratch) = (writer.slot, results.into_iter(), BytesMut::new());
-        for ((at, part), target) in writer.parts.iter().zip(core::mem::take(&mut writer.targets)) {
-            writer.results[*at] = target.and_then(|target| {
-                let senders = target.newer_senders(part, &mut results)?;
+        for (at, part) in &writer.parts {
+            writer.results[*at] = TargetLog::load(part, &mut results).and_then(|target| {
                 // An activation has started since the channel was locked, and may have read the old head row.
                 if self.by_key.contains_key(&part.channel) {
                     return Err(CopyError::NeedsRaft);
@@ -195,7 +147,7 @@ impl Channels {
                     ChannelHead { channel_no, generation: part.generation, ..ChannelHead::default() }
                 });
                 self.write_messages(ctx, &mut scratch, slot, &mut head, part, &records);
-                write_senders(ctx, LogId { slot, channel_no: head.channel_no }, &records, senders);
+                write_senders(ctx, LogId { slot, channel_no: head.channel_no }, &records);
                 write_head(ctx, slot, head, part);
                 Ok(())
             });
@@ -256,14 +208,11 @@ impl Channels {
     }
 }
 
-/// Writes the last seq of each sender, which comes from `records` or from the `copied` sender rows.
-fn write_senders(ctx: &mut Ctx, log: LogId, records: &[Record], copied: Vec<&(Text, u64)>) {
-    let derived = records.iter().filter(|record| !record.is_tombstone()).map(|record| (&record.from_uid, record.seq));
-    let copied = copied.into_iter().map(|(uid, seq)| (uid, *seq));
+/// Writes the last seq of each sender of `records`, which are in ascending order.
+fn write_senders(ctx: &mut Ctx, log: LogId, records: &[Record]) {
     let mut last_seqs: BTreeMap<&Text, u64> = BTreeMap::new();
-    for (uid, seq) in derived.chain(copied) {
-        let last_seq = last_seqs.entry(uid).or_default();
-        *last_seq = seq.max(*last_seq);
+    for record in records.iter().filter(|record| !record.is_tombstone()) {
+        last_seqs.insert(&record.from_uid, record.seq);
     }
     for (uid, value) in last_seqs {
         let key = keys::sender(log.slot, log.channel_no, uid);

@@ -214,8 +214,7 @@ impl PruneJob {
 
     /// Deletes the log row of a message and its index rows. `dedup` is the loaded dedup row for the message's key.
     ///
-    /// The sender row (the seq of the sender's last message) is kept, because it also shows how far the sender has
-    /// read.
+    /// The sender row (the seq of the sender's last message) is kept, because the sender may have earlier messages.
     fn delete_message(&self, ctx: &mut Ctx, record: &Record, dedup: QueryResult) {
         let (slot, key) = (self.id.0, self.dedup_key(record));
         // After the leader has pruned this message, it treats a resend as a new message with the same dedup key. If

@@ -306,9 +306,9 @@ impl Channels {
             return refuse(ctx, &job, Refusal::Busy);
         }
         let result = match selection {
-            // A Raft snapshot of the slot may be replacing the update rows.
+            // A Raft snapshot of the slot may be replacing the loaded rows.
             _ if updates.has_started && !slots.leads(log.id.slot) => Err(Refusal::Busy),
-            Selection::Range(range) if range.may_read_updates() && !slots.leads(log.id.slot) => Err(Refusal::Busy),
+            Selection::Range(range) if range.may_read_tables(log) && !slots.leads(log.id.slot) => Err(Refusal::Busy),
             _ if updates.has_started => updates.on_loaded(response, results).map_err(|_| CORRUPT),
             Selection::Range(range) if range.has_timed_out(ctx) => Err(Refusal::Timeout),
             Selection::Range(range) => range.on_loaded(ctx, &job, log, response, results).map_err(|_| CORRUPT),

@@ -69,8 +69,11 @@ pub(super) struct RangeRead {
     /// Remaining size budget of the response.
     bytes_left: usize,
     sender_row: SenderRow,
+    generation: u64,
     /// The highest seq among the viewer's own messages read so far, or 0.
     own_seen_seq: u64,
+    /// The highest seq among the viewer's deleted messages, or 0.
+    own_deleted_seq: u64,
     /// No message above this seq is hidden from the viewer for any other reason than deletion or expiry.
     restricted_to: u64,
     /// No message above this seq has an expiry time.
@@ -140,7 +143,9 @@ impl RangeRead {
                 ReadKind::Newest { read_to, .. } if last_seq > read_to => SenderRow::IfMessagesAreMissing,
                 _ => SenderRow::Unneeded,
             },
+            generation: head.generation,
             own_seen_seq: 0,
+            own_deleted_seq: 0,
             restricted_to: if job.is_outsider() { last_seq } else { audience_to },
             expiring_to: head.expiring_to,
             uncounted,
@@ -157,9 +162,14 @@ impl RangeRead {
         self.sender_row != SenderRow::Unneeded
     }
 
-    /// Returns whether the current load may include rows of the slot's table of updates.
-    pub fn may_read_updates(&self) -> bool {
-        self.phase == RangePhase::Counting && self.uncounted.has_unlisted_recalls()
+    /// Returns whether the current load may include rows of the slot's tables.
+    pub fn may_read_tables(&self, log: &LogReader) -> bool {
+        self.loads_deleted_sender(log) || (self.phase == RangePhase::Counting && self.uncounted.has_unlisted_recalls())
+    }
+
+    /// The sender row lacks the messages that were pruned before this replica got them, so the slot records those.
+    fn loads_deleted_sender(&self, log: &LogReader) -> bool {
+        self.sender_row == SenderRow::InNextLoad && log.deleted.last() > log.deleted.prefix_end()
     }
 
     pub fn has_timed_out(&self, ctx: &Ctx) -> bool {
@@ -212,6 +222,10 @@ impl RangeRead {
         if self.sender_row == SenderRow::InNextLoad {
             let key = keys::sender(log.id.slot, log.id.channel_no, &job.viewer);
             queries.push(Query::Get { family: Family::Index, key });
+        }
+        if self.loads_deleted_sender(log) {
+            let key = keys::deleted_sender(log.id.slot, self.generation, &job.viewer);
+            queries.push(Query::Get { family: Family::Meta, key });
         }
         queries
     }
@@ -281,6 +295,7 @@ impl RangeRead {
         if response.own_last > response.last && self.own_seen_seq > 0 {
             response.own_last = self.own_seen_seq;
         }
+        response.own_last = response.own_last.max(self.own_deleted_seq);
         let read_to = match job.kind {
             ReadKind::Newest { read_to, marked_seq, .. } if response.own_last <= marked_seq => read_to,
             ReadKind::Newest { read_to, .. } => read_to.max(response.own_last),
@@ -305,6 +320,10 @@ impl RangeRead {
         response: &mut ReadResponse,
         mut results: Vec<QueryResult>,
     ) -> Result<(), CorruptRow> {
+        if self.loads_deleted_sender(log) {
+            let row = QueryResult::decode_row::<Counter>(results.pop())?;
+            self.own_deleted_seq = row.map_or(0, |counter| counter.value.min(log.last_seq));
+        }
         if self.sender_row == SenderRow::InNextLoad {
             self.sender_row = SenderRow::Unneeded;
             let stored = QueryResult::decode_row::<Counter>(results.pop())?.map_or(0, |counter| counter.value);

@@ -47,8 +47,6 @@ enum JobStage {
     SourceLogs(ChunkReader),
     /// The load of the logs that a chunk continues.
     TargetHeads(ChunkWriter),
-    /// The load of the sender rows that a chunk may replace.
-    TargetSenders(ChunkWriter),
     /// The write of a chunk.
     TargetSync(ChunkWriter),
     /// A load of a verification.
@@ -193,11 +191,7 @@ fn advance(env: &mut SyncEnv, slot: SlotId, stage: JobStage, results: Option<Vec
         JobAction::Load(JobStage::GenerationRows(page), queries)
     };
     match (stage, results) {
-        (JobStage::TargetHeads(mut writer), Some(results)) => {
-            let queries = writer.on_heads_loaded(results);
-            JobAction::Load(JobStage::TargetSenders(writer), queries)
-        }
-        (JobStage::TargetSenders(mut writer), Some(results))
+        (JobStage::TargetHeads(mut writer), Some(results))
             if has_space_for_copy(env, slot)
                 && !env.ctx.is_write_queue_full()
                 && !env.ctx.instruments.inject(Site::ChunkRejected, slot) =>
@@ -214,7 +208,7 @@ fn advance(env: &mut SyncEnv, slot: SlotId, stage: JobStage, results: Option<Vec
         (JobStage::TargetSync(writer), _) => {
             JobAction::Respond(SyncResponse::Written(env.channels.finish_copy(env.ctx, env.slots, writer)))
         }
-        (JobStage::TargetHeads(writer) | JobStage::TargetSenders(writer), _) => {
+        (JobStage::TargetHeads(writer), _) => {
             env.channels.finish_copy(env.ctx, env.slots, writer);
             JobAction::Respond(SyncResponse::Unavailable)
         }

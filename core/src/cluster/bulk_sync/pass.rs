@@ -418,7 +418,7 @@ impl Pass {
         self.work.has_difference |= leader_end.index != member_end.index;
         let target = if leader_end < member_end { Side::Leader } else { Side::Member };
         let prev = leader_end.min(member_end);
-        self.copies[target as usize].push_back(CopyCursor { channel, generation, prev, senders: None });
+        self.copies[target as usize].push_back(CopyCursor { channel, generation, prev });
     }
 
     /// Returns the request that writes a chunk at `target`, unless the source could read none of its parts.

@@ -64,9 +64,8 @@ impl SlotScope {
 
     /// Returns whether `part` starts at `cursor` and advances the copy.
     pub fn is_valid_part(self, cursor: &CopyCursor, part: &LogPart) -> bool {
-        let has_more_senders = part.next_senders.is_some() && part.next_senders != cursor.senders;
         (&part.channel, part.generation, part.prev) == (&cursor.channel, cursor.generation, cursor.prev)
-            && (part.is_last || part.end() > part.prev || has_more_senders)
+            && (part.is_last || part.end() > part.prev)
             && self.accepts(part)
     }
 }
@@ -110,7 +109,7 @@ mod tests {
 
     #[test]
     fn part_must_continue_its_cursor_in_a_known_epoch() {
-        let cursor = CopyCursor { channel: key("a"), generation: 1, prev: Position::default(), senders: None };
+        let cursor = CopyCursor { channel: key("a"), generation: 1, prev: Position::default() };
         let part = LogPart {
             channel: key("a"),
             generation: 1,
@@ -118,8 +117,6 @@ mod tests {
             last_seq: 0,
             markers: vec![(Epoch(3), 0)],
             rows: Vec::new(),
-            senders: Vec::new(),
-            next_senders: None,
             is_last: false,
         };
         assert!(SCOPE.is_valid_part(&cursor, &part));

@@ -42,9 +42,6 @@ fn section_range(slot: SlotId, section: VerifySection) -> (Family, Bytes, Bytes)
         VerifySection::Indexes => whole(Family::Index),
         VerifySection::Tables => whole(Family::Meta),
         VerifySection::EpochMarkers => whole(Family::EpochMarkers),
-        VerifySection::Senders => {
-            (Family::Index, keys::singleton(slot, keys::table::SENDER), keys::table_end(slot, keys::table::SENDER))
-        }
     }
 }
 
@@ -54,8 +51,7 @@ const fn cursor_after(section: VerifySection) -> VerifyCursor {
         VerifySection::RaftState => VerifySection::Indexes,
         VerifySection::Indexes => VerifySection::Tables,
         VerifySection::Tables => VerifySection::EpochMarkers,
-        VerifySection::EpochMarkers => VerifySection::Senders,
-        VerifySection::Senders => return VerifyCursor::Logs { from: None, seqs: None },
+        VerifySection::EpochMarkers => return VerifyCursor::Logs { from: None, seqs: None },
     };
     VerifyCursor::Section { section, before: None }
 }

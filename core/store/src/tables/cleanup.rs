@@ -149,6 +149,7 @@ mod tests {
 
     #[test]
     fn largest_deletion_fits_in_a_command() {
+        // Each message can also need the row of its sender.
         assert!(message_tables(true).count() < READ_SET_MAX / DELETE_PAGE, "further tables must be swept");
     }
 }

@@ -312,6 +312,10 @@ tables! {
             .feed(|row| &mut row.position)
             .counted(|_, _| &[Tally::ReadState])
             .loss("Conversations may no longer be muted or pinned");
+        /// The highest deleted seq of each sender, which still counts as read. A deleted prefix of a log needs no rows.
+        DELETED_SENDER = 0x67, "senders of deleted messages",
+            deleted_sender(generation: Generation, uid: UidTail) -> Counter, owner: Member
+            .seqs(|row, clamp| clamp.seq(&mut row.value));
         /// The highest seq that each user has marked as read in each channel.
         RECEIPT = 0x68, "read receipts", receipt(channel: Channel, uid: UidTail) -> ReceiptRow, owner: Member
             .counted(|_, _| &[Tally::ReadState])

@@ -21,7 +21,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_base::error::ErrorCode;
 use wukong_base::ids::{ChannelKey, SlotId};
-use wukong_proto::ReasonCode;
+use wukong_proto::{ReasonCode, Text};
 
 /// Edits or recalls a committed message (type 120). The outcome is [`Outcome::Updated`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -155,9 +155,11 @@ pub struct DeleteCommand {
     pub reported_ids: Vec<(u64, i64)>,
     /// The ids of the messages that push queues or queues of RECV retries may still hold.
     pub queued_ids: Vec<i64>,
+    /// The uid and the highest deleted seq of each sender. A replica that never gets the messages cannot derive them.
+    pub senders: Vec<(Text, u64)>,
 }
 
-message!(DeleteCommand { 1 generation, 2 deletions, 3 reported_ids, 4 queued_ids });
+message!(DeleteCommand { 1 generation, 2 deletions, 3 reported_ids, 4 queued_ids, 5 senders });
 
 /// Returns the number of runs (ranges of consecutive deleted seqs) that count toward [`limits::DELETED_RANGES_MAX`].
 ///
@@ -178,6 +180,7 @@ impl SlotCommand for Box<DeleteCommand> {
             keys::log_feed(slot, generation, table::MESSAGE_UPDATE),
             keys::recent_deletions(slot, generation),
         ];
+        keys.extend(self.senders.iter().map(|(uid, _)| keys::deleted_sender(slot, generation, uid)));
         // Any message can receive its first event or edit until this command is applied, so the rows of every message
         // are looked up. A deletion step selects at most `DELETE_PAGE` messages.
         let seqs = self.deletions.seqs.runs().iter().cloned().flatten().take(limits::DELETE_PAGE);
@@ -187,7 +190,8 @@ impl SlotCommand for Box<DeleteCommand> {
 
     fn apply(&self, slot: SlotId, _: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
         let (Deletions { channel, seqs, non_expiring_to, .. }, generation) = (self.deletions.clone(), self.generation);
-        let [generation_row, deletions, head, recent, message_rows @ ..] = rows else { return Err(CorruptRow) };
+        let [generation_row, deletions, head, recent, rest @ ..] = rows else { return Err(CorruptRow) };
+        let (sender_rows, message_rows) = rest.split_at_checked(self.senders.len()).ok_or(CorruptRow)?;
         let is_current = |row: &GenerationRow| row.generation == generation && !row.deleted;
         let Some(generation_row) = decode(generation_row)?.filter(is_current) else {
             return Ok(ApplyResult::new(Outcome::Stale, Vec::new()));
@@ -203,7 +207,11 @@ impl SlotCommand for Box<DeleteCommand> {
         if limited_runs(&merged.seqs) > limits::DELETED_RANGES_MAX.max(limited_runs(&old.seqs)) {
             return Ok(ApplyResult::new(Outcome::Refused(ReasonCode::RATE_LIMIT), Vec::new()));
         }
-        let mut written = delete_existing(&self.read_keys(slot)[4..], message_rows);
+        let mut written = delete_existing(&self.read_keys(slot)[4 + sender_rows.len()..], message_rows);
+        for ((uid, seq), row) in self.senders.iter().zip(sender_rows) {
+            let value = decode::<Counter>(row)?.unwrap_or_default().value.max(*seq);
+            written.push(table::deleted_sender::put(slot, generation, uid, &Counter { value }));
+        }
         written.push(table::deletions::put(slot, generation, &merged));
         if !generation_row.has_deletions || generation_row.needs_sweep != needs_sweep {
             let generation_row = GenerationRow { has_deletions: true, needs_sweep, ..generation_row };

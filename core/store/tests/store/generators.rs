@@ -226,7 +226,8 @@ fn update_commands(p: &Parts) -> Vec<Command> {
     let deletions =
         Deletions { seqs: p.seqs.iter().copied().collect(), non_expiring_to: version, ..Deletions::empty(&p.channel) };
     let update = UpdateCommand { channel, generation, seq, now_ms, edit, ..UpdateCommand::default() };
-    let delete = DeleteCommand { generation, deletions, reported_ids: vec![(seq, 1)], queued_ids: vec![1] };
+    let senders = vec![("u".into(), seq)];
+    let delete = DeleteCommand { generation, deletions, reported_ids: vec![(seq, 1)], queued_ids: vec![1], senders };
     vec![Command::Update(Box::new(update)), Command::Delete(Box::new(delete))]
 }
 

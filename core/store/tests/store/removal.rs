@@ -52,7 +52,8 @@ fn add_and_remove(id: u8) -> [Command; 2] {
         table::LOG_CHANGE => {
             let recall = UpdateCommand { channel: group(), generation: 1, seq: 1, message_id: 5, ..Default::default() };
             let deletions = Deletions { seqs: std::iter::once(1_u64).collect(), ..Deletions::empty(&group()) };
-            let delete = DeleteCommand { generation: 1, deletions, reported_ids: Vec::new(), queued_ids: Vec::new() };
+            let (reported_ids, queued_ids, senders) = Default::default();
+            let delete = DeleteCommand { generation: 1, deletions, reported_ids, queued_ids, senders };
             [Command::Update(Box::new(recall)), Command::Delete(Box::new(delete))]
         }
         _ => panic!("add the commands of the table {id:#x}"),

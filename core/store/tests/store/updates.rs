@@ -23,7 +23,8 @@ fn channel() -> ChannelKey {
 
 fn deletion(seq: u64) -> Box<DeleteCommand> {
     let deletions = Deletions { seqs: SeqSet::from_iter([seq]), ..Deletions::empty(&channel()) };
-    Box::new(DeleteCommand { generation: GENERATION, deletions, reported_ids: vec![], queued_ids: vec![] })
+    let (reported_ids, queued_ids, senders) = Default::default();
+    Box::new(DeleteCommand { generation: GENERATION, deletions, reported_ids, queued_ids, senders })
 }
 
 /// The rows of a slot with one channel.

@@ -3,10 +3,11 @@
 
 use super::Cluster;
 use super::leases::{call_all, slot_leader, sum_counter, wait_until};
+use crate::receipts::row_count;
 use crate::support::SECOND;
 use std::time::Duration;
 use wukong_core::api::retention::{Deletion, Selection};
-use wukong_core::api::{ApiRequest, ApiResponse, SendRequest, TransferSlot};
+use wukong_core::api::{ApiRequest, ApiResponse, ConversationSync, SendRequest, TransferSlot};
 use wukong_core::channel::limits::{CHANNEL_BASE_BYTES, CHANNELS_MIN, SYNC_LOAD_LOGS_MAX};
 use wukong_core::config::ShardLimits;
 use wukong_core::ids::channel::compose;
@@ -87,9 +88,9 @@ fn set_sync_rate(c: &mut Cluster, sync_rate: u64) {
     });
 }
 
-/// Deletes the messages of `channel` up to seq `to`.
-fn delete_messages(c: &mut Cluster, channel: ChannelKey, to: u64) {
-    let mut deletion = Deletion::new(channel, Selection::Range { from: 1, to });
+/// Deletes the messages of `channel` in `from..=to`.
+fn delete_messages(c: &mut Cluster, channel: ChannelKey, from: u64, to: u64) {
+    let mut deletion = Deletion::new(channel, Selection::Range { from, to });
     while !deletion.is_done() {
         let Some(ApiResponse::Deletion(next)) = call_all(c, 0, vec![deletion.into()]).pop() else { panic!() };
         deletion = *next;
@@ -281,7 +282,7 @@ fn unreadable_channel_keeps_replica_out_of_sync_but_others_are_copied() {
 }
 
 #[test]
-fn pruned_messages_are_not_copied_but_their_sender_rows_are() {
+fn pruned_messages_are_not_copied() {
     let mut c = start(|config| {
         (config.prune_delay, config.page_sizes.log) = (Some(Duration::from_secs(1)), 1);
     });
@@ -290,14 +291,47 @@ fn pruned_messages_are_not_copied_but_their_sender_rows_are() {
         call_all(&mut c, 0, vec![message(from, to, i, 1)]);
     }
     let chat = ChannelKey { id: compose("alice", "bob"), kind: 1 };
-    delete_messages(&mut c, chat.clone(), 2);
+    delete_messages(&mut c, chat.clone(), 1, 2);
     c.advance(QUIESCE_WAIT);
     c.start(2);
     wait_until_in_sync(&mut c);
-    assert_same_data(&mut c, 0, 2);
-    assert_eq!((c.log_rows(2).len(), index_rows(&mut c, 2, table::SENDER).len(), c.node(2).channel_count()), (2, 2, 0));
+    assert_eq!(c.log_rows(0), c.log_rows(2));
+    assert_eq!(index_rows(&mut c, 0, table::DEDUP), index_rows(&mut c, 2, table::DEDUP));
+    assert_eq!(row_count(c.node(0), table::DELETED_SENDER), 0, "a deleted prefix needs no rows");
+    assert_eq!((c.log_rows(2).len(), index_rows(&mut c, 2, table::SENDER).len(), c.node(2).channel_count()), (2, 1, 0));
     let head = c.node(2).disk.0[&(Family::Raft, keys::head(SLOT, &chat).to_vec())].clone();
     assert_eq!(ChannelHead::decode(&head.into()).map(|head| (head.hw, head.distributed)), Ok((4, 4)));
+}
+
+#[test]
+fn pruned_reply_marks_chat_as_read_on_a_replica_that_missed_it() {
+    // Raft replicates an active channel, and bulk sync copies an idle one.
+    for is_active in [true, false] {
+        let mut c = start(|config| config.prune_delay = Some(Duration::from_secs(1)));
+        c.crash(2);
+        for (i, (from, to)) in [("alice", "bob"), ("bob", "alice")].iter().cycle().take(5).enumerate() {
+            call_all(&mut c, 0, vec![message(from, to, i, 1)]);
+        }
+        for seq in [4, 2] {
+            delete_messages(&mut c, chat_with("bob"), seq, seq);
+        }
+        c.advance(QUIESCE_WAIT);
+        assert_eq!(c.log_rows(0).len(), 3);
+        if is_active {
+            call_all(&mut c, 0, vec![message("alice", "bob", 5, 1)]);
+        }
+        c.start(2);
+        wait_until_in_sync(&mut c);
+        transfer(&mut c, 0, 2);
+        wait_until(&mut c, |c| slot_leader(c, SLOT).filter(|leader| *leader == 2));
+        for msg_count in [1, 10] {
+            let sync = ConversationSync { uid: "bob".into(), msg_count, ..ConversationSync::default() };
+            let Some(ApiResponse::Conversations(chats)) = call_all(&mut c, 2, vec![sync.into()]).pop() else {
+                panic!()
+            };
+            assert_eq!((chats[0].read_to, chats[0].unread), (4, 1 + u64::from(is_active)));
+        }
+    }
 }
 
 #[test]
@@ -454,10 +488,10 @@ fn one_pass_repairs_more_dirty_channels_than_fit_in_memory() {
 
 #[test]
 fn one_load_of_a_chunk_reads_few_logs() {
-    let mut c = start(|_| {});
+    let mut c = start(|config| config.prune_delay = Some(Duration::from_secs(1)));
     c.crash(2);
     write_channels(&mut c, 0, 60, 1);
-    (0..60).for_each(|i| delete_messages(&mut c, chat_with(&format!("u{i}")), 1));
+    (0..60).for_each(|i| delete_messages(&mut c, chat_with(&format!("u{i}")), 1, 1));
     c.advance(QUIESCE_WAIT);
     c.start_with(2, |node| node.hold_loads = true);
     c.node(0).hold_loads = true;

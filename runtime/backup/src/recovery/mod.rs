@@ -357,8 +357,14 @@ impl Recovery<'_> {
         match &copied.origin {
             SlotOrigin::Replicas { replicas, lost, pruned } => {
                 let deletes = lost.clone().into_iter().chain(pruned.clone()).map(|(generation, deletions)| {
-                    let (reported_ids, queued_ids) = (Vec::new(), Vec::new());
-                    Command::Delete(Box::new(DeleteCommand { generation, deletions, reported_ids, queued_ids }))
+                    let (reported_ids, queued_ids, senders) = Default::default();
+                    Command::Delete(Box::new(DeleteCommand {
+                        generation,
+                        deletions,
+                        reported_ids,
+                        queued_ids,
+                        senders,
+                    }))
                 });
                 scan_slot(self.source, replicas, &Vec::from_iter(deletes), visit)?;
             }
