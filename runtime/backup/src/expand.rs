@@ -60,6 +60,7 @@ pub fn expand_slot(repository: &Repository, manifest: &Manifest, slot: SlotId, s
             sink(row.family, &row.key, &row.value)?;
         }
     }
+    converter.added_rows.iter().try_for_each(|(key, value)| sink(Family::Meta, key, value))?;
     // An old backup still has the replaced payloads, and lacks the row that makes the replicas redact them.
     for &generation in with_updates.difference(&with_replacements) {
         sink(Family::Meta, &keys::replacements(slot, generation), &Replacements::default().with(1).to_bytes())?;

@@ -24,8 +24,9 @@ use wukong_api::ids::{ChannelKey, SlotId, kind};
 use wukong_api::store::events::MessageEvents;
 use wukong_api::store::hooks::{DeadLetter, HookTask, TaskSubject};
 use wukong_api::store::keys::{self, table};
+use wukong_api::store::limits::UNCOUNTED_RUNS_MAX;
 use wukong_api::store::retention::SeqSet;
-use wukong_api::store::rows::{CorruptRow, Membership, RowFormat};
+use wukong_api::store::rows::{CorruptRow, Counter, Membership, RowFormat};
 use wukong_api::store::{Family, Record};
 use wukong_api::tables::events::EventTarget;
 
@@ -44,6 +45,12 @@ pub struct Converter {
     channels: BTreeMap<u64, ChannelKey>,
     /// The deleted seqs of each log, by generation.
     deleted: BTreeMap<u64, SeqSet>,
+    /// The erased seqs of each log, by generation.
+    erased: BTreeMap<u64, SeqSet>,
+    /// The recalled seqs of each log, by generation.
+    recalled_seqs: BTreeMap<u64, Vec<u64>>,
+    /// The keys and values of the `meta` rows that the backup lacks. The caller must add them.
+    pub added_rows: Vec<(Bytes, Bytes)>,
     /// The ids of the recalled messages.
     recalled: BTreeSet<i64>,
     /// The keys of the membership rows of muted members.
@@ -90,6 +97,13 @@ impl Converter {
                 return Ok(self.move_events(key, old_rows::events(old)?));
             }
             table::EVENTS => Some(old_rows::events(old)?.to_bytes()),
+            table::DELETIONS => {
+                let mut row = old_rows::deletions(old)?;
+                let recalled = self.recalled_seqs.get(&keys::parse_numbered(key).ok_or(CorruptRow)?);
+                row.recalled = recalled.into_iter().flatten().copied().collect();
+                row.unlisted_recalls_to = row.recalled.keep_newest_runs(UNCOUNTED_RUNS_MAX, u64::MAX);
+                Some(row.to_bytes())
+            }
             table::STREAM => Some(old_rows::stream_session(old)?.to_bytes()),
             table::HOOK_TASK => self.complete_task(old_rows::hook_task(old)?).map(|task| task.to_bytes()),
             table::DEAD_LETTER => {
@@ -151,7 +165,7 @@ impl Converter {
         Ok(())
     }
 
-    /// Copies the parts of a row that the conversion of other rows needs. Messages must come last.
+    /// Copies the parts of a row that the conversion of other rows needs. The `meta` rows must come first.
     fn index_row(&mut self, Row { family, key, value }: &Row) -> RowResult<()> {
         match (*family, *key.get(2).ok_or(CorruptRow)?) {
             (Family::Log, _) => self.index_message(key, value).ok_or(CorruptRow)?,
@@ -163,9 +177,18 @@ impl Converter {
             (Family::Meta, table::DELETIONS) => {
                 self.deleted.insert(keys::parse_numbered(key).ok_or(CorruptRow)?, old_rows::deletions(value)?.seqs);
             }
+            (Family::Meta, table::ERASED) => {
+                let seqs = SeqSet::decode(&old_rows::reencode(table::ERASED, value)?)?;
+                self.erased.insert(keys::parse_numbered(key).ok_or(CorruptRow)?, seqs);
+            }
+            (Family::Index, table::SENDER) => self.index_sender(key, value).ok_or(CorruptRow)?,
             (Family::Meta, table::MESSAGE_UPDATE) => {
                 let row = old_rows::update(value)?;
-                self.recalled.extend(row.revision.is_recalled.then_some(row.message_id));
+                if row.revision.is_recalled {
+                    let (generation, seq) = table::message_update::parse(key).ok_or(CorruptRow)?;
+                    self.recalled.insert(row.message_id);
+                    self.recalled_seqs.entry(generation).or_default().push(seq);
+                }
             }
             (Family::Meta, table::EVENTS) if old_rows::is_message_name(key)? => {
                 self.named.insert(key.to_vec(), Vec::new());
@@ -178,6 +201,18 @@ impl Converter {
             _ => {}
         }
         Ok(())
+    }
+
+    /// Old builds recorded a deleted reply only in its sender row. Returns `None` if that row is invalid.
+    fn index_sender(&mut self, key: &Bytes, value: &Bytes) -> Option<()> {
+        let (generation, uid) = (keys::parse_numbered(key)?, table::sender::parse(key)?.1);
+        let last = Counter::decode(value).ok()?;
+        if self.deleted.get(&generation).is_some_and(|seqs| seqs.contains(last.value) && last.value > seqs.prefix_end())
+            && self.erased.get(&generation).is_none_or(|seqs| !seqs.contains(last.value))
+        {
+            self.added_rows.push((keys::deleted_sender(self.slot, generation, &uid), last.to_bytes()));
+        }
+        Some(())
     }
 
     fn index_task(&mut self, task: &HookTask) {

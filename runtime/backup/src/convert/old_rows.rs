@@ -94,7 +94,6 @@ pub fn reencode(table_id: u8, row: &Bytes) -> RowResult<Bytes> {
         table::OBSOLETE_LIST => {
             |r| Ok(ObsoleteList { channel: read_channel(r)?, list: variant(&ListKind::ALL, r.u8()?)? }.to_bytes())
         }
-        table::DELETIONS => return Ok(deletions(row)?.to_bytes()),
         table::ERASED => |r| Ok(read_seqs(r)?.to_bytes()),
         table::RETENTION_RULE => {
             |r| Ok(RetentionRule { age_ms: r.u64()?, count: r.u64()?, bytes: r.u64()? }.to_bytes())

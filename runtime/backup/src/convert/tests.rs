@@ -5,6 +5,7 @@ use wukong_api::ids::ChannelNo;
 use wukong_api::store::events::StreamSession;
 use wukong_api::store::hooks::EndedStream;
 use wukong_api::store::lists::{ChannelFlags, ChannelRecord, ListHead};
+use wukong_api::store::retention::Deletions;
 use wukong_api::store::rows::append_checksum;
 use wukong_api::tables::Table;
 use wukong_api::tables::settings::SettingRow;
@@ -97,6 +98,31 @@ fn muted_member_gets_the_conversation_back() {
     assert!(!convert::<Membership>(ended()).live);
     let row = convert_after(ended(), |converter| converter.muted = Arc::new([key.clone()].into()));
     assert!(row.unwrap().decode::<Membership>().unwrap().live);
+}
+
+#[test]
+fn recalls_are_listed_for_unread_counts() {
+    let row = convert_after(golden("deletions"), |converter| {
+        converter.index_row(&golden("message-update")).unwrap();
+        let value = golden("message-update.revision.is_recalled:true").value;
+        for run in 1..=UNCOUNTED_RUNS_MAX as u64 + 1 {
+            let key = keys::message_update(SLOT, 6, 2 * run);
+            converter.index_row(&Row { family: Family::Meta, key, value: value.clone() }).unwrap();
+        }
+    });
+    let row: Deletions = row.unwrap().decode().unwrap();
+    assert_eq!((row.unlisted_recalls_to, [4, 7].map(|seq| row.recalled.contains(seq))), (2, [true, false]));
+}
+
+#[test]
+fn deleted_reply_keeps_its_sender() {
+    let mut converter = Converter { slot: SLOT, is_old: true, ..Converter::default() };
+    converter.deleted.insert(4, SeqSet::from_iter([1_u64, 3, 4]));
+    converter.erased.insert(4, SeqSet::from_iter([4_u64]));
+    for value in 1..=4 {
+        converter.index_row(&Row { value: Counter { value }.to_bytes(), ..golden("sender") }).unwrap();
+    }
+    assert_eq!(converter.added_rows, [(keys::deleted_sender(SLOT, 4, "u"), Counter { value: 3 }.to_bytes())]);
 }
 
 #[test]

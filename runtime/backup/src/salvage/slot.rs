@@ -81,6 +81,7 @@ impl<'a> SlotSalvage<'a> {
                 self.add_row(&row, &mut last_head).ok_or_else(|| row.corruption_error())?;
             }
         }
+        self.rows.extend(converter.added_rows.iter().cloned().map(|(key, value)| ((Family::Meta as u8, key), value)));
         self.lost_ranges.extend(is_after_loss.then_some((position, LOG_ROWS)));
         Ok(())
     }
