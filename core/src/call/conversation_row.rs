@@ -185,7 +185,7 @@ impl ClientSeqs {
             return Vec::new();
         }
         let entries = query.last_seqs.iter().zip(&self.has_row).filter_map(|((id, channel_type, seq), has_row)| {
-            if *has_row || *seq == 0 || !kind::in_conversations(*channel_type) {
+            if *has_row || *seq == 0 || !kind::in_conversations(id, *channel_type) {
                 return None;
             }
             Some(Conversation {

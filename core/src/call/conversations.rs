@@ -259,7 +259,7 @@ impl ConversationSyncCall {
         let uid = self.query.uid.as_str();
         let has_access = || grants_access(uid, channel, membership);
         if self.query_kind != QueryKind::Newest {
-            return (has_access() && kind::in_conversations(channel.kind)).then_some(0);
+            return (has_access() && kind::in_conversations(&channel.id, channel.kind)).then_some(0);
         }
         let listed_seq = self.client_seqs.find(&self.query, listed_id(uid, channel)?, channel.kind);
         let is_excluded = self.query.exclude_types.contains(&channel.kind) && listed_seq.is_none();
@@ -629,7 +629,7 @@ fn listed_id<'a>(uid: &str, channel: &'a ChannelKey) -> Option<&'a str> {
         // the user and the agent (http-api 2.6).
         _ => channel.id.as_str(),
     };
-    kind::in_conversations(channel.kind).then_some(id)
+    kind::in_conversations(&channel.id, channel.kind).then_some(id)
 }
 
 /// Returns whether the membership row of `uid` gives the user access to `channel` (decisions D21).

@@ -43,7 +43,7 @@ fn scan_channels(
 /// Returns the channel with its [`Membership::deleted_to`], or `None` if the user may not search it.
 fn readable(uid: &str, key: ChannelKey, membership: &Membership) -> Option<(ChannelKey, u64)> {
     let is_system_chat = kind::pair(&key).is_some_and(|(a, b)| [a, b].contains(&channel::SYSTEM_UID));
-    let is_readable = grants_access(uid, &key, membership) && kind::in_conversations(key.kind) && !is_system_chat;
+    let is_readable = grants_access(uid, &key, membership) && !kind::is_short_lived(key.kind) && !is_system_chat;
     is_readable.then_some((key, membership.deleted_to))
 }
 

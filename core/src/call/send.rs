@@ -70,7 +70,7 @@ impl Execute for SendRequest {
 fn target_channel(send: &SendRequest) -> Result<ChannelKey, Refusal> {
     let stored = channel::stored_key_for_send(&sender_uid(send), &send.channel_id, send.channel_type);
     let mut channel = stored.map_err(|_| Refusal::invalid("channel_id or channel_type is not valid"))?;
-    if send.flags.sync_once() && send.channel_type != channel_type::TEMP {
+    if send.flags.sync_once() {
         channel.id = channel::command_id(&channel.id);
     }
     Ok(channel)

@@ -41,8 +41,7 @@ impl SweepJob {
 
     /// Returns `true` if the users on this list need membership updates before their rows are deleted.
     fn affects_memberships(&self) -> bool {
-        self.obsolete.list == ListKind::Members
-            && !matches!(self.obsolete.channel.kind, channel_type::PERSON | channel_type::LIVE)
+        self.obsolete.list == ListKind::Members && self.obsolete.channel.kind != channel_type::PERSON
     }
 }
 

@@ -95,7 +95,7 @@ fn hint_reaches_only_the_own_user_and_is_repeated_for_a_retry() {
 fn outsiders_and_invalid_patches_store_nothing() {
     let mut n = node();
     change_members(&mut n, ("g", 2), ListChange::Add, &["bob"]);
-    change_members(&mut n, ("live", 9), ListChange::Add, &["ann"]);
+    change_members(&mut n, ("live", 9), ListChange::Add, &["bob"]);
     for chat in [("g", 2), ("live", 9)] {
         assert_eq!(n.call(set(chat, PIN)), ApiResponse::Refused(ErrorCode::ChannelNotAccessible.into()));
     }

@@ -5,8 +5,8 @@ use crate::support::{Node, config};
 use crate::updates::{edit, recall};
 use wukong_core::ShardConfig;
 use wukong_core::api::{
-    ChangeList, ConversationSync, CountUnread, CursorMove, ListChange, ListConversations, MarkRead, SendRequest,
-    SetConversationSettings, SettingsPatch, SyncByChannels, UnreadTotal,
+    ApiResponse, ChangeList, ConversationChannels, ConversationSync, CountUnread, CursorMove, ListChange,
+    ListConversations, MarkRead, SendRequest, SetConversationSettings, SettingsPatch, SyncByChannels, UnreadTotal,
 };
 use wukong_core::store::Family;
 use wukong_core::store::limits::UNCOUNTED_RUNS_MAX;
@@ -221,6 +221,27 @@ fn named_recipient_has_the_conversation_without_being_a_member() {
             change_members(&mut n, chat, ListChange::Remove, &["bob"]);
             assert_eq!(unread(&mut n), 1, "{chat:?}");
         }
+    }
+}
+
+#[test]
+fn members_of_temporary_and_live_channels_have_the_conversation() {
+    for chat in [("room", 8), ("room", 9)] {
+        let mut n = node();
+        change_members(&mut n, chat, ListChange::Add, &["alice", "bob"]);
+        let command = SendRequest { flags: Flags::SYNC_ONCE, ..message("alice", chat) };
+        send(&mut n, command.clone());
+        send(
+            &mut n,
+            SendRequest { channel_id: "".into(), channel_type: 0, subscribers: vec!["bob".into()], ..command },
+        );
+        assert!(n.request(sync()).is_empty(), "a command starts no conversation");
+        send(&mut n, message("alice", chat));
+        assert_eq!(unread(&mut n), 1);
+        assert_eq!(n.call(ConversationChannels { uid: "bob".into() }), ApiResponse::Channels(vec![key(chat)]));
+        change_members(&mut n, chat, ListChange::Set, &["alice"]);
+        n.idle_for_secs(5);
+        assert!(n.request(sync()).is_empty());
     }
 }
 

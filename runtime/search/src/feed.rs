@@ -28,7 +28,7 @@ pub fn hook_config(receivers: impl IntoIterator<Item = Receiver>, max_backoff: D
         max_backoff,
         max_retry_age: limits::RETRY_AGE_MAX,
         channel_types: ChannelTypes::Except(
-            (0..=u8::MAX).filter(|channel_type| !kind::in_conversations(*channel_type)).collect(),
+            (0..=u8::MAX).filter(|channel_type| kind::is_short_lived(*channel_type)).collect(),
         ),
         commands: Some(Vec::new()),
         ..FeedConfig::new(to, kind)

@@ -101,14 +101,7 @@ impl Channel {
         if self.readers != Readers::Pair {
             send("restricted", json!({"subscribers": ["aud", "gus"]}));
         }
-        if self.has_command() {
-            send("command", json!({"header": {"sync_once": 1}}));
-        }
-    }
-
-    /// Returns `false` for a temporary channel, which would store a command in its own log like any other message.
-    const fn has_command(self) -> bool {
-        self.kind != 8
+        send("command", json!({"header": {"sync_once": 1}}));
     }
 
     fn has_access(self, uid: &str) -> bool {
@@ -145,7 +138,7 @@ impl Channel {
         if !route.accepts(uid, self.kind) || is_third_user || (is_deletion && !has_access) {
             return "rejected".to_owned();
         }
-        let (is_listed, restricted) = (self.has_row(uid) && ![8, 9].contains(&self.kind), self.sees_restricted(uid));
+        let (is_listed, restricted) = (self.has_row(uid), self.sees_restricted(uid));
         let words = |list: &[(&str, bool)]| -> String {
             list.iter().filter(|(_, is_shown)| *is_shown).map(|(label, _)| *label).collect::<Vec<_>>().join(" ")
         };
@@ -155,16 +148,16 @@ impl Channel {
             Effect::ReadsRestricted => words(&[("restricted", restricted)]),
             Effect::ReadsLast => words(&[("ordinary", may_read && !restricted), ("restricted", restricted)]),
             Effect::ReadsStream => words(&[("streamed", may_read)]),
-            Effect::ReadsCommandChannel => words(&[("command", has_access && self.has_command())]),
+            Effect::ReadsCommandChannel => words(&[("command", has_access)]),
             Effect::ReadsLastSeq if restricted || (may_read && self.readers != Readers::Pair) => "2".to_owned(),
             Effect::ReadsLastSeq => u8::from(may_read).to_string(),
             Effect::ListsMessages => words(&[("ordinary", is_listed), ("restricted", is_listed && restricted)]),
+            Effect::Searches(_) if [8, 9].contains(&self.kind) => String::new(),
             Effect::Searches(label) => words(&[(label, is_listed && (label == "ordinary" || restricted))]),
             Effect::ListsPreviews(_) => words(&[(if restricted { "restricted" } else { "ordinary" }, is_listed)]),
-            Effect::ReadsReceipts => words(&[("rejected", !self.sees_receipts(uid))]),
-            Effect::ChangesSettings => words(&[("rejected", !self.sees_receipts(uid) || [8, 9].contains(&self.kind))]),
+            Effect::ReadsReceipts | Effect::ChangesSettings => words(&[("rejected", !self.sees_receipts(uid))]),
             Effect::ListsChannels => is_listed.to_string(),
-            Effect::ListsCommands => words(&[("command", self.has_row(uid) && self.has_command() && self.kind != 9)]),
+            Effect::ListsCommands => words(&[("command", self.has_row(uid) && self.kind != 9)]),
             Effect::Updates if route.path.contains("/channel/") => words(&[("channel_not_accessible", !may_read)]),
             Effect::Updates if route.path.ends_with("/react") && may_read => "message_not_found".to_owned(),
             Effect::Updates => if has_access { "message_not_found" } else { "channel_not_accessible" }.to_owned(),

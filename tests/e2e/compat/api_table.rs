@@ -362,7 +362,14 @@ pub const OTHER_ROUTES: &[CompatEntry] = &[
         Better(""),
         "permissions::command_list_replaces_default_and_enables_content_check",
     ),
-    entry("6.10", "`POST /tmpchannel/subscriber_set`", Same, "channels::temporary_channel_accepts_subscriber_list"),
+    entry(
+        "6.10",
+        "`POST /tmpchannel/subscriber_set`. Members of temporary and live channels (types 8 and 9) have conversations, \
+         and a command to type 8 is not in its history",
+        Better(""),
+        "channels::temporary_channel_accepts_subscriber_list \
+         channels::temporary_and_live_channels_are_conversations_of_their_members",
+    ),
     entry(
         "6.11",
         "`GET` and `POST` of v3's `/user/send_ban` and `/channel/send_ban`, with the exceptions in KI-388",

@@ -492,6 +492,16 @@ fn temporary_channel_accepts_subscriber_list() {
 }
 
 #[test]
+fn temporary_and_live_channels_are_conversations_of_their_members() {
+    let w = World::start();
+    for (id, kind) in [("temporary", 8), ("live", 9)] {
+        w.post_ok("/channel", channel_body(id, kind, json!({"subscribers": ["ann", "bob"]})));
+        w.api_send_many("ann", id, kind, 1);
+        w.wait_for_conversation("bob", id, |row| row["unread"] == 1);
+    }
+}
+
+#[test]
 fn channel_lists_survive_crash() {
     let mut w = World::start_for_crash_test();
     w.create_group("g", &["ann", "bob"]);

@@ -51,9 +51,9 @@ channel_types! {
     INFO = 6, Info;
     /// A data channel. Upstream WuKongIM uses it for SUB and SUBACK.
     DATA = 7, Room;
-    /// A temporary channel for an ad hoc set of users. It does not appear in conversation lists.
+    /// A temporary channel for an ad hoc set of users.
     TEMP = 8, Temp;
-    /// A live stream chat. It does not appear in conversation lists.
+    /// A live stream chat.
     LIVE = 9, Room;
     /// A chat between a visitor and the channel's members. The channel id is the visitor's uid.
     VISITORS = 10, Visitors;

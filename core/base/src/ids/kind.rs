@@ -5,10 +5,18 @@ pub use super::channel_type::{ChannelClass, class};
 
 use super::{ChannelKey, channel, channel_type as t};
 
-/// Returns `true` if channels of this type appear in conversation lists.
+/// Returns `true` if the channel can appear in conversation lists, which only those for commands to a list of users
+/// cannot. A user may have thousands of them, and each would cost every sync a read of an empty log.
 #[must_use]
-pub const fn in_conversations(kind: u8) -> bool {
-    !matches!(kind, t::TEMP | t::LIVE)
+pub fn in_conversations(id: &str, kind: u8) -> bool {
+    // See `channel::temp_channel_id`. The rare hash with fewer digits only causes that read.
+    kind != t::TEMP || id.len() < 15 || id.parse::<u64>().is_err()
+}
+
+/// Returns `true` for temporary and live channels, which have neither search nor receipts.
+#[must_use]
+pub const fn is_short_lived(kind: u8) -> bool {
+    matches!(kind, t::TEMP | t::LIVE)
 }
 
 /// Returns `true` if a sender may restrict a message in this type of channel to an audience, that is, to some of the

@@ -36,7 +36,7 @@ crate::counters! {
 
 /// Returns whether receipts are recorded in `channel`. An info channel is public, so it must not reveal its readers.
 const fn has_receipts(channel: &ChannelKey) -> bool {
-    kind::in_conversations(channel.kind) && channel.kind != channel_type::INFO
+    !kind::is_short_lived(channel.kind) && channel.kind != channel_type::INFO
 }
 
 /// Continues a call whose cursor move is applied. `receipt_seq` is the seq to store as the user's receipt, or 0 if the

@@ -349,8 +349,6 @@ impl ListEdit {
     /// Returns whether this edit must update the user's membership row (semantics 6.2.4, 6.2.5, 6.2.8).
     fn changes_membership(&self, user: &UserEntries<'_>) -> bool {
         match (self.list, self.op) {
-            // Live stream channels do not appear in conversation lists, so they need no membership rows.
-            _ if self.channel.kind == channel_type::LIVE => false,
             edit if self.channel.kind == channel_type::PERSON => edit == (ListKind::Allowed, ListOp::Add),
             // A mute takes away only the right to send.
             (ListKind::Allowed | ListKind::Denied, _) => false,

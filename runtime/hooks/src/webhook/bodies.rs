@@ -9,7 +9,7 @@ use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use wukong_api::api::hooks::HookItem;
-use wukong_api::ids::{ChannelKey, channel, channel_type};
+use wukong_api::ids::{ChannelKey, channel, channel_type, kind};
 use wukong_api::store::Record;
 use wukong_api::store::hooks::{EndedStream, OfflineRecipient, StatusLine};
 use wukong_net::shards::connection_id;
@@ -192,13 +192,13 @@ fn stream_end(ended: &EndedStream) -> StreamEnd<'_> {
 }
 
 /// Returns the channel id as the sender specified it, without the suffix of a command channel. For a person channel,
-/// this is the other user's uid. For a temporary channel, the sender specified a list of recipients instead of an id,
-/// so the stored id is returned unchanged.
+/// this is the other user's uid. If the sender specified a list of recipients instead of an id,
+/// the stored id is returned unchanged.
 fn addressed_channel_id<'a>(key: &'a ChannelKey, from_uid: &str) -> &'a str {
     let id = channel::base_id(&key.id);
     match key.kind {
         channel_type::PERSON => channel::peer(id, from_uid).unwrap_or(id),
-        channel_type::TEMP => &key.id,
+        channel_type::TEMP if !kind::in_conversations(id, key.kind) => &key.id,
         _ => id,
     }
 }

@@ -76,11 +76,11 @@ impl Worker<'_> {
             // A channel that was not copied has its own entry in the report.
             let Some((last_seq @ 1.., is_member)) = self.state.copied_channel(&channel, uid)? else { continue };
             let is_public = matches!(kind::class(channel.kind), ChannelClass::CustomerService | ChannelClass::Info);
-            if kind::in_conversations(channel.kind) && (is_member || is_public || kind::names(&channel.key(), uid)) {
+            if is_member || is_public || kind::names(&channel.key(), uid) {
                 let deleted_to = self.state.verified(user, Part::DeletedTo(&channel))?.unwrap_or(0);
                 conversations.push(Conversation { channel, read_seq: read_seq.min(last_seq), deleted_to, last_seq });
             } else {
-                let category = "read positions of users who are not members, or in channels without conversations";
+                let category = "read positions of users who are not members";
                 self.state.add_omission(category, &format!("{user} in {channel}"))?;
             }
         }

@@ -83,7 +83,7 @@ fn has_live_row(
 ) -> Option<bool> {
     let is_party = c.users.iter().any(|u| h.users[*u as usize] == *uid);
     let state = match c.key.kind {
-        t::LIVE | t::TEMP => return None,
+        t::TEMP => return None,
         // The first message creates the rows of the users whom the channel id names.
         _ if is_party => return (acked > 0).then_some(true),
         t::PERSON | t::AGENT => return None,
@@ -99,7 +99,8 @@ fn has_live_row(
 /// Returns whether channels of this type have membership rows that make them appear in a user's conversations.
 #[must_use]
 pub(super) fn has_rows(key: &ChannelKey) -> bool {
-    !matches!(key.kind, t::LIVE | t::TEMP)
+    // The simulated backend uses temporary channels only for commands to a list of users.
+    key.kind != t::TEMP
 }
 
 #[cfg(test)]

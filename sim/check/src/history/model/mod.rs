@@ -130,7 +130,7 @@ impl Model {
         else {
             return;
         };
-        let has_rows = !matches!(channel.kind, channel_type::PERSON | channel_type::LIVE) && *list == ListKind::Members;
+        let has_rows = channel.kind != channel_type::PERSON && *list == ListKind::Members;
         if has_rows && uids.len() > h.page_sizes.command_uids as usize {
             let op = Op { started: call.started, ended: call.ended.unwrap_or(u64::MAX), certain: false };
             self.apply_row_changes(h, call, op, channel, change);
@@ -234,7 +234,7 @@ impl Model {
         // Changing the member list creates the `ChannelRecord`. Changing another list may or may not create it.
         let certain = op.certain && list == ListKind::Members;
         self.records.entry(key.clone()).or_default().push(Change { op: Op { certain, ..op }, value: true });
-        if !is_person_channel && key.kind != channel_type::LIVE && list == ListKind::Members {
+        if !is_person_channel && list == ListKind::Members {
             self.apply_row_changes(h, call, op, key, change);
         }
         let changes = self.lists.entry((key.clone(), list)).or_default();
