@@ -186,7 +186,7 @@ pub const LEASE_RENEW_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Maximum number of messages that one deletion step examines. The same limit applies to the rows that the step reads
 /// in one page.
-pub const DELETE_PAGE: usize = 1_024;
+pub const DELETE_PAGE: usize = 1_000;
 /// Maximum number of deleted seq ranges in one log, not counting a range at the start of the log. Above it, a deletion
 /// is rejected.
 ///
@@ -195,6 +195,8 @@ pub const DELETED_RANGES_MAX: usize = 100_000;
 /// Maximum number of entries between two writes of a channel's head row. This bounds how much of the log must be read
 /// when the channel is activated.
 pub const HEAD_INTERVAL_ENTRIES: u64 = 256;
+/// Number of runs of silent messages, and of recalled messages, that a log lists for unread counts.
+pub const UNCOUNTED_RUNS_MAX: usize = 256;
 
 // Channel lifecycle
 
@@ -324,7 +326,7 @@ const _: () = {
     assert!(IDLE_TIMEOUT.as_secs() >= 150, "the idle timeout must exceed the slowest client ping interval (120 s)");
     assert!(CALL_TIMEOUT.as_secs() >= SEND_TIMEOUT.as_secs());
     assert!(LOAD_KEYS_MAX >= READ_SET_MAX);
-    assert!(3 * DELETE_PAGE <= READ_SET_MAX);
+    assert!(4 * DELETE_PAGE + 4 <= READ_SET_MAX);
     // The stored id of a person channel (a one-to-one chat) consists of two uids and an `@`.
     assert!(2 * UID_MAX < CHANNEL_ID_MAX);
 };

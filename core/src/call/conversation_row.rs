@@ -172,8 +172,9 @@ impl ClientSeqs {
     }
 
     /// Returns the client's last seq in a channel, and records that the channel has a row.
-    pub fn find(&mut self, query: &ConversationSync, id: &Text, channel_type: u8) -> Option<u64> {
-        let index = query.last_seqs.binary_search_by(|entry| (&entry.0, entry.1).cmp(&(id, channel_type))).ok()?;
+    pub fn find(&mut self, query: &ConversationSync, id: &str, channel_type: u8) -> Option<u64> {
+        let wanted = (id.as_bytes(), channel_type);
+        let index = query.last_seqs.binary_search_by(|entry| (entry.0.as_bytes(), entry.1).cmp(&wanted)).ok()?;
         self.has_row[index] = true;
         Some(query.last_seqs[index].2)
     }
@@ -184,7 +185,7 @@ impl ClientSeqs {
             return Vec::new();
         }
         let entries = query.last_seqs.iter().zip(&self.has_row).filter_map(|((id, channel_type, seq), has_row)| {
-            if *has_row || *seq == 0 || !kind::in_conversations(*channel_type) {
+            if *has_row || *seq == 0 || !kind::in_conversations(id, *channel_type) {
                 return None;
             }
             Some(Conversation {

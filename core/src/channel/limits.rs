@@ -82,8 +82,11 @@ pub const UNSENT_PUSH_BYTES_MAX: usize = 32 * MIB;
 
 // Deletion and channel activation
 
-/// Maximum number of log rows that one read examines to find expired messages, in addition to the requested rows.
-pub const EXPIRY_SCAN_ROWS_MAX: u64 = 10_000;
+/// Maximum number of log rows that one read examines in addition to the requested rows, to find expired, silent and
+/// recalled messages.
+pub const EXTRA_LOG_ROWS_MAX: u64 = 10_000;
+/// Maximum number of messages with an audience that one unread count examines.
+pub const COUNTED_AUDIENCES_MAX: usize = 10_000;
 /// Maximum number of Raft inputs buffered for a replica that is still loading. Further inputs are dropped, and their
 /// sender retries.
 pub const EARLY_INPUTS_MAX: usize = 16;
@@ -117,7 +120,7 @@ pub const HEAD_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 // Admission control
 
 /// Maximum number of SENDs per shard that wait for the activation of their channel. Further SENDs to channels that are
-/// not in memory get `RateLimit`. One sender can use half of it, and half of [`ACTIVATION_QUEUE_BYTES_MAX`].
+/// not in memory return to their owner. One sender can use half of it, and half of [`ACTIVATION_QUEUE_BYTES_MAX`].
 pub const ACTIVATION_QUEUE_MAX: usize = 131_072;
 /// Maximum size in bytes of the SENDs that wait for an activation, across all shards of a node.
 pub const ACTIVATION_QUEUE_BYTES_MAX: usize = HELD_SEND_BYTES_MAX / 4;
@@ -162,7 +165,7 @@ pub const DIRTY_ACTIVATION_INTERVAL: Duration = Duration::from_millis(20);
 pub const PEER_UP_PAGE_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum number of channels that are examined to fill one batch of `PEER_UP_PAGE` channels.
 pub const PEER_UP_SCAN_MAX: usize = 4_096;
-/// Maximum size in bytes of the epoch markers, and of the sender rows, that bulk sync reads for one part of a log.
+/// Maximum size in bytes of the epoch markers that bulk sync reads for one part of a log.
 pub const SYNC_INDEX_PAGE_BYTES: u32 = 32 * KIB as u32;
 /// Maximum number of logs whose messages, or whose deleted seqs, bulk sync reads in one load. One message takes up to
 /// 1 MiB, and the deleted seqs of one log take up to 300 KiB.

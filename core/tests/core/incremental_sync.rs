@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use wukong_core::api::retention::RowSubject;
 use wukong_core::api::{
     ActivateConversation, ApiResponse, Conversation, ConversationState, ConversationSync, CountUnread, CursorMove,
-    ListChange, ListConversations, SendRequest, SetConversationSettings,
+    ListChange, ListConversations, SendRequest, SetConversationSettings, SyncByChannels,
 };
 use wukong_core::error::Refusal;
 use wukong_core::ids::{channel::compose, slot_of};
@@ -238,6 +238,11 @@ fn slot_without_a_leader_leaves_only_its_chats_unresolved() {
     n.idle_for_secs(4);
     let Some(ApiResponse::ConversationPage(page)) = n.responses.pop() else { panic!("the list has failed") };
     assert_eq!((page.conversations.len(), page.unresolved), (1, vec![key((lost.as_str(), 1))]));
+    let channels = vec![(lost.as_str().into(), 1), (kept.as_str().into(), 1)];
+    assert_eq!(n.call_on_shard(home, SyncByChannels { uid: "bob".into(), channels, msg_count: 1 }.into()), None);
+    n.idle_for_secs(4);
+    let Some(ApiResponse::Conversations(list)) = n.responses.pop() else { panic!("the sync by channels has failed") };
+    assert_eq!(Phone::of("bob").apply(&list), format!("{kept}:2[2] ?{lost}"));
     assert_eq!(n.call_on_shard(home, CountUnread { uid: "bob".into(), include_muted: true }.into()), None);
     n.idle_for_secs(4);
     let Some(ApiResponse::UnreadTotal(total)) = n.responses.pop() else { panic!("the total has failed") };
@@ -262,6 +267,26 @@ fn one_change_among_1000_conversations_reads_few_rows() {
         assert_eq!((phone.sync(&mut n), n.rows_written), (String::new(), rows));
         n = n.crash_and_restart();
     }
+}
+
+/// Returns a node on which Bob has enough conversations for the cache, and a device after its first sync.
+fn node_with_many_chats() -> (Node, Phone) {
+    let (mut n, mut phone) = (Node::new(config(1)), Phone::of("bob"));
+    (0..70).for_each(|i| send_to_bob(&mut n, &[&format!("u{i}")]));
+    phone.sync(&mut n);
+    (n, phone)
+}
+
+#[test]
+fn cached_rows_follow_each_write() {
+    let (mut n, mut phone) = node_with_many_chats();
+    phone.gets_once(&mut n, "");
+    move_cursor(&mut n, "bob", ("u1", 1), CursorMove::Clear);
+    phone.gets_once(&mut n, "u1:0[]");
+    let queries = n.queries;
+    assert_eq!((phone.sync(&mut n), n.queries), (String::new(), queries));
+    send_to_bob(&mut n, &["ann"]);
+    phone.gets_once(&mut n, "ann:1[1]");
 }
 
 #[test]
@@ -354,4 +379,16 @@ fn offline_device_learns_of_a_deletion_before_a_new_message() {
     move_cursor(n, "bob", ("ann", 1), CursorMove::Delete);
     send_to_bob(n, &["ann"]);
     assert_eq!(n.request(phone.request())[0].floor, 2);
+}
+
+#[test]
+fn slow_reader_keeps_the_page_order() {
+    let (n, phone) = (&mut node(), &mut Phone::of("bob"));
+    send_to_bob(n, &["a", "b", "c", "d", "e"]);
+    for page in 1..=2 {
+        page_of_two(n, phone, page);
+        n.idle_for_secs(160);
+    }
+    send_to_bob(n, &["a"]);
+    assert_eq!(page_of_two(n, phone, 3), "a:2[2, 1]");
 }

@@ -2,11 +2,11 @@
 
 use crate::receipts::{Chat, change_members, key, message, move_cursor, node, send};
 use crate::support::{Node, config};
-use crate::updates::recall;
+use crate::updates::{edit, recall};
 use wukong_core::ShardConfig;
 use wukong_core::api::{
-    ChangeList, ConversationSync, CountUnread, CursorMove, ListChange, ListConversations, MarkRead, SendRequest,
-    SetConversationSettings, SettingsPatch, SyncByChannels, UnreadTotal,
+    ApiResponse, ChangeList, ConversationChannels, ConversationSync, CountUnread, CursorMove, ListChange,
+    ListConversations, MarkRead, SendRequest, SetConversationSettings, SettingsPatch, SyncByChannels, UnreadTotal,
 };
 use wukong_core::store::Family;
 use wukong_core::store::limits::UNCOUNTED_RUNS_MAX;
@@ -71,22 +71,83 @@ fn silent_and_recalled_messages_do_not_count() {
     }
 }
 
-#[test]
-fn counting_scans_no_messages_and_is_exact_for_the_newest_runs() {
-    let (mut n, runs) = (node(), UNCOUNTED_RUNS_MAX as u64);
-    for _ in 0..=runs {
-        send(&mut n, silent("alice", BOB));
-        send(&mut n, message("alice", BOB));
-    }
+/// Returns the unread count of Bob's only conversation, and the number of scans of `family` that one sync needs.
+fn unread_and_scans(n: &mut Node, family: Family) -> (u64, usize) {
     n.scanned_ranges.clear();
-    assert_eq!(n.request(ConversationSync { msg_count: 1, ..sync() })[0].unread, runs + 2);
-    let log_reads = Vec::from_iter(n.scanned_ranges.iter().filter(|range| range.0 == Family::Log));
-    assert!(log_reads.len() <= 1, "only the returned message may be read: {log_reads:?}");
-    move_cursor(&mut n, "bob", ALICE, CursorMove::ReadTo(2));
-    assert_eq!(unread(&mut n), runs);
-    // This run was uncommitted when it was recorded, so it has displaced no older one on this replica.
-    send(&mut n, silent("alice", BOB));
-    assert_eq!(unread(&mut n), runs + 1, "the count must depend only on the committed log");
+    let unread = n.request(ConversationSync { msg_count: 1, ..sync() })[0].unread;
+    (unread, n.scanned_ranges.iter().filter(|range| range.0 == family).count())
+}
+
+#[test]
+fn count_is_exact_beyond_the_listed_runs() {
+    for is_recall in [false, true] {
+        let (mut n, runs) = (node(), UNCOUNTED_RUNS_MAX as u64 + 5);
+        let mut ids = Vec::new();
+        for _ in 0..runs {
+            if is_recall {
+                let id = n.request(message("alice", BOB)).message_id;
+                n.request(recall(id));
+            } else {
+                send(&mut n, silent("alice", BOB));
+            }
+            ids.push(n.request(message("alice", BOB)).message_id);
+        }
+        assert_eq!(unread(&mut n), runs);
+        // This merges two runs of recalls, so that their number no longer shows that older ones were dropped.
+        n.request(recall(ids[100]));
+        let mut n = n.crash_and_restart();
+        assert_eq!(unread(&mut n), runs - 1);
+        move_cursor(&mut n, "bob", ALICE, CursorMove::Unread(runs - 2));
+        assert_eq!(unread(&mut n), runs - 2);
+        move_cursor(&mut n, "bob", ALICE, CursorMove::ReadTo(10));
+        let (count, scans) = unread_and_scans(&mut n, Family::Log);
+        assert!(count == runs - 6 && scans <= 1, "the listed runs need no rows: {count} unread, {scans} scans");
+    }
+}
+
+#[test]
+fn count_finds_recalls_between_large_edits() {
+    let mut config = config(2);
+    (config.page_sizes.uncounted_runs, config.page_sizes.scan_bytes) = (1, 1_000);
+    let mut n = Node::new(config);
+    for request in [message("alice", BOB), silent("alice", BOB)].iter().cycle().take(8) {
+        let id = n.request(request.clone()).message_id;
+        n.request(recall(id));
+        let id = n.request(message("alice", BOB)).message_id;
+        n.request(edit(id, 0, &"x".repeat(600)));
+    }
+    assert_eq!(unread(&mut n), 8);
+    move_cursor(&mut n, "bob", ALICE, CursorMove::Unread(7));
+    assert_eq!(unread(&mut n), 7);
+}
+
+#[test]
+fn count_examines_a_limited_number_of_log_rows() {
+    let mut config = config(2);
+    config.page_sizes.uncounted_runs = 1;
+    let mut n = Node::new(config);
+    (0..12_000).for_each(|_| send(&mut n, message("alice", BOB)));
+    for request in [silent("alice", BOB), message("alice", BOB), silent("alice", BOB)] {
+        send(&mut n, request);
+    }
+    // The head row still has the first run, but that of another replica might not.
+    assert_eq!(unread_and_scans(&mut n, Family::Log).0, 12_002, "the first run is beyond the limit (KI-246)");
+    move_cursor(&mut n, "bob", ALICE, CursorMove::ReadTo(2_002));
+    assert_eq!(unread_and_scans(&mut n, Family::Log).0, 9_999);
+}
+
+#[test]
+fn count_examines_a_limited_number_of_audiences() {
+    let mut n = node();
+    change_members(&mut n, GROUP, ListChange::Add, &["alice", "bob", "carol"]);
+    let only_for = |uid: &str| SendRequest { subscribers: vec![uid.into()], ..message("alice", GROUP) };
+    send(&mut n, message("alice", GROUP));
+    (0..12_000).for_each(|_| send(&mut n, only_for("carol")));
+    assert_eq!(unread(&mut n), 1, "the newest visible message always counts");
+    send(&mut n, only_for("bob"));
+    send(&mut n, message("alice", GROUP));
+    let (count, scans) = unread_and_scans(&mut n, Family::Index);
+    assert!(count == 2 && scans <= 20, "the first message is beyond the limit: {count} unread, {scans} scans");
 }
 
 #[test]
@@ -164,6 +225,27 @@ fn named_recipient_has_the_conversation_without_being_a_member() {
 }
 
 #[test]
+fn members_of_temporary_and_live_channels_have_the_conversation() {
+    for chat in [("room", 8), ("room", 9)] {
+        let mut n = node();
+        change_members(&mut n, chat, ListChange::Add, &["alice", "bob"]);
+        let command = SendRequest { flags: Flags::SYNC_ONCE, ..message("alice", chat) };
+        send(&mut n, command.clone());
+        send(
+            &mut n,
+            SendRequest { channel_id: "".into(), channel_type: 0, subscribers: vec!["bob".into()], ..command },
+        );
+        assert!(n.request(sync()).is_empty(), "a command starts no conversation");
+        send(&mut n, message("alice", chat));
+        assert_eq!(unread(&mut n), 1);
+        assert_eq!(n.call(ConversationChannels { uid: "bob".into() }), ApiResponse::Channels(vec![key(chat)]));
+        change_members(&mut n, chat, ListChange::Set, &["alice"]);
+        n.idle_for_secs(5);
+        assert!(n.request(sync()).is_empty());
+    }
+}
+
+#[test]
 fn total_omits_muted_conversations_and_reports_its_limit() {
     let mut config = ShardConfig { conversations_max: 3, ..config(2) };
     config.page_sizes.rows = 2;
@@ -177,4 +259,27 @@ fn total_omits_muted_conversations_and_reports_its_limit() {
     assert_eq!(total(&mut n, true), UnreadTotal { unread: 6, conversations: 3, is_partial: false });
     send(&mut n, message("d", BOB));
     assert!(total(&mut n, true).is_partial);
+}
+
+/// A message has a log row and two index rows. Conversations and unread counts must add none.
+#[test]
+fn send_to_a_group_writes_three_rows_whatever_its_size() {
+    for size in [2, 200] {
+        let mut n = Node::new(config(2));
+        let others = (2..size).map(|i| format!("u{i}").into());
+        let change = ListChange::Add(others.chain(["alice".into(), "bob".into()]).collect());
+        n.request(ChangeList { channel: key(GROUP), list: ListKind::Members, change });
+        send(&mut n, message("alice", GROUP));
+        assert_eq!(unread(&mut n), 1);
+        n.idle_for_secs(12);
+        let before = n.rows_written;
+        for i in 0..200 {
+            let request = if i % 2 == 0 { message("alice", GROUP) } else { silent("alice", GROUP) };
+            send(&mut n, SendRequest { client_msg_no: format!("m{i}").into(), ..request });
+        }
+        n.idle_for_secs(12);
+        // The channel also writes a few rows when it wakes and when it quiesces.
+        let rows = n.rows_written - before;
+        assert!(rows <= 3 * 200 + 30, "{rows} rows for {size} members");
+    }
 }

@@ -4,10 +4,10 @@
 export const HISTORY_PAGE_SIZE = 30;
 /** Maximum number of history requests that close a gap. The cached messages before a larger gap are dropped. */
 export const GAP_PAGES_MAX = 3;
-/** After this many changed conversations, the client syncs again: the server does not mark a truncated response. */
-export const LIST_REPEAT_ENTRIES_MIN = 1000;
 /** Maximum number of cached messages per conversation, in addition to those that the user has scrolled through. */
 export const CACHED_MESSAGES_MAX = 1000;
+/** Maximum number of conversations that cache their history. The others keep only their last and unsent messages. */
+export const CACHED_HISTORIES_MAX = 100;
 /** Maximum number of pending and failed messages per conversation. */
 export const UNSENT_MESSAGES_MAX = 200;
 /** Number of read positions or readers per request. This is the maximum of the client API. */

@@ -206,7 +206,7 @@ tables! {
             .kept("it hides the erased messages")
             .seqs(|row, clamp| {
                 let clamp = clamp.of(&row.channel).set(&mut row.seqs).set(&mut row.unswept);
-                clamp.set(&mut row.recalled).seq(&mut row.non_expiring_to)
+                clamp.set(&mut row.recalled).seq(&mut row.unlisted_recalls_to).seq(&mut row.non_expiring_to)
             });
         /// The erased messages of each channel log, whose `client_msg_no` values may be used again.
         ERASED = 0x2f, "logs with erased messages", erased(generation: Generation) -> SeqSet, owner: Channel
@@ -312,6 +312,10 @@ tables! {
             .feed(|row| &mut row.position)
             .counted(|_, _| &[Tally::ReadState])
             .loss("Conversations may no longer be muted or pinned");
+        /// The highest deleted seq of each sender, which still counts as read. A deleted prefix of a log needs no rows.
+        DELETED_SENDER = 0x67, "senders of deleted messages",
+            deleted_sender(generation: Generation, uid: UidTail) -> Counter, owner: Member
+            .seqs(|row, clamp| clamp.seq(&mut row.value));
         /// The highest seq that each user has marked as read in each channel.
         RECEIPT = 0x68, "read receipts", receipt(channel: Channel, uid: UidTail) -> ReceiptRow, owner: Member
             .counted(|_, _| &[Tally::ReadState])
