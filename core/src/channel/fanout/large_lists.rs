@@ -63,20 +63,23 @@ struct LargeList {
     parts: PushTargets,
     updates: BTreeMap<SlotId, PartUpdate>,
     floors: RecentFloors,
-    /// The estimated size of `parts` and `updates`.
-    uid_bytes: usize,
+    /// The estimated size of `parts`.
+    part_bytes: usize,
+    /// The estimated size of `updates`.
+    update_bytes: usize,
+    /// The time of the latest push or loaded page.
     used_at: Instant,
 }
 
 impl LargeList {
     fn bytes(&self) -> usize {
-        size_of::<Self>() + self.uid_bytes + self.floors.bytes()
+        size_of::<Self>() + self.part_bytes + self.update_bytes + self.floors.bytes()
     }
 
     fn record_edit(&mut self, ctx: &Router, uid: &str, floor: Option<u64>) {
         let update = self.updates.entry(slot_of(uid, ctx.config.slots)).or_default();
         if update.edits.insert(Text::from(uid), floor).is_none() {
-            self.uid_bytes += limits::CACHED_UID_BYTES + uid.len();
+            self.update_bytes += limits::CACHED_UID_BYTES + uid.len();
         }
     }
 
@@ -91,6 +94,7 @@ impl LargeList {
                 cover!(ctx, "cached member list edited");
                 let (_, previous) = self.parts.remove(at);
                 ctx.release_uids(&previous);
+                self.part_bytes -= previous.bytes();
                 uids = previous.to_vec();
             }
             uids.retain(|uid| !edits.contains_key(uid));
@@ -100,10 +104,12 @@ impl LargeList {
             }
             uids.sort();
             if !uids.is_empty() {
+                self.part_bytes += uids_size(&uids);
                 self.parts.insert(at, (slot, Uids::shared(ctx.pushes.next_attempt_id(), &uids)));
             }
         }
-        self.uid_bytes = self.parts.iter().map(|(_, uids)| uids.bytes()).sum();
+        self.update_bytes = 0;
+        debug_assert_eq!(self.part_bytes, self.parts.iter().map(|(_, uids)| uids.bytes()).sum::<usize>());
     }
 }
 
@@ -163,7 +169,7 @@ impl LargeLists {
             list.updates.entry(slot_of(uid, ctx.config.slots)).or_default().loaded.push(uid.clone());
         }
         list.loaded_up_to = page.has_more.then(|| uids.last().cloned().unwrap_or(loaded_up_to));
-        list.uid_bytes += uids_size(&uids);
+        list.update_bytes += uids_size(&uids);
         list.used_at = ctx.now.mono;
         self.enforce_limit(ctx, key);
     }
