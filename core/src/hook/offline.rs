@@ -13,7 +13,7 @@ use crate::ctx::Ctx;
 use crate::ids::channel::SYSTEM_UID;
 use crate::ids::{ChannelKey, Feed, FeedKind};
 use crate::router::Router;
-use crate::shard_msg::{Deliveries, Delivery, Notification};
+use crate::shard_msg::{Deliveries, Delivery, Notification, Push, Uids};
 use crate::store::Record;
 use crate::store::hooks::{HookTask, OfflineRecipient, TaskSubject};
 use crate::tables::hooks::HookChange;
@@ -43,26 +43,28 @@ pub fn reports_all_users(ctx: &Ctx, delivery: &Delivery) -> bool {
     feeds.any(|feed| feed.bots.is_none() && feed.accepts_channel(&delivery.channel) && feed.accepts_record(record))
 }
 
-/// Returns, for each offline feed, the users in `uids` that are offline for at least one of `deliveries`.
-pub fn find_recipients<'a>(
-    ctx: &Router,
-    users: &Users,
-    uids: &(impl Iterator<Item = &'a Text> + Clone),
-    deliveries: &Deliveries,
-) -> Vec<(Feed, OfflineRecipient)> {
+/// Returns the users in `uids` that the feed `config` watches.
+fn watched_uids<'a>(config: &'a FeedConfig, uids: &'a Uids) -> impl Iterator<Item = &'a Text> {
+    let (candidates, sorted) = match config.bots.as_deref() {
+        // A shared list is sorted, so the bots are found without visiting each member of a large group.
+        Some(bots) if uids.id().is_some() && bots.len() < uids.len() => (bots, Some(&**uids)),
+        bots => (&**uids, bots),
+    };
+    candidates.iter().filter(move |uid| sorted.map_or(**uid != SYSTEM_UID, |list| list.binary_search(uid).is_ok()))
+}
+
+/// Returns, for each offline feed, the recipients of `push` that are offline for at least one of its deliveries.
+pub fn find_recipients(ctx: &Router, users: &Users, push: &Push) -> Vec<(Feed, OfflineRecipient)> {
     let mut recipients = Vec::new();
     for config in ctx.config.hooks.feeds_of(FeedKind::Offline) {
-        let messages = deliveries.iter().filter(|d| config.accepts_channel(&d.channel));
+        let messages = push.deliveries.iter().filter(|d| config.accepts_channel(&d.channel));
         let reportable: SmallVec<[&Record; 4]> =
             messages.filter_map(|d| d.record()).filter(|r| is_reportable(ctx, config, r)).collect();
         if reportable.is_empty() {
             continue;
         }
-        let is_watched =
-            |uid: &&Text| config.bots.as_ref().map_or(**uid != SYSTEM_UID, |bots| bots.binary_search(uid).is_ok());
-        for uid in
-            uids.clone().filter(is_watched).filter(|uid| reportable.iter().any(|record| is_recipient(record, uid)))
-        {
+        let watched = push.recipients.iter().flat_map(|entry| watched_uids(config, &entry.uids));
+        for uid in watched.filter(|uid| reportable.iter().any(|record| is_recipient(record, uid))) {
             let conns = users.online_conns(uid);
             // Unless `any_connection` is set, only a master device (level 1) makes the user count as online.
             if !conns.clone().any(|p| config.any_connection || p.level == 1) {

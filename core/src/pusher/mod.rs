@@ -240,8 +240,7 @@ impl Pusher {
             }
         }
         let local_owners = owners.iter().filter(|owner| ctx.is_local(**owner)).count();
-        let uids = push.recipients.iter().flat_map(|entry| &*entry.uids);
-        let offline = offline::find_recipients(ctx, users, &uids, &push.deliveries);
+        let offline = offline::find_recipients(ctx, users, push);
         // A sole voter has nothing to confirm. It cannot be deposed, and a crash that loses its queues also closes the
         // connections, whose clients then sync.
         let is_confirmed = slots.is_sole_voter();

@@ -97,6 +97,23 @@ impl Group {
         }
     }
 
+    /// Accepts the calls of the offline feed, and returns their (seq, uid) pairs.
+    fn offline_reports(&mut self) -> BTreeSet<(u64, Text)> {
+    let mut reported = BTreeSet::new();
+    for _ in 0..8 {
+        self.c.advance(SECOND / 2);
+        while let Some((shard, id, call)) = self.c.node(self.leader).hook_calls.pop_front() {
+            let HookPayload::Notify { items, .. } = call.payload else { panic!("only a feed is configured") };
+            for item in items {
+                let HookItem::Offline { record, to, .. } = item else { panic!("only offline events are configured") };
+                reported.extend(to.into_iter().map(|recipient| (record.seq, recipient.uid)));
+            }
+            self.c.node(self.leader).feed_and_run(shard, Input::HookCompleted { id, result: HookResult::Accepted });
+        }
+    }
+reported
+}
+
     fn counter(&self, name: &str) -> u64 {
         self.c.nodes.iter().flatten().map(|node| node.counter(name)).sum()
     }
@@ -261,17 +278,19 @@ fn full_cache_gives_up_only_idle_lists() {
 fn offline_feed_gets_all_offline_members() {
     let mut g =
         Group::cached(|config| config.hooks.feeds = vec![FeedConfig::new(Receiver::WEBHOOK, FeedKind::Offline)]);
-    let mut reported = BTreeSet::new();
-    for _ in 0..8 {
-        g.c.advance(SECOND / 2);
-        while let Some((shard, id, call)) = g.c.node(g.leader).hook_calls.pop_front() {
-            let HookPayload::Notify { items, .. } = call.payload else { panic!("only a feed is configured") };
-            for item in items {
-                let HookItem::Offline { record, to, .. } = item else { panic!("only offline events are configured") };
-                reported.extend(to.into_iter().map(|recipient| (record.seq, recipient.uid)));
-            }
-            g.c.node(g.leader).feed_and_run(shard, Input::HookCompleted { id, result: HookResult::Accepted });
-        }
-    }
+    let reported = g.offline_reports();
     assert!((ONLINE..MEMBERS).all(|user| (1..=2).all(|seq| reported.contains(&(seq, uid(user))))));
+}
+
+#[test]
+fn bot_feed_gets_only_offline_bots_that_are_members() {
+    let bots = Some([1, ONLINE, MEMBERS].map(uid).to_vec());
+    let feed = FeedConfig { bots, any_connection: true, ..FeedConfig::new(Receiver::WEBHOOK, FeedKind::Offline) };
+    let mut g = Group::cached(|config| config.hooks.feeds = vec![feed]);
+    let pages = g.counter("member_pages_read");
+    let send = SendRequest { channel_id: "g".into(), channel_type: 2, payload: "hi".into(), ..SendRequest::default() };
+    g.call(SendRequest { from_uid: uid(0), ..send }.into());
+    let reported: Vec<_> = g.offline_reports().into_iter().filter(|(seq, _)| *seq == 3).collect();
+    assert_eq!(reported, [(3, uid(ONLINE))]);
+    assert_eq!(g.counter("member_pages_read"), pages);
 }
