@@ -183,8 +183,8 @@ impl LargeLists {
         deliveries: impl Iterator<Item = &'a Arc<Delivery>> + Clone,
     ) -> Option<(&PushTargets, Option<Box<MemberFloors>>)> {
         let base = base_key(key);
-        let list =
-            self.0.get_mut(&base).filter(|list| list.version == record.version && list.loaded_up_to.is_none())?;
+        let is_current = |list: &LargeList| list.version == record.version;
+        let list = self.0.get_mut(&base).filter(|list| is_current(list) && list.loaded_up_to.is_none())?;
         // An ack lists the offline recipients for hooks, and only pages limit its size.
         if deliveries.clone().any(|delivery| offline::reports_all_users(ctx, delivery)) {
             return None;

@@ -222,29 +222,43 @@ fn new_links_and_leaders_get_the_list_again() {
     g.send_and_expect(4, ONLINE..2 * ONLINE);
 }
 
-#[test]
-fn returning_leader_does_not_use_a_list_that_missed_an_edit() {
+/// Returns a group whose leader has learned of the removal of user `ONLINE` only from a snapshot.
+fn group_with_stale_list() -> Group {
     let mut g = Group::cached(|config| (config.slot_log_suffix, config.slot_log_max) = (2, 2));
     let (first, slot) = (g.leader, slot_of("g", SLOTS));
     (1..3).for_each(|offset| g.c.partition(first, (first + offset) % 3));
     g.c.advance(6 * SECOND);
     g.leader = g.leader_of(slot);
-    // The first leader gets these removals in a snapshot, and the later one from the log.
     (ONLINE..ONLINE + 6).for_each(|user| g.change("g", ListChange::Remove(vec![uid(user)])));
     g.c.heal();
     g.c.advance(20 * SECOND);
     g.leader = g.leader_of(slot);
     assert_eq!(g.leader, first);
-    g.change("g", ListChange::Remove(vec![uid(0)]));
     [ONLINE, 2 * ONLINE].into_iter().for_each(|user| g.log_in(user));
+    g
+}
+
+#[test]
+fn returning_leader_reloads_a_list_that_missed_an_edit() {
+    let mut g = group_with_stale_list();
+    g.send_and_expect(3, [2 * ONLINE]);
+    assert!(!g.has_received(ONLINE, 3));
+    assert_eq!(g.send("g"), 0);
+    assert_eq!([ONLINE, 2 * ONLINE].map(|user| g.has_received(user, 4)), [false, true]);
+}
+
+#[test]
+fn later_edit_does_not_make_a_stale_list_current() {
+    let mut g = group_with_stale_list();
+    g.change("g", ListChange::Remove(vec![uid(0)]));
     g.send_and_expect(3, [2 * ONLINE]);
     assert!(!g.has_received(ONLINE, 3));
 }
 
 #[test]
 fn resent_push_is_hidden_from_members_who_joined_later() {
-    // The second number of joins exceeds the floors that are cached.
-    for joins in [1, 3 * u64::from(PAGE)] {
+    // With the second number, the last join exceeds the limit on cached floors, which drops all of them.
+    for joins in [1, 2 * u64::from(PAGE) + 1] {
         let mut g = Group::cached(|config| config.access.history = HistoryVisibility::Joined);
         let stalled = (g.leader + 1) % 3;
         let mut is_stalled = |user: &u64| g.leader_of(slot_of(uid(*user).as_str(), SLOTS)) == stalled;
@@ -264,7 +278,7 @@ fn resent_push_is_hidden_from_members_who_joined_later() {
 }
 
 #[test]
-fn full_cache_gives_up_only_idle_lists() {
+fn full_cache_evicts_only_idle_lists() {
     let mut g = Group::cached(|config| config.page_sizes.member_lists_bytes = LIST_BYTES as u32 * 3 / 2);
     let other = (0..1_000).map(|n| format!("h{n}")).find(|id| slot_of(id, SLOTS) == slot_of("g", SLOTS)).unwrap();
     g.change(&other, ListChange::Add(uids(MEMBERS..2 * MEMBERS)));
@@ -280,6 +294,7 @@ fn offline_feed_gets_all_offline_members() {
         Group::cached(|config| config.hooks.feeds = vec![FeedConfig::new(Receiver::WEBHOOK, FeedKind::Offline)]);
     let reported = g.offline_reports();
     assert!((ONLINE..MEMBERS).all(|user| (1..=2).all(|seq| reported.contains(&(seq, uid(user))))));
+    assert!(g.send("g") > 0, "only pages limit the size of an ack");
 }
 
 #[test]
