@@ -73,7 +73,7 @@ pub const PENDING_PUSH_TICK: Duration = Duration::from_millis(100);
 pub const TRANSIENT_PUSH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time to wait for push acks from the former leader of a slot.
 pub const PUSH_ACK_GRACE: Duration = Duration::from_millis(200);
-/// Time without a push after which a cached large member list may be displaced by another one.
+/// Time without a push after which a cached large member list may be evicted for another one.
 pub const MEMBER_LIST_IDLE: Duration = Duration::from_secs(10);
 /// Maximum number of bytes per shard of command messages that are addressed to a list of users instead of a channel,
 /// and that wait to be pushed. The user lists count toward the limit. Above it, such a command is rejected with

@@ -1,7 +1,7 @@
 //! Finds the online users of a shared list of recipients without visiting the offline ones (semantics 5.4).
 //!
 //! A shared list never changes. Each of its online users was either online at the previous push, or is among the
-//! slot's arrivals since then. If either is not known any more, the whole list is checked again.
+//! slot's arrivals since then. If either set is no longer known, the whole list is checked again.
 
 use crate::ctx::Ctx;
 use crate::ids::ShardAddr;

@@ -9,6 +9,7 @@ use wukong_proto::Text;
 /// The arrivals of one slot. They outlast leader changes, so that a count is never used twice.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Arrivals {
+    /// The number of arrivals since the shard started.
     count: u64,
     /// Indexes in `Users::slab`, oldest first. A user keeps the index while online.
     latest: VecDeque<u32>,

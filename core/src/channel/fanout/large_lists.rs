@@ -56,6 +56,7 @@ struct PartUpdate {
 struct LargeList {
     /// The [`ChannelRecord::version`] that `parts` and `updates` together reflect.
     version: u64,
+    /// The generation of the stored member list.
     generation: u64,
     /// The uid up to which the members are loaded. `None` once the list is complete.
     loaded_up_to: Option<Text>,
@@ -129,8 +130,8 @@ impl LargeLists {
         }
     }
 
-    /// Restores the memory limit after the list `grown` has grown. That list displaces only idle ones, because busy
-    /// lists would displace each other at every push.
+    /// Restores the memory limit after the list `grown` has grown. Evicts idle lists first and then `grown`, because
+    /// busy lists would otherwise evict each other at every push.
     fn enforce_limit(&mut self, ctx: &mut Router, grown: &ChannelKey) {
         while self.bytes() > ctx.config.member_lists_bytes() {
             let oldest = self.0.iter().min_by_key(|(_, list)| list.used_at);
