@@ -56,6 +56,7 @@ struct PartUpdate {
 struct LargeList {
     /// The [`ChannelRecord::version`] that `parts` and `updates` together reflect.
     version: u64,
+    /// The generation of the stored member list.
     generation: u64,
     /// The uid up to which the members are loaded. `None` once the list is complete.
     loaded_up_to: Option<Text>,
@@ -63,20 +64,23 @@ struct LargeList {
     parts: PushTargets,
     updates: BTreeMap<SlotId, PartUpdate>,
     floors: RecentFloors,
-    /// The estimated size of `parts` and `updates`.
-    uid_bytes: usize,
+    /// The estimated size of `parts`.
+    part_bytes: usize,
+    /// The estimated size of `updates`.
+    update_bytes: usize,
+    /// The time of the latest push or loaded page.
     used_at: Instant,
 }
 
 impl LargeList {
     fn bytes(&self) -> usize {
-        size_of::<Self>() + self.uid_bytes + self.floors.bytes()
+        size_of::<Self>() + self.part_bytes + self.update_bytes + self.floors.bytes()
     }
 
     fn record_edit(&mut self, ctx: &Router, uid: &str, floor: Option<u64>) {
         let update = self.updates.entry(slot_of(uid, ctx.config.slots)).or_default();
         if update.edits.insert(Text::from(uid), floor).is_none() {
-            self.uid_bytes += limits::CACHED_UID_BYTES + uid.len();
+            self.update_bytes += limits::CACHED_UID_BYTES + uid.len();
         }
     }
 
@@ -91,6 +95,7 @@ impl LargeList {
                 cover!(ctx, "cached member list edited");
                 let (_, previous) = self.parts.remove(at);
                 ctx.release_uids(&previous);
+                self.part_bytes -= previous.bytes();
                 uids = previous.to_vec();
             }
             uids.retain(|uid| !edits.contains_key(uid));
@@ -100,10 +105,12 @@ impl LargeList {
             }
             uids.sort();
             if !uids.is_empty() {
+                self.part_bytes += uids_size(&uids);
                 self.parts.insert(at, (slot, Uids::shared(ctx.pushes.next_attempt_id(), &uids)));
             }
         }
-        self.uid_bytes = self.parts.iter().map(|(_, uids)| uids.bytes()).sum();
+        self.update_bytes = 0;
+        debug_assert_eq!(self.part_bytes, self.parts.iter().map(|(_, uids)| uids.bytes()).sum::<usize>());
     }
 }
 
@@ -123,8 +130,8 @@ impl LargeLists {
         }
     }
 
-    /// Restores the memory limit after the list `grown` has grown. That list displaces only idle ones, because busy
-    /// lists would displace each other at every push.
+    /// Restores the memory limit after the list `grown` has grown. Evicts idle lists first and then `grown`, because
+    /// busy lists would otherwise evict each other at every push.
     fn enforce_limit(&mut self, ctx: &mut Router, grown: &ChannelKey) {
         while self.bytes() > ctx.config.member_lists_bytes() {
             let oldest = self.0.iter().min_by_key(|(_, list)| list.used_at);
@@ -163,7 +170,7 @@ impl LargeLists {
             list.updates.entry(slot_of(uid, ctx.config.slots)).or_default().loaded.push(uid.clone());
         }
         list.loaded_up_to = page.has_more.then(|| uids.last().cloned().unwrap_or(loaded_up_to));
-        list.uid_bytes += uids_size(&uids);
+        list.update_bytes += uids_size(&uids);
         list.used_at = ctx.now.mono;
         self.enforce_limit(ctx, key);
     }
@@ -177,8 +184,8 @@ impl LargeLists {
         deliveries: impl Iterator<Item = &'a Arc<Delivery>> + Clone,
     ) -> Option<(&PushTargets, Option<Box<MemberFloors>>)> {
         let base = base_key(key);
-        let list =
-            self.0.get_mut(&base).filter(|list| list.version == record.version && list.loaded_up_to.is_none())?;
+        let is_current = |list: &LargeList| list.version == record.version;
+        let list = self.0.get_mut(&base).filter(|list| is_current(list) && list.loaded_up_to.is_none())?;
         // An ack lists the offline recipients for hooks, and only pages limit its size.
         if deliveries.clone().any(|delivery| offline::reports_all_users(ctx, delivery)) {
             return None;

@@ -97,6 +97,23 @@ impl Group {
         }
     }
 
+    /// Accepts the calls of the offline feed, and returns their (seq, uid) pairs.
+    fn offline_reports(&mut self) -> BTreeSet<(u64, Text)> {
+    let mut reported = BTreeSet::new();
+    for _ in 0..8 {
+        self.c.advance(SECOND / 2);
+        while let Some((shard, id, call)) = self.c.node(self.leader).hook_calls.pop_front() {
+            let HookPayload::Notify { items, .. } = call.payload else { panic!("only a feed is configured") };
+            for item in items {
+                let HookItem::Offline { record, to, .. } = item else { panic!("only offline events are configured") };
+                reported.extend(to.into_iter().map(|recipient| (record.seq, recipient.uid)));
+            }
+            self.c.node(self.leader).feed_and_run(shard, Input::HookCompleted { id, result: HookResult::Accepted });
+        }
+    }
+reported
+}
+
     fn counter(&self, name: &str) -> u64 {
         self.c.nodes.iter().flatten().map(|node| node.counter(name)).sum()
     }
@@ -205,29 +222,43 @@ fn new_links_and_leaders_get_the_list_again() {
     g.send_and_expect(4, ONLINE..2 * ONLINE);
 }
 
-#[test]
-fn returning_leader_does_not_use_a_list_that_missed_an_edit() {
+/// Returns a group whose leader has learned of the removal of user `ONLINE` only from a snapshot.
+fn group_with_stale_list() -> Group {
     let mut g = Group::cached(|config| (config.slot_log_suffix, config.slot_log_max) = (2, 2));
     let (first, slot) = (g.leader, slot_of("g", SLOTS));
     (1..3).for_each(|offset| g.c.partition(first, (first + offset) % 3));
     g.c.advance(6 * SECOND);
     g.leader = g.leader_of(slot);
-    // The first leader gets these removals in a snapshot, and the later one from the log.
     (ONLINE..ONLINE + 6).for_each(|user| g.change("g", ListChange::Remove(vec![uid(user)])));
     g.c.heal();
     g.c.advance(20 * SECOND);
     g.leader = g.leader_of(slot);
     assert_eq!(g.leader, first);
-    g.change("g", ListChange::Remove(vec![uid(0)]));
     [ONLINE, 2 * ONLINE].into_iter().for_each(|user| g.log_in(user));
+    g
+}
+
+#[test]
+fn returning_leader_reloads_a_list_that_missed_an_edit() {
+    let mut g = group_with_stale_list();
+    g.send_and_expect(3, [2 * ONLINE]);
+    assert!(!g.has_received(ONLINE, 3));
+    assert_eq!(g.send("g"), 0);
+    assert_eq!([ONLINE, 2 * ONLINE].map(|user| g.has_received(user, 4)), [false, true]);
+}
+
+#[test]
+fn later_edit_does_not_make_a_stale_list_current() {
+    let mut g = group_with_stale_list();
+    g.change("g", ListChange::Remove(vec![uid(0)]));
     g.send_and_expect(3, [2 * ONLINE]);
     assert!(!g.has_received(ONLINE, 3));
 }
 
 #[test]
 fn resent_push_is_hidden_from_members_who_joined_later() {
-    // The second number of joins exceeds the floors that are cached.
-    for joins in [1, 3 * u64::from(PAGE)] {
+    // With the second number, the last join exceeds the limit on cached floors, which drops all of them.
+    for joins in [1, 2 * u64::from(PAGE) + 1] {
         let mut g = Group::cached(|config| config.access.history = HistoryVisibility::Joined);
         let stalled = (g.leader + 1) % 3;
         let mut is_stalled = |user: &u64| g.leader_of(slot_of(uid(*user).as_str(), SLOTS)) == stalled;
@@ -247,7 +278,7 @@ fn resent_push_is_hidden_from_members_who_joined_later() {
 }
 
 #[test]
-fn full_cache_gives_up_only_idle_lists() {
+fn full_cache_evicts_only_idle_lists() {
     let mut g = Group::cached(|config| config.page_sizes.member_lists_bytes = LIST_BYTES as u32 * 3 / 2);
     let other = (0..1_000).map(|n| format!("h{n}")).find(|id| slot_of(id, SLOTS) == slot_of("g", SLOTS)).unwrap();
     g.change(&other, ListChange::Add(uids(MEMBERS..2 * MEMBERS)));
@@ -261,17 +292,20 @@ fn full_cache_gives_up_only_idle_lists() {
 fn offline_feed_gets_all_offline_members() {
     let mut g =
         Group::cached(|config| config.hooks.feeds = vec![FeedConfig::new(Receiver::WEBHOOK, FeedKind::Offline)]);
-    let mut reported = BTreeSet::new();
-    for _ in 0..8 {
-        g.c.advance(SECOND / 2);
-        while let Some((shard, id, call)) = g.c.node(g.leader).hook_calls.pop_front() {
-            let HookPayload::Notify { items, .. } = call.payload else { panic!("only a feed is configured") };
-            for item in items {
-                let HookItem::Offline { record, to, .. } = item else { panic!("only offline events are configured") };
-                reported.extend(to.into_iter().map(|recipient| (record.seq, recipient.uid)));
-            }
-            g.c.node(g.leader).feed_and_run(shard, Input::HookCompleted { id, result: HookResult::Accepted });
-        }
-    }
+    let reported = g.offline_reports();
     assert!((ONLINE..MEMBERS).all(|user| (1..=2).all(|seq| reported.contains(&(seq, uid(user))))));
+    assert!(g.send("g") > 0, "only pages limit the size of an ack");
+}
+
+#[test]
+fn bot_feed_gets_only_offline_bots_that_are_members() {
+    let bots = Some([1, ONLINE, MEMBERS].map(uid).to_vec());
+    let feed = FeedConfig { bots, any_connection: true, ..FeedConfig::new(Receiver::WEBHOOK, FeedKind::Offline) };
+    let mut g = Group::cached(|config| config.hooks.feeds = vec![feed]);
+    let pages = g.counter("member_pages_read");
+    let send = SendRequest { channel_id: "g".into(), channel_type: 2, payload: "hi".into(), ..SendRequest::default() };
+    g.call(SendRequest { from_uid: uid(0), ..send }.into());
+    let reported: Vec<_> = g.offline_reports().into_iter().filter(|(seq, _)| *seq == 3).collect();
+    assert_eq!(reported, [(3, uid(ONLINE))]);
+    assert_eq!(g.counter("member_pages_read"), pages);
 }
