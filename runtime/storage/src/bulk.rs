@@ -4,7 +4,7 @@
 use crate::corruption::classify_error;
 use crate::dir::{self, DB_DIR, DirLock, SYNCED_SEQ_FILE};
 use crate::error::OpenError;
-use crate::family_options::cf_options;
+use crate::family_options::{Filters, cf_options};
 use crate::options::StorageOptions;
 use crate::precheck::{self, to_open_error};
 use crate::rocks::Rocks;
@@ -119,7 +119,7 @@ impl BulkDb {
     /// # Errors
     /// Fails if the database is missing, is corrupt or cannot be opened.
     pub fn open_read_only(dir: &Path) -> Result<Self, OpenError> {
-        Ok(Self { rocks: precheck::open_read_only(&dir.join(DB_DIR), None, dir)?, dir: dir.to_owned() })
+        Ok(Self { rocks: precheck::open_read_only(&dir.join(DB_DIR), None, dir, Filters::On)?, dir: dir.to_owned() })
     }
 
     /// Returns the feature level of the data.
@@ -163,7 +163,7 @@ impl BulkDb {
             Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(BulkError::Write(self.dir.clone(), e)),
             _ => {}
         }
-        let options = cf_options(family, &Cache::new_lru_cache(0));
+        let options = cf_options(family, &Cache::new_lru_cache(0), Filters::On);
         let mut sst_writer = SstFileWriter::create(&options);
         let mut ingest_options = IngestExternalFileOptions::default();
         ingest_options.set_move_files(true);

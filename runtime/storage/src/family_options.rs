@@ -24,11 +24,19 @@ const BLOB_BYTES_MIN: u64 = 4 * 1024;
 /// Size of the SST and blob files that a compaction writes. A compaction step needs room for a few of them.
 pub const FILE_BYTES: u64 = 64 * MIB as u64;
 
+/// Whether the Bloom filters of SST files are read and written. RocksDB cannot open a file with a corrupt filter
+/// partition unless they are off.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Filters {
+    On,
+    Off,
+}
+
 /// Returns all column families, which share one new block cache.
-pub fn cf_descriptors(options: &StorageOptions) -> [ColumnFamilyDescriptor; Family::ALL.len()] {
+pub fn cf_descriptors(options: &StorageOptions, filters: Filters) -> [ColumnFamilyDescriptor; Family::ALL.len()] {
     let cache = block_cache(options.block_cache_bytes);
     Family::ALL.map(|family| {
-        let mut o = cf_options(family, &cache);
+        let mut o = cf_options(family, &cache, filters);
         set_memtable_sizes(&mut o, family, options.write_buffer_bytes);
         ColumnFamilyDescriptor::new(family.name(), o)
     })
@@ -85,7 +93,7 @@ fn block_cache(bytes: usize) -> Cache {
     Cache::new_lru_cache_opts(&options)
 }
 
-fn table_options(family: Family, cache: &Cache) -> BlockBasedOptions {
+fn table_options(family: Family, cache: &Cache, filters: Filters) -> BlockBasedOptions {
     let mut o = BlockBasedOptions::default();
     o.set_block_cache(cache);
     o.set_cache_index_and_filter_blocks(true);
@@ -97,7 +105,7 @@ fn table_options(family: Family, cache: &Cache) -> BlockBasedOptions {
     o.set_pin_top_level_index_and_filter(true);
     // Use whole-key Bloom filters with 10 bits per key. Most lookups in `index` (checks for duplicate messages), and
     // many in `meta` and `raft`, are for keys that do not exist.
-    if family != Family::EpochMarkers {
+    if filters == Filters::On && family != Family::EpochMarkers {
         o.set_bloom_filter(10.0, false);
         o.set_partition_filters(true);
     }
@@ -105,7 +113,7 @@ fn table_options(family: Family, cache: &Cache) -> BlockBasedOptions {
 }
 
 /// Returns the options of `family`, except for the sizes of its memtables.
-pub fn cf_options(family: Family, cache: &Cache) -> Options {
+pub fn cf_options(family: Family, cache: &Cache, filters: Filters) -> Options {
     let mut o = options_without_setters(family);
     // A memtable filter saves the skip list search for such keys. `log` has none, because its lookups find a row.
     if matches!(family, Family::Meta | Family::Index | Family::Raft) {
@@ -138,6 +146,6 @@ pub fn cf_options(family: Family, cache: &Cache) -> Options {
         o.set_blob_compression_type(DBCompressionType::Lz4);
         o.set_enable_blob_gc(true);
     }
-    o.set_block_based_table_factory(&table_options(family, cache));
+    o.set_block_based_table_factory(&table_options(family, cache, filters));
     o
 }

@@ -7,6 +7,7 @@
 
 use crate::corruption::{self, RAISE_FD_LIMIT_HINT, classify_error_text};
 use crate::error::OpenError;
+use crate::family_options::Filters;
 use crate::options::StorageOptions;
 use crate::rocks::Rocks;
 use crate::synced_seq::{self, SyncedSeqFile};
@@ -78,9 +79,15 @@ fn check_current_file(db: &Path, synced_seq_path: &Path, synced_seq: u64) -> Res
 ///
 /// `torn` is the incomplete last record of the WAL, if there is one. In that case, RocksDB reads a temporary copy of
 /// the WAL without that record. The copy is created in the directory `scratch`.
-pub fn open_read_only(db: &Path, torn: Option<&TornTail>, scratch: &Path) -> Result<Rocks, OpenError> {
-    let open =
-        |wal_dir| Rocks::open_read_only(db, &StorageOptions::offline(), wal_dir).map_err(|e| to_open_error(db, &e));
+pub fn open_read_only(
+    db: &Path,
+    torn: Option<&TornTail>,
+    scratch: &Path,
+    filters: Filters,
+) -> Result<Rocks, OpenError> {
+    let open = |wal_dir| {
+        Rocks::open_read_only(db, &StorageOptions::offline(), wal_dir, filters).map_err(|e| to_open_error(db, &e))
+    };
     let Some(torn) = torn else { return open(None) };
     let operation = || format!("copy the WAL to a temporary directory in {}", scratch.display());
     let mut builder = tempfile::Builder::new();

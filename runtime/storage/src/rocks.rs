@@ -2,7 +2,8 @@
 
 use crate::compaction_options::CompactionControl;
 use crate::compactions::RunningCompactions;
-use crate::family_options::{cf_descriptors, flush_unit_bytes};
+use crate::corruption::classify_error;
+use crate::family_options::{Filters, cf_descriptors, flush_unit_bytes};
 use crate::file_checksums;
 use crate::listener::{self, OnCompactionError};
 use crate::options::StorageOptions;
@@ -62,6 +63,22 @@ pub struct WriteStats {
     pub bytes: u64,
 }
 
+/// Calls `open`, and again without filters if it finds corruption. A filter holds no data, so it must not prevent a
+/// start.
+fn open_with_fallback(
+    filters: Filters,
+    open: impl Fn(Filters) -> Result<DB, rocksdb::Error>,
+) -> Result<DB, rocksdb::Error> {
+    match open(filters) {
+        Err(error) if filters == Filters::On && classify_error(&error) == StoreFault::Corrupt => {
+            let db = open(Filters::Off)?;
+            tracing::warn!(%error, "Bloom filters are off because one is corrupt; restore its file and restart");
+            Ok(db)
+        }
+        result => result,
+    }
+}
+
 impl Rocks {
     pub fn open(path: &Path, options: &StorageOptions, on_error: OnCompactionError) -> Result<Self, rocksdb::Error> {
         let mut db = db_options(options)?;
@@ -75,7 +92,9 @@ impl Rocks {
         if let Ok(space) = &space {
             sst_file_manager.set_free_space(space.available, options.reserve_bytes);
         }
-        let db = DB::open_cf_descriptors(&db, path, cf_descriptors(options))?;
+        let db = open_with_fallback(Filters::On, |filters| {
+            DB::open_cf_descriptors(&db, path, cf_descriptors(options, filters))
+        })?;
         lower_flush_priority();
         let rocks = Self {
             db: Arc::new(db),
@@ -101,6 +120,7 @@ impl Rocks {
         path: &Path,
         options: &StorageOptions,
         wal_dir: Option<&Path>,
+        filters: Filters,
     ) -> Result<Self, rocksdb::Error> {
         let mut db = db_options(options)?;
         if let Some(wal_dir) = wal_dir {
@@ -109,7 +129,9 @@ impl Rocks {
         db.create_if_missing(false);
         db.create_missing_column_families(false);
         let sst_file_manager = SstFileManager::new(&mut db);
-        let db = DB::open_cf_descriptors_read_only(&db, path, cf_descriptors(options), false)?;
+        let db = open_with_fallback(filters, |filters| {
+            DB::open_cf_descriptors_read_only(&db, path, cf_descriptors(options, filters), false)
+        })?;
         Ok(Self {
             db: Arc::new(db),
             snapshots: Mutex::default(),

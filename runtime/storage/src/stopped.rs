@@ -3,6 +3,7 @@
 use crate::bulk::DbSnapshot;
 use crate::dir::{Identity, ReadOnlyDataDir};
 use crate::error::OpenError;
+use crate::family_options::Filters;
 use crate::precheck;
 use crate::rocks::Rocks;
 use std::path::Path;
@@ -31,7 +32,8 @@ impl StoppedStore {
         if !db.join("CURRENT").exists() {
             return Err(OpenError::NoData { path: path.to_path_buf() });
         }
-        let rocks = precheck::open_read_only(&db, precheck.wal.torn.as_ref(), &std::env::temp_dir())?;
+        // Most files are opened on their first read. A corrupt filter would then make a salvage lose the whole file.
+        let rocks = precheck::open_read_only(&db, precheck.wal.torn.as_ref(), &std::env::temp_dir(), Filters::Off)?;
         crate::level::check(&rocks, path, FEATURE_LEVEL)?;
         let may_have_lost_writes = precheck.synced_seq.is_none_or(|synced_seq| rocks.latest_seq() < synced_seq);
         Ok(Self { rocks, dir, may_have_lost_writes })

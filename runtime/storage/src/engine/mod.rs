@@ -23,6 +23,7 @@ use crate::bulk::DbSnapshot;
 use crate::corruption::{CorruptionReporter, OnCorruption, classify_error, classify_error_text};
 use crate::dir::DataDir;
 use crate::error::OpenError;
+use crate::family_options::Filters;
 use crate::listener::OnCompactionError;
 use crate::options::StorageOptions;
 use crate::precheck::{self, to_open_error};
@@ -319,7 +320,7 @@ fn open(
             &db,
             &dir.synced_seq_path(),
             synced_seq,
-            precheck::open_read_only(&db, precheck.wal.torn.as_ref(), dir.path())?.latest_seq(),
+            precheck::open_read_only(&db, precheck.wal.torn.as_ref(), dir.path(), Filters::On)?.latest_seq(),
         )?;
     }
     if let Some(torn) = &precheck.wal.torn {

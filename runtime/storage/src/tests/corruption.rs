@@ -88,6 +88,27 @@ fn check_reports_corrupt_block_that_holds_first_remaining_row() {
     }
 }
 
+#[test]
+fn corrupt_bloom_filter_does_not_prevent_a_start() {
+    let scratch = ScratchDir::new();
+    fill_store(&scratch);
+    // This start flushes the WAL to an SST file in level 0, whose filter follows its data blocks.
+    let world = World::start(&scratch);
+    let db = world.storage().rocks().db();
+    let file = db.live_files().unwrap().into_iter().max_by_key(|file| file.size).unwrap();
+    let family = db.cf_handle(&file.column_family_name).unwrap();
+    let properties = db.property_value_cf(family, "rocksdb.aggregated-table-properties").unwrap().unwrap();
+    let data_bytes = properties.split("; ").find_map(|property| property.strip_prefix("data block size=")).unwrap();
+    world.close().unwrap();
+    let sst_file = scratch.join("db").join(file.name.trim_start_matches('/'));
+    let mut bytes = fs::read(&sst_file).unwrap();
+    bytes[data_bytes.parse::<usize>().unwrap() + 10] ^= 1;
+    fs::write(&sst_file, bytes).unwrap();
+    let mut world = check_and_open(&scratch).unwrap();
+    assert_all_rows_present(&mut world);
+    world.close().unwrap();
+}
+
 /// Copies a directory recursively.
 fn copy_dir(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();

@@ -10,6 +10,7 @@ mod rows;
 use crate::corruption;
 use crate::dir::{Identity, ReadOnlyDataDir};
 use crate::error::OpenError;
+use crate::family_options::Filters;
 use crate::precheck;
 use crate::rocks::Rocks;
 use crate::synced_seq;
@@ -81,7 +82,7 @@ pub fn check_data(path: &Path, progress: &mut dyn FnMut(CheckProgress)) -> Resul
         report.notes.push("there is no database yet".to_owned());
         return Ok((dir.identity(), report));
     }
-    let rocks = precheck::open_read_only(&db, precheck.wal.torn.as_ref(), &std::env::temp_dir())?;
+    let rocks = precheck::open_read_only(&db, precheck.wal.torn.as_ref(), &std::env::temp_dir(), Filters::On)?;
     synced_seq::check_no_data_loss(&db, &dir.synced_seq_path(), precheck.synced_seq.unwrap_or(0), rocks.latest_seq())?;
     crate::level::check(&rocks, path, FEATURE_LEVEL)?;
     let mut verifier =
