@@ -10,6 +10,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::{ConnId, ConnRef, Epoch, ShardAddr, SlotId};
+use wukong_proto::Text;
 
 /// The number of items for which a new run has capacity.
 const TYPICAL_ITEMS: usize = 16;
@@ -114,7 +115,8 @@ impl MsgRun {
         let mut bytes = limits::MSG_RUN_BYTES / limits::MSG_RUN_ITEMS_MAX;
         match (self, msg) {
             (Self::Sends(sends), ShardMsg::Work(Work::ChannelSend(send))) => {
-                bytes += send.size();
+                let texts = [&send.from_uid, &send.channel_id, &send.client_msg_no, &send.stream_no, &send.topic];
+                bytes += send.size() + texts.into_iter().map(Text::len).sum::<usize>();
                 sends.push(send);
             }
             (
@@ -129,7 +131,7 @@ impl MsgRun {
                 pushes.push(*push);
             }
             (Self::PushAcks(acks), ShardMsg::Response(ShardResponse::PushAck(ack))) => {
-                bytes += size_of_val(ack.offline.as_slice());
+                bytes += ack.offline.iter().map(|entry| size_of_val(entry) + entry.1.uid.len()).sum::<usize>();
                 acks.push(*ack);
             }
             (Self::Deliveries { bodies, targets }, ShardMsg::Work(Work::Deliver { conn, delivery, slot, epoch })) => {
@@ -181,5 +183,24 @@ impl MsgRun {
 /// Returns the approximate encoded size of `delivery` in bytes.
 fn body_size(delivery: &Delivery) -> usize {
     let uids = delivery.audience().iter().chain(&delivery.hidden_from);
-    delivery.size() as usize + uids.map(|uid| 1 + uid.len()).sum::<usize>()
+    // A RECV does not have this field, so `Delivery::size` omits it.
+    let stream_no = delivery.subject().map_or(0, |record| record.stream_no.len());
+    delivery.size() as usize + stream_no + uids.map(|uid| 1 + uid.len()).sum::<usize>()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::link::shard_msg::Batch;
+    use wukong_base::ids::ChannelKey;
+    use wukong_store::Record;
+
+    #[test]
+    fn size_of_a_run_includes_long_texts() {
+        let record = Record { stream_no: Text::from("s".repeat(1_000)), ..Record::default() };
+        let delivery = Arc::new(Delivery::message(ChannelKey::default(), record, None));
+        let (conn, mut run) = (ConnRef { shard: ShardAddr::NONE, id: ConnId(1) }, MsgRun::new(RunKind::Deliveries));
+        let bytes = run.append(ShardMsg::Work(Work::Deliver { conn, delivery, slot: SlotId(0), epoch: Epoch(1) }));
+        assert!(Batch::from_msg(ShardMsg::Run(run)).bytes().len() <= bytes);
+    }
 }
