@@ -10,6 +10,7 @@ use crate::link::limits;
 use crate::shard_msg::{Delivery, ShardMsg};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use bytes::Bytes;
 use postcard::ser_flavors::{Flavor, Size};
 use serde::Serialize;
 use wukong_base::ids::ChannelKey;
@@ -21,6 +22,8 @@ type BackRefs = Vec<(usize, usize)>;
 
 /// The initial buffer capacity for one message. Most encoded shard messages are smaller.
 const TYPICAL_MSG_BYTES: usize = 256;
+/// Maximum capacity in bytes of a buffer that a link keeps for its next batch.
+const REUSED_BYTES_MAX: usize = 64 * 1024;
 
 /// The encoder for one batch of shard messages.
 #[derive(Clone, Debug, Default)]
@@ -41,11 +44,19 @@ impl Batch {
         batch
     }
 
+    /// Makes an empty batch use the memory of `sent`, unless that is too large to keep.
+    pub(super) fn reuse_buffer(&mut self, sent: Bytes) {
+        if self.bytes.is_empty() && sent.is_unique() {
+            let mut buffer = Vec::from(sent);
+            buffer.clear();
+            if buffer.capacity() <= REUSED_BYTES_MAX {
+                self.bytes = buffer;
+            }
+        }
+    }
+
     /// Appends a message. Returns the number of its deliveries that were replaced by back references.
     pub fn put(&mut self, mut msg: ShardMsg) -> usize {
-        if let ShardMsg::Run(run) = &msg {
-            self.bytes.reserve(run.item_count() * TYPICAL_MSG_BYTES);
-        }
         let (mut back_refs, mut at) = (BackRefs::new(), 0);
         msg.for_each_delivery(|delivery| {
             let mut recent = self.originals.iter().enumerate().rev().take(limits::SHARD_LINK_DEDUP_WINDOW);
@@ -133,5 +144,22 @@ impl Flavor for Append<'_> {
 
     fn finalize(self) -> postcard::Result<()> {
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shard_msg::WorkClass;
+
+    #[test]
+    fn only_an_empty_batch_reuses_a_buffer_and_only_a_small_one() {
+        let (mut batch, msg) = (Batch::default(), ShardMsg::Credit { class: WorkClass::Push, count: 1 });
+        batch.reuse_buffer(alloc::vec![1_u8; REUSED_BYTES_MAX].into());
+        batch.reuse_buffer(alloc::vec![2_u8; REUSED_BYTES_MAX + 1].into());
+        batch.put(msg.clone());
+        batch.reuse_buffer(alloc::vec![3_u8; 8].into());
+        assert_eq!(batch.bytes.capacity(), REUSED_BYTES_MAX);
+        assert_eq!(batch.bytes(), Batch::from_msg(msg).bytes());
     }
 }

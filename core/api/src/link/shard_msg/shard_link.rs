@@ -174,6 +174,7 @@ impl ShardLink {
         if !fragment.is_empty() {
             self.head.offset += (FRAME_OVERHEAD + fragment.len()) as u64;
             self.stalled_at = self.stalled_at.min(now + self.stall_timeout());
+            self.open.0.reuse_buffer(fragment);
         }
         counters.remote_msgs_frames_out += 1;
         counters.remote_msgs_fragments_out += u64::from(more);
