@@ -194,8 +194,9 @@ impl TryFrom<Bytes> for Text {
 }
 
 impl From<&str> for Text {
+    #[inline]
     fn from(text: &str) -> Text {
-        copy_concat(&[text.as_bytes()])
+        if text.is_empty() { Text::EMPTY } else { copy_concat(&[text.as_bytes()]) }
     }
 }
 
@@ -304,7 +305,12 @@ impl fmt::Display for Text {
 
 impl Serialize for Text {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(self)
+        // Postcard encodes both alike, and the bytes need no UTF-8 validation.
+        if serializer.is_human_readable() {
+            serializer.serialize_str(self)
+        } else {
+            serializer.serialize_bytes(self.as_bytes())
+        }
     }
 }
 

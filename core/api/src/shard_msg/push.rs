@@ -78,7 +78,7 @@ pub struct SlotRecipients {
 ///
 /// All slots of a channel share one list. With a list per slot, a push to a group would cause a cache miss per slot.
 #[derive(Clone, Debug, Deserialize)]
-#[serde(from = "(u64, Vec<Text>)")]
+#[serde(from = "DecodedUids")]
 pub struct Uids {
     list: Arc<[Text]>,
     range: Range<u32>,
@@ -147,9 +147,13 @@ impl From<Vec<Text>> for Uids {
     }
 }
 
-impl From<(u64, Vec<Text>)> for Uids {
-    fn from((id, uids): (u64, Vec<Text>)) -> Self {
-        Self { id, ..Self::from_iter(uids) }
+/// The id and the list of [`Uids`]. The uids of a person channel need no temporary allocation.
+#[derive(Deserialize)]
+struct DecodedUids(u64, #[serde(with = "small_vec")] SmallVec<[Text; 2]>);
+
+impl From<DecodedUids> for Uids {
+    fn from(DecodedUids(id, uids): DecodedUids) -> Self {
+        Self { id, range: 0..uids.len() as u32, list: Arc::from(uids.as_slice()) }
     }
 }
 
