@@ -161,8 +161,8 @@ impl Pusher {
 
     /// Requests an ack check in the next `flush`, unless there are many unacknowledged pushes.
     ///
-    /// Unacknowledged pushes accumulate when one owner stalls. Scanning them after every response from the other owners
-    /// would be expensive, so in that case the check runs only once per round.
+    /// Unacknowledged pushes accumulate when an owner stalls, or while a busy shard waits for a heartbeat. Scanning
+    /// them after every response from an owner would be expensive, so the check then runs only once per round.
     const fn request_ack_check(&mut self) {
         self.needs_ack_check |= self.unacked.len() <= limits::PUSH_ACCEPT_EAGER_MAX;
     }

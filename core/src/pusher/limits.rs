@@ -15,7 +15,7 @@ pub const PUSH_ACCEPT_INTERVAL: Duration = Duration::from_millis(25);
 pub const PUSH_CONFIRM_EAGER_MAX: u64 = 16;
 /// Maximum number of unacknowledged pushes that a user authority rechecks after every response from an owner. If there
 /// are more, it checks them only once per [`PUSH_ACCEPT_INTERVAL`].
-pub const PUSH_ACCEPT_EAGER_MAX: usize = 2_048;
+pub const PUSH_ACCEPT_EAGER_MAX: usize = 128;
 /// Maximum size in bytes of a push that is sent to a remote owner grouped by recipient. A larger push is grouped by
 /// message, so that each message crosses the link only once.
 pub const PUSH_BY_RECIPIENT_BYTES_MAX: usize = 64 * KIB;
