@@ -7,6 +7,7 @@
 use super::Shard;
 use crate::call::{Ack, CallInput};
 use crate::channel::dirty;
+use crate::channel::limits::PREFETCH_CHANNELS;
 use crate::error::CloseReason;
 use crate::ids::ShardAddr;
 use crate::ids::{Address, ChannelKey, channel, slot_of};
@@ -130,7 +131,13 @@ impl Shard {
                 }
             }
             MsgRun::Pushes(pushes) => pusher.on_remote_pushes(ctx, slots, users, from, pushes),
-            MsgRun::PushAcks(acks) => acks.into_iter().for_each(|ack| self.on_push_ack(ack)),
+            MsgRun::PushAcks(acks) => {
+                let mut acks = acks.into_iter();
+                while !acks.as_slice().is_empty() {
+                    self.channels.prefetch_for_push_acks(acks.as_slice());
+                    acks.by_ref().take(PREFETCH_CHANNELS).for_each(|ack| self.on_push_ack(ack));
+                }
+            }
             MsgRun::Deliveries { bodies, targets } => {
                 ctx.finish_work_with_cost(from, WorkClass::Deliver, cost);
                 for DeliveryTarget { conn, body, slot, epoch } in targets {

@@ -26,6 +26,7 @@ use crate::shard_msg::{PushAck, WorkClass};
 use crate::store::QueryResult;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use smallvec::SmallVec;
 
 /// Maximum number of empty [`PendingPushes`] that a shard keeps for reuse.
 const SPARE_PENDING_MAX: usize = 128;
@@ -126,6 +127,15 @@ impl Channels {
 
     fn pending_mut(&mut self, index: u32) -> Option<&mut PendingPushes> {
         self.slab.get_mut(index as usize)?.fanout.pending.as_deref_mut()
+    }
+
+    /// Prefetches the pushes of the first [`limits::PREFETCH_CHANNELS`] of `acks`. They have waited for a confirmation
+    /// round, so they are no longer in the CPU cache.
+    pub fn prefetch_for_push_acks(&self, acks: &[PushAck]) {
+        let indexes = acks.iter().take(limits::PREFETCH_CHANNELS).map(|ack| ack.id.reply_to.id.index as usize);
+        let queues: SmallVec<[&PendingPushes; limits::PREFETCH_CHANNELS]> =
+            indexes.filter_map(|index| self.slab.get(index)?.fanout.pending.as_deref()).collect();
+        PendingPushes::prefetch(&queues);
     }
 
     /// Handles a push ack, in which a slot leader reports the outcome of a push for some of its slots.

@@ -13,6 +13,7 @@ use crate::shard_msg::{PushAck, PushOutcome};
 use crate::time::Instant;
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
+use core::hint::black_box;
 
 /// The outstanding acks for one *attempt*, which is one sending of one page of recipients.
 #[derive(Clone, Debug)]
@@ -87,6 +88,22 @@ impl PendingPushes {
             // The search is short, because an unacked push soon becomes one of the oldest in the queue.
             let is_unacked = |slot| awaited_slots(&self.pushes).any(|slots| slots.contains(slot));
             self.paused.retain(|slot, paused| paused.route == routes.get(*slot) || is_unacked(*slot));
+        }
+    }
+
+    /// Loads the memory that an ack of the oldest push needs into the CPU cache. Each loop follows one pointer of all
+    /// `queues`, so that their cache misses overlap.
+    pub fn prefetch(queues: &[&Self]) {
+        for queue in queues {
+            black_box((queue.needs_timer(), queue.is_sending()));
+        }
+        let oldest = || queues.iter().filter_map(|queue| queue.pushes.front());
+        for push in oldest() {
+            black_box((push.number, push.awaited_acks.len(), push.missing_slots.is_empty()));
+            black_box((push.offline.len(), push.targets.len(), push.deliveries.len()));
+        }
+        for delivery in oldest().filter_map(|push| push.deliveries.first()) {
+            black_box(delivery.size());
         }
     }
 
