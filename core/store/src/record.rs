@@ -54,7 +54,7 @@ pub struct ImportSource {
 /// Rarely used fields of a message. They are allocated separately to keep [`Record`] small.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Extras {
-    /// The [`payload_hash`] of the original payload, if an interceptor (a hook that runs before a message is accepted)
+    /// The [`dedup_hash`] of the original payload, if an interceptor (a hook that runs before a message is accepted)
     /// changed the payload. The hash is needed to recognize a resend of the message (semantics 9.2.4).
     pub sent_hash: Option<u64>,
     /// The users, besides the sender, who may see the message, sorted. Empty means all channel members.
@@ -218,10 +218,10 @@ impl Record {
         self.audience().iter().filter(|viewer| **viewer != self.from_uid).eq([uid])
     }
 
-    /// Returns the [`payload_hash`] of the payload as it was sent, before any interceptor changed it.
+    /// Returns the [`dedup_hash`] of the payload as it was sent, before any interceptor changed it.
     #[must_use]
     pub fn sent_hash(&self) -> u64 {
-        self.extras.as_ref().and_then(|e| e.sent_hash).unwrap_or_else(|| payload_hash(&self.payload))
+        self.extras.as_ref().and_then(|e| e.sent_hash).unwrap_or_else(|| dedup_hash(&self.payload))
     }
 
     /// Returns the timestamp in Unix seconds, as the wire protocol encodes it.
@@ -360,7 +360,22 @@ impl Record {
     }
 }
 
-/// Returns the 64-bit FNV-1a hash of a payload (semantics 4.8.3).
+/// Returns the hash that tells a resend from another payload with the same `client_msg_no` (semantics 4.8.3).
+///
+/// Every replica hashes every message, so each step takes eight bytes. The result is stored and must not change.
+#[must_use]
+pub fn dedup_hash(payload: &[u8]) -> u64 {
+    let mix = |hash: u64, word: u64| {
+        let product = u128::from(hash ^ word) * 0x9e37_79b9_7f4a_7c15;
+        (product as u64) ^ ((product >> 64) as u64)
+    };
+    let (words, rest) = payload.as_chunks::<8>();
+    let last = rest.iter().fold(0_u64, |word, byte| (word << 8) | u64::from(*byte));
+    let seed = mix(0xcbf2_9ce4_8422_2325, payload.len() as u64);
+    mix(words.iter().map(|word| u64::from_le_bytes(*word)).fold(seed, mix), last)
+}
+
+/// Returns the 64-bit FNV-1a hash of a name or a payload.
 #[must_use]
 pub fn payload_hash(payload: &[u8]) -> u64 {
     payload.iter().fold(0xcbf2_9ce4_8422_2325, |h, b| (h ^ u64::from(*b)).wrapping_mul(0x0100_0000_01b3))
@@ -437,6 +452,21 @@ mod tests {
             let mut corrupted = row.clone();
             corrupted[bit / 8] ^= 1 << (bit % 8);
             assert!(Record::decode(7, &Bytes::from(corrupted)).is_err(), "bit {bit}");
+        }
+    }
+
+    #[test]
+    fn dedup_hash_is_stable_and_depends_on_the_length_and_every_bit() {
+        assert_eq!(dedup_hash(b"hello, world"), 0x0784_e2d7_84cc_33e4);
+        let mut seen = alloc::collections::BTreeSet::new();
+        for len in 0..40_usize {
+            let zeros = alloc::vec![0_u8; len];
+            assert!(seen.insert(dedup_hash(&zeros)));
+            for bit in 0..len * 8 {
+                let mut payload = zeros.clone();
+                payload[bit / 8] = 1 << (bit % 8);
+                assert!(seen.insert(dedup_hash(&payload)), "bit {bit} of {len} bytes");
+            }
         }
     }
 

@@ -351,7 +351,7 @@ positional_row! {
         seq: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
         /// The id of the stored message.
         message_id: i64 = |r| Ok(r.u64()? as i64), |v, o| o.extend_from_slice(&v.to_be_bytes());
-        /// The 64-bit FNV-1a hash of the plaintext payload that the client sent.
+        /// The [`crate::record::dedup_hash`] of the plaintext payload that the client sent.
         payload_hash: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
     }
 }

@@ -32,6 +32,7 @@ mod new_channels;
 mod noisy_neighbor;
 mod pools;
 mod receipts;
+mod resend_hashes;
 mod restart_redelivery;
 mod shard_link;
 mod stream_audience;

@@ -24,7 +24,7 @@ use wukong_core::ids::{ChannelKey, ChannelNo, SlotId, shard_of, slot_of};
 use wukong_core::shard_msg::{ShardMsg, Work};
 use wukong_core::store::keys::{self, table};
 use wukong_core::store::lists::CmdMsgCursor;
-use wukong_core::store::record::payload_hash;
+use wukong_core::store::record::dedup_hash;
 use wukong_core::store::rows::{ChannelHead, Membership, RowFormat};
 use wukong_core::store::{Family, Record, Write, WriteBatch};
 use wukong_core::tables::Command;
@@ -311,7 +311,7 @@ impl<M: SimStateMachine> World<M> {
         let sender_ok = self.history.users[intent_info.from as usize] == record.from_uid && msg_no_ok;
         let sent_payload = payload(tag(&record.payload).unwrap_or_default(), intent_info.bytes);
         let payload_ok =
-            is_valid_payload && (record.client_msg_no.is_empty() || record.sent_hash() == payload_hash(&sent_payload));
+            is_valid_payload && (record.client_msg_no.is_empty() || record.sent_hash() == dedup_hash(&sent_payload));
         let may_be_stored = matches!(intent_info.defect, SendDefect::None | SendDefect::Conflict);
         match intent_info.channel {
             Some(channel) if sender_ok && payload_ok && may_be_stored => {

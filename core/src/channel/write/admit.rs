@@ -16,7 +16,7 @@ use crate::channel::{Channel, ChannelLoad, Channels};
 use crate::ctx::{Ctx, Handler};
 use crate::router::{Router, ack_unstored};
 use crate::shard_msg::{Delivery, SendEvent, SendOutcome};
-use crate::store::record::payload_hash;
+use crate::store::record::{dedup_hash, payload_hash};
 use crate::store::{Family, Query, QueryResult, keys};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -109,7 +109,7 @@ impl Channels {
         let log_id = (channel.slot.0, channel.channel_no().0);
         let key = (!event.client_msg_no.is_empty())
             .then(|| self.writes.dedup.fingerprint(log_id, &event.from_uid, &event.client_msg_no));
-        let payload_hash = payload_hash(&event.payload);
+        let payload_hash = dedup_hash(&event.payload);
         AdmittedSend { event, key, payload_hash }
     }
 
@@ -199,7 +199,9 @@ impl Channels {
     /// `hash` is the hash of the SEND's payload. If it differs from the stored hash, the SEND is rejected as a
     /// conflict.
     fn ack_duplicate(&mut self, ctx: &mut Router, index: u32, event: Box<SendEvent>, hash: u64, stored: DedupEntry) {
-        if hash != stored.payload_hash {
+        // A message from an older backup keeps its FNV-1a hash if the original payload was replaced.
+        let is_resend = stored.payload_hash == hash || stored.payload_hash == payload_hash(&event.payload);
+        if !is_resend {
             ctx.count_error(Handler::ChannelDedup);
             return ack_unstored(ctx, &event, ReasonCode::IDEMPOTENCY_CONFLICT);
         }

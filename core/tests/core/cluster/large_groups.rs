@@ -99,20 +99,22 @@ impl Group {
 
     /// Accepts the calls of the offline feed, and returns their (seq, uid) pairs.
     fn offline_reports(&mut self) -> BTreeSet<(u64, Text)> {
-    let mut reported = BTreeSet::new();
-    for _ in 0..8 {
-        self.c.advance(SECOND / 2);
-        while let Some((shard, id, call)) = self.c.node(self.leader).hook_calls.pop_front() {
-            let HookPayload::Notify { items, .. } = call.payload else { panic!("only a feed is configured") };
-            for item in items {
-                let HookItem::Offline { record, to, .. } = item else { panic!("only offline events are configured") };
-                reported.extend(to.into_iter().map(|recipient| (record.seq, recipient.uid)));
+        let mut reported = BTreeSet::new();
+        for _ in 0..8 {
+            self.c.advance(SECOND / 2);
+            while let Some((shard, id, call)) = self.c.node(self.leader).hook_calls.pop_front() {
+                let HookPayload::Notify { items, .. } = call.payload else { panic!("only a feed is configured") };
+                for item in items {
+                    let HookItem::Offline { record, to, .. } = item else {
+                        panic!("only offline events are configured")
+                    };
+                    reported.extend(to.into_iter().map(|recipient| (record.seq, recipient.uid)));
+                }
+                self.c.node(self.leader).feed_and_run(shard, Input::HookCompleted { id, result: HookResult::Accepted });
             }
-            self.c.node(self.leader).feed_and_run(shard, Input::HookCompleted { id, result: HookResult::Accepted });
         }
+        reported
     }
-reported
-}
 
     fn counter(&self, name: &str) -> u64 {
         self.c.nodes.iter().flatten().map(|node| node.counter(name)).sum()
