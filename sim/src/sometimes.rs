@@ -593,6 +593,7 @@ const REQUIRED_IN_CLUSTERS: &[&str] = &[
     "stalled during fan-out",
     core_counter!(router.remote_msgs_merged),
     "several records acknowledged",
+    "steady acknowledgment committed",
     "in-sync channels checked",
     core_counter!(bulk_sync.sync_channels_copied),
     core_counter!(bulk_sync.sync_channels_woken),

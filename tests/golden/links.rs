@@ -15,6 +15,7 @@ use wukong_api::raft::config::{Config, Replica};
 use wukong_api::raft::message::{
     Body, Entry, Envelope, Fetch, Item as LogItem, LogSummary, Message, RefuseKind, Snapshot, TransferToken,
 };
+use wukong_api::raft::steady::{Ack, Append, Header};
 use wukong_api::shard_msg::store_check::CheckFrame;
 use wukong_api::shard_msg::{ShardMsg, Work};
 use wukong_api::time::Instant;
@@ -57,7 +58,8 @@ fn raft_frames(flushes: &[Vec<Item>]) -> String {
             receiver.receive(SENDER.node, process(SENDER).incarnation, &frame, &mut received).unwrap();
             sent.push(hex(frame));
         }
-        assert_eq!(&received, items);
+        let general = |items: &[Item]| Vec::from_iter(items.iter().cloned().map(Item::into_general));
+        assert_eq!(general(&received), general(items));
         // The ping carries the receiver's acknowledgments.
         receiver.send(SENDER.node, SlotId(0), Item::Ping(Ping { clock_ms: 0, load: 0, progress: 0 }));
         receiver.flush(Instant(1), &mut replies);
@@ -73,6 +75,8 @@ fn envelope(message: Message) -> Envelope {
 }
 
 fn item(s: &Sampler<'_>) -> Item {
+    let header = Header { from: SENDER, to: RECEIVER, from_incarnation: process(SENDER).incarnation, epoch: Epoch(13) };
+    let batch = vec![Bytes::from_static(b"row")].into();
     variants! { s, Item {
         Group {
             group: variants!(s, Group { Channel { channel, generation }, Slot { 0 } }),
@@ -80,6 +84,8 @@ fn item(s: &Sampler<'_>) -> Item {
         },
         BulkSync { slot, from: SENDER, epoch, msg: SyncMsg::Missed(s.value()) },
         Ping { 0: build!(s, Ping { clock_ms, load, progress }) },
+        Append { channel, generation, append: Append { header, prev: 4, batch, hw: 3, distributed: 2, fetch_seq: 1 } },
+        Ack { channel, generation, ack: Ack { header, index: 5, hw: 3, seq: 2, config_version: 1 } },
     }}
 }
 

@@ -22,7 +22,7 @@ impl RaftGroup {
     }
 
     /// Returns the highest index that is durable on a quorum, or `None` if no quorum has reached the current epoch.
-    fn quorum_index(&self) -> Option<u64> {
+    pub(super) fn quorum_index(&self) -> Option<u64> {
         if self.has_peers() {
             return self.membership().quorum_value(|r| self.match_index(r));
         }
@@ -46,19 +46,26 @@ impl RaftGroup {
         let advanced = self.advance_hw(quorum_index.min(self.log.end().index));
         if first_commit || advanced {
             self.resolve_proposals();
+            self.after_commit();
             self.resign_if_removed();
         }
     }
 
-    /// Reports the outcomes of committed proposals and schedules a commit index update for the followers.
+    /// Reports the outcomes of committed proposals.
     fn resolve_proposals(&mut self) {
-        let (hw, now, timing) = (self.hw, self.now, self.config.timing);
+        let hw = self.hw;
         let Some(lead) = self.leader_state.as_mut() else { return };
         while let Some(p) = lead.proposals.front().copied().filter(|p| p.last <= hw) {
             lead.proposals.pop_front();
             let outcome = Outcome::Committed { first: p.first, last: p.last, epoch: p.epoch };
             self.out.push_back(Output::Outcome { ctx: p.ctx, outcome });
         }
+    }
+
+    /// Recounts the uncommitted bytes and schedules a commit index update for the followers.
+    pub(super) fn after_commit(&mut self) {
+        let (hw, now, timing) = (self.hw, self.now, self.config.timing);
+        let Some(lead) = self.leader_state.as_mut() else { return };
         if hw >= self.log.end().index {
             lead.uncommitted_bytes = 0;
         } else {

@@ -153,7 +153,7 @@ impl Config {
 ///
 /// A configuration takes effect as soon as it is appended. The earlier ones are kept because a log truncation can
 /// remove the latest configuration, and an earlier one then becomes active again.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigHistory {
     /// Pairs of log index and configuration, in ascending order. The first is committed, or is the initial
     /// configuration at index 0.

@@ -19,7 +19,7 @@ use wukong_base::ids::{Epoch, Position};
 use wukong_base::time::Instant;
 
 /// The replication state of a follower.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FollowerState {
     /// Sequence number of the last [`Fetch`] sent.
     pub fetch_seq: u64,
@@ -124,7 +124,7 @@ impl RaftGroup {
     }
 
     /// Schedules the next fetch after the current backoff, but not before `delay_min`.
-    fn arm_retry(&mut self, delay_min: Duration) {
+    pub(super) fn arm_retry(&mut self, delay_min: Duration) {
         let backoff = self.follower_state.retry_backoff.max(delay_min);
         self.follower_state.retry_backoff = (backoff * 2).min(self.config.timing.retry_max);
         self.follower_state.retry_at = self.now + backoff;

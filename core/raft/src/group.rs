@@ -63,7 +63,7 @@ pub enum Role {
 /// The layout is `repr(C)`. The fields that a leader uses in every step come first, so that a step touches few cache
 /// lines.
 #[repr(C)]
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RaftGroup {
     pub(super) role: Role,
     /// Whether this replica starts no elections. See [`Self::allow_campaigning`].
@@ -258,9 +258,15 @@ impl RaftGroup {
     /// Returns when the next [`Input::Tick`] is due, or `Instant::NEVER` if no timer is running.
     #[must_use]
     pub fn deadline(&self) -> Instant {
+        self.deadline_except_resend(Instant::NEVER)
+    }
+
+    /// Like [`Self::deadline`], but omits the resends of items at `watched`, for which the application has a timer.
+    #[must_use]
+    pub fn deadline_except_resend(&self, watched: Instant) -> Instant {
         let election_deadline = if self.can_campaign() { self.election_at } else { Instant::NEVER };
         let role_deadline = match self.role {
-            Role::Leader => self.leader_deadline(),
+            Role::Leader => self.leader_deadline(watched),
             Role::Recovering => self.inherited.recovery.as_ref().map_or(Instant::NEVER, |recovery| recovery.retry_at),
             Role::Failed => return Instant::NEVER,
             _ => election_deadline.min(self.follower_state.retry_at),
@@ -491,6 +497,15 @@ impl RaftGroup {
 
     /// Raises the commit index to `hw`. Returns `false` and does nothing if it is already at least that high.
     pub(super) fn advance_hw(&mut self, hw: u64) -> bool {
+        let is_raised = self.raise_hw(hw);
+        if is_raised {
+            self.out.push_back(Output::Committed { hw });
+        }
+        is_raised
+    }
+
+    /// Like [`Self::advance_hw`], but without an output.
+    pub(super) fn raise_hw(&mut self, hw: u64) -> bool {
         if hw <= self.hw {
             return false;
         }
@@ -502,7 +517,6 @@ impl RaftGroup {
         // because a received entry can share the buffer of its network frame and keep that whole buffer allocated.
         let has_peers = self.leader_state.as_ref().is_some_and(|l| !l.peers.is_empty());
         self.tail.trim(hw, if has_peers { self.config.bounds.tail_bytes } else { 0 });
-        self.out.push_back(Output::Committed { hw });
         true
     }
 

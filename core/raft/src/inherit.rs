@@ -24,7 +24,7 @@ use wukong_base::ids::Epoch;
 use wukong_base::time::Instant;
 
 /// The part of a replica's state that is specific to inherited mode.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct InheritedState {
     /// Whether the replica must neither send nor receive messages, because [`RaftGroup::channel_epoch`] of the slot is
     /// not this replica's epoch.

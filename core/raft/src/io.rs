@@ -219,7 +219,7 @@ pub enum Alarm {
 }
 
 /// A request or notification from a replica to the application. Outputs must be handled in order.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
     /// Sends a message to another replica. Delivery may fail, because the protocol tolerates message loss.
     Send(Envelope),

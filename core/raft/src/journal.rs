@@ -12,7 +12,7 @@ use wukong_base::ids::Position;
 pub struct WriteToken(pub u64);
 
 /// The in-flight writes of a replica, and the messages that wait for one of them to become durable.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Journal {
     last_started: WriteToken,
     last_done: WriteToken,

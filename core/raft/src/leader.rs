@@ -23,7 +23,7 @@ use wukong_base::ids::{Epoch, Incarnation, NodeId, Position};
 use wukong_base::time::Instant;
 
 /// A proposal that has been appended to the log but is not committed yet.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Proposal {
     /// The application's request ID, returned with the outcome.
     pub ctx: u64,
@@ -36,7 +36,7 @@ pub struct Proposal {
 }
 
 /// The leader's view of one peer's replication progress.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Progress {
     /// The peer that this progress describes.
     pub peer: Replica,
@@ -86,7 +86,7 @@ pub struct Progress {
 ///
 /// The layout is `repr(C)`. The fields that every append uses come first, so that they share cache lines.
 #[repr(C)]
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaderState {
     /// The last log index when this leadership started, which is where the epoch marker was appended.
     pub marker_index: u64,
@@ -98,6 +98,8 @@ pub struct LeaderState {
     pub quiesce_attempts: u32,
     /// The progress of every other member, and of removed members that may not know of their removal yet.
     pub peers: Vec<Progress>,
+    /// Nodes whose links are congested. No log items are sent to their replicas.
+    pub paused: Vec<NodeId>,
     /// Total size in bytes of the entries above the commit index.
     pub uncommitted_bytes: usize,
     /// When to append the epoch marker if no proposal has done so. `Instant::NEVER` once the log has the marker.
@@ -133,8 +135,6 @@ pub struct LeaderState {
     /// When to run the next quorum check. An elected leader steps down if no quorum has been in contact within the
     /// election timeout.
     pub check_quorum_at: Instant,
-    /// Nodes whose links are congested. No log items are sent to their replicas.
-    pub paused: Vec<NodeId>,
 }
 
 impl Progress {
@@ -303,7 +303,7 @@ impl RaftGroup {
         self.membership().has_quorum(|r| r == me || is_active(r))
     }
 
-    pub(super) fn leader_deadline(&self) -> Instant {
+    pub(super) fn leader_deadline(&self, watched: Instant) -> Instant {
         let Some(lead) = self.leader_state.as_ref() else { return Instant::NEVER };
         let mut at = lead.hw_update_at.min(lead.marker_at);
         if self.config.mode == Mode::Elected && self.has_peers() {
@@ -317,6 +317,7 @@ impl RaftGroup {
             at = at.min(p.begin_epoch_at);
             if let (Some(pos), Some((_, deadline))) = (p.pos, p.in_flight)
                 && pos != end
+                && deadline != watched
             {
                 at = at.min(deadline);
             }

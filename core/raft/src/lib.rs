@@ -60,6 +60,7 @@ mod replicate;
 mod setup;
 pub mod snapshot;
 mod status;
+pub mod steady;
 pub mod tail;
 pub mod transfer;
 mod transition;

@@ -14,6 +14,9 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_base::ids::{Epoch, Incarnation, Position};
 
+/// The bytes that [`Entry::size`] adds to the size of the body.
+pub(super) const ENTRY_OVERHEAD: usize = 32;
+
 /// An element of the log: an entry or an epoch marker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Item {
@@ -65,11 +68,12 @@ impl Entry {
     /// size is estimated from the number of members. All size limits use this value.
     #[must_use]
     pub fn size(&self) -> usize {
-        32 + match &self.body {
-            Body::Data(b) => b.len(),
-            Body::Pruned { .. } => 8,
-            Body::Config(c) => 20 * (c.voters.len() + c.voters_out.len() + c.learners.len()),
-        }
+        ENTRY_OVERHEAD
+            + match &self.body {
+                Body::Data(b) => b.len(),
+                Body::Pruned { .. } => 8,
+                Body::Config(c) => 20 * (c.voters.len() + c.voters_out.len() + c.learners.len()),
+            }
     }
 }
 

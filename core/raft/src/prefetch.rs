@@ -42,8 +42,7 @@ impl RaftGroup {
 
 impl LeaderState {
     fn prefetch_fields(&self) {
-        black_box((self.peers.len(), self.hw_update_at, self.reads.len(), self.transfer.is_some()));
-        black_box((self.unacked_heartbeats.len(), self.paused.len()));
+        black_box((self.peers.len(), self.hw_update_at, self.marker_at, self.proposals.len(), self.transfer.is_some()));
     }
 
     fn prefetch_lists(&self) {

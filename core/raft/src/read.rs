@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 use wukong_base::time::Instant;
 
 /// A read that waits for a quorum to acknowledge a heartbeat.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PendingRead {
     /// The requester's ID for the read, returned with the result.
     pub ctx: u64,
@@ -28,7 +28,7 @@ pub struct PendingRead {
 }
 
 /// The reads that a follower has forwarded to the leader, as pairs of request ID and deadline, oldest first.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ForwardedReads(Vec<(u64, Instant)>);
 
 impl ForwardedReads {

@@ -18,7 +18,7 @@ use wukong_base::time::Instant;
 type Process = (Replica, Incarnation);
 
 /// The state of a replica that has the role [`Role::Recovering`].
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Recovery {
     /// The responses to the probes in the current configuration.
     responses: Vec<(Process, LogSummary)>,
@@ -37,7 +37,7 @@ impl Recovery {
 }
 
 /// A request for log items that the source serves from its disk.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct PendingLogRequest {
     /// The ID of the `Output::ReadLog` request.
     request: u64,

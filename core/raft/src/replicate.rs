@@ -65,7 +65,7 @@ impl RaftGroup {
     }
 
     /// Removes the committed entries that all peers have stored from the memory of a channel's leader.
-    fn drop_replicated_entries(&mut self) {
+    pub(super) fn drop_replicated_entries(&mut self) {
         if let Some(lead) = self.leader_state.as_ref().filter(|_| self.config.mode == Mode::Inherited) {
             self.tail.trim(lead.peers.iter().fold(self.hw, |index, p| index.min(p.durable.index)), 0);
         }

@@ -13,7 +13,7 @@ use core::time::Duration;
 use wukong_base::ids::{Epoch, Incarnation};
 
 /// The timeouts and intervals of a group (cluster-and-raft 4.27).
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
     /// Minimum time without contact from a leader before a follower campaigns (`T_min` in the spec). A leader also
     /// considers its quorum lost after this time without contact.
@@ -63,7 +63,7 @@ impl Default for Timing {
 }
 
 /// The resource limits of a group.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bounds {
     /// Maximum total size in bytes of the entries in one response to a follower. An entry above this limit is sent on
     /// its own.
@@ -95,7 +95,7 @@ impl Default for Bounds {
 }
 
 /// The settings of a replica, which are fixed for its lifetime.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupConfig {
     /// The identity of this replica.
     pub me: Replica,

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use wukong_base::ids::{Epoch, Position};
 
 /// The progress of a snapshot installation on a follower.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotInstall {
     /// The metadata of the snapshot being installed.
     pub snapshot: Arc<Snapshot>,

@@ -5,7 +5,7 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 /// A contiguous suffix of the log. Older entries are only on disk.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tail {
     entries: VecDeque<Entry>,
     /// Total size of `entries`.

@@ -10,7 +10,7 @@ use wukong_base::ids::Epoch;
 use wukong_base::time::Instant;
 
 /// A leadership transfer in progress. The leader rejects proposals until the transfer ends.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Transfer {
     /// The ID that the caller gave to the transfer request. It is returned with the outcome.
     pub ctx: u64,

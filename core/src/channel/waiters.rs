@@ -24,6 +24,8 @@ use alloc::vec::Vec;
 pub enum ChannelTimer {
     /// The next deadline of one channel.
     Deadline { index: u32 },
+    /// The oldest resend deadline among the steady appends.
+    Resends,
     /// Retries a failed read of obsolete channel logs.
     ObsoleteLogs,
     /// Retries a failed read while pruning deleted messages.
@@ -60,6 +62,7 @@ impl ChannelTimer {
     pub fn dispatch(self, ctx: &mut Router, channels: &mut Channels, slots: &mut Slots) {
         match self {
             Self::Deadline { index } => channels.on_timer(ctx, slots, index),
+            Self::Resends => channels.on_resends_timer(ctx),
             Self::ObsoleteLogs => channels.on_obsolete_timer(ctx),
             Self::Prune => channels.on_prune_timer(ctx),
             Self::PruneDelay => channels.on_prune_delay_timer(ctx),

@@ -579,6 +579,11 @@ impl Ctx {
         is_admitted
     }
 
+    /// Returns whether [`Self::admit_entries`] would admit any entries without counting them.
+    pub fn admits_all_entries(&self) -> bool {
+        !self.space_low && self.writing_bytes + self.batch.bytes() <= self.write_queue_bytes_max()
+    }
+
     /// Returns whether the disk has space for channel entries from other nodes. While space is low, it takes a limited
     /// number of bytes, so that messages that were already accepted can commit.
     pub fn has_space_for_entries(&self) -> bool {

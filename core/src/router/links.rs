@@ -79,12 +79,17 @@ impl Router {
     /// Sends a Raft message, which may be lost. If `channel` is `Some((key, generation))`, the message belongs to that
     /// channel's Raft group. Otherwise it belongs to the group of `slot`.
     pub fn send_raft(&mut self, slot: SlotId, channel: Option<(&ChannelKey, u64)>, envelope: Envelope) {
-        if self.ctx.instruments.inject(Site::RaftMessageDropped, slot) {
-            return;
-        }
         let group = channel
             .map_or(Group::Slot(slot), |(channel, generation)| Group::Channel { channel: channel.clone(), generation });
-        self.links.send(envelope.to.node, slot, Item::Group { group, envelope });
+        self.send_raft_item(envelope.to.node, slot, Item::Group { group, envelope });
+    }
+
+    /// Like [`Self::send_item`], for a message of a Raft group.
+    #[inline]
+    pub fn send_raft_item(&mut self, node: NodeId, slot: SlotId, item: Item) {
+        if !self.ctx.instruments.inject(Site::RaftMessageDropped, slot) {
+            self.links.send(node, slot, item);
+        }
     }
 
     /// Returns the process at `node` if a link to it is open.

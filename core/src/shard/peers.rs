@@ -13,6 +13,7 @@ use crate::ids::ShardAddr;
 use crate::ids::{Incarnation, LinkClass, LinkEnd, NodeId, PeerProcess, SlotId, slot_of};
 use crate::link::{Group, Item};
 use crate::raft::config::Replica;
+use crate::raft::steady::SteadyInput;
 use crate::route::Route;
 use crate::shard_msg::Notification;
 use crate::tables::Outcome;
@@ -75,6 +76,17 @@ impl Shard {
     fn on_link_item(&mut self, item: Item) {
         let Self { ctx, channels, slots, .. } = self;
         match item {
+            Item::Append { ref channel, generation, ref append } => {
+                let input = SteadyInput::Append(append);
+                if !(ctx.admits_all_entries() && channels.on_steady_message(ctx, slots, channel, generation, input)) {
+                    self.on_link_item(item.into_general());
+                }
+            }
+            Item::Ack { ref channel, generation, ref ack } => {
+                if !channels.on_steady_message(ctx, slots, channel, generation, SteadyInput::Ack(ack)) {
+                    self.on_link_item(item.into_general());
+                }
+            }
             // This follower has no capacity for more entries. Drop the message. The leader will send the entries again.
             Item::Group { ref group, ref envelope }
                 if item.class() == LinkClass::Data && !ctx.admit_entries(group, &envelope.message) =>

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use wukong_base::ids::{ChannelKey, Epoch, Position};
 use wukong_proto::{Text, peer as p};
 use wukong_raft::message::{Fetch, Message};
+use wukong_raft::steady::Ack;
 
 /// The fields of a record that determine its acknowledgment, except for the channel id.
 #[derive(Clone, Copy, Debug)]
@@ -39,33 +40,35 @@ impl RecordSummary {
 }
 
 /// A channel's fetch with its addressing.
-#[derive(Clone, Copy)]
 struct ChannelFetch<'a> {
     channel: &'a ChannelKey,
     generation: u64,
     epoch: Epoch,
-    fetch: &'a Fetch,
+    fetch: Fetch,
 }
 
 impl<'a> ChannelFetch<'a> {
     fn of(item: &'a Item) -> Option<Self> {
+        if let Item::Ack { channel, generation, ack } = item {
+            return Some(Self { channel, generation: *generation, epoch: ack.header.epoch, fetch: ack.fetch() });
+        }
         let Item::Group { group: Group::Channel { channel, generation }, envelope } = item else { return None };
         let Message::Fetch(fetch) = &envelope.message else { return None };
-        Some(Self { channel, generation: *generation, epoch: envelope.epoch, fetch })
+        Some(Self { channel, generation: *generation, epoch: envelope.epoch, fetch: fetch.clone() })
     }
 
     /// Returns whether the leader can rebuild this fetch from `record` (L1).
-    fn acknowledges(self, record: &ReceivedRecord) -> bool {
+    fn acknowledges(&self, record: &ReceivedRecord) -> bool {
         let summary = &record.summary;
         let is_same_log = (self.channel.kind, self.generation) == (summary.kind, summary.generation);
         let is_same_epoch = self.epoch == summary.epoch;
-        let is_predicted = *self.fetch == summary.fetch(self.fetch.seq, self.fetch.config_version);
+        let is_predicted = self.fetch == summary.fetch(self.fetch.seq, self.fetch.config_version);
         is_same_log && is_same_epoch && is_predicted && self.channel.id == record.id
     }
 
     /// Returns the checksum of a run that ends with this fetch. `checksum` covers the earlier fetches.
-    fn extend_checksum(self, checksum: u64) -> u64 {
-        let Fetch { seq, pos, durable, hw, heartbeat_seq, respond_now, corrupt, config_version } = *self.fetch;
+    fn extend_checksum(&self, checksum: u64) -> u64 {
+        let Fetch { seq, pos, durable, hw, heartbeat_seq, respond_now, corrupt, config_version } = self.fetch;
         let flags = u64::from(self.channel.kind) << 2 | u64::from(respond_now) << 1 | u64::from(corrupt);
         let fields = [flags, self.generation, self.epoch.0, seq, hw, heartbeat_seq, config_version];
         let positions = [pos.epoch.0, pos.index, durable.epoch.0, durable.index];
@@ -141,12 +144,18 @@ impl SentRecords {
         self.first += run.count;
         let mut checksum = 0;
         for (id, summary) in self.records.drain(..run.count as usize) {
-            let RecordSummary { kind, generation, epoch, fetch_seq, .. } = summary;
+            let RecordSummary { kind, generation, epoch, end, hw, fetch_seq } = summary;
             let channel = ChannelKey { id, kind };
-            let fetch = summary.fetch(fetch_seq.wrapping_add(run.seq_advance), run.config_version);
-            checksum = ChannelFetch { channel: &channel, generation, epoch, fetch: &fetch }.extend_checksum(checksum);
-            let envelope = endpoints.envelope(epoch, Message::Fetch(fetch));
-            items.push(Item::Group { group: Group::Channel { channel, generation }, envelope });
+            let (seq, config_version) = (fetch_seq.wrapping_add(run.seq_advance), run.config_version);
+            let fetch = summary.fetch(seq, config_version);
+            checksum = ChannelFetch { channel: &channel, generation, epoch, fetch }.extend_checksum(checksum);
+            items.push(if end.epoch == epoch {
+                let ack = Ack { header: endpoints.header(epoch), index: end.index, hw, seq, config_version };
+                Item::Ack { channel, generation, ack }
+            } else {
+                let envelope = endpoints.envelope(epoch, Message::Fetch(summary.fetch(seq, config_version)));
+                Item::Group { group: Group::Channel { channel, generation }, envelope }
+            });
         }
         if checksum == run.checksum { Ok(()) } else { Err(FrameError::Malformed) }
     }
@@ -182,12 +191,12 @@ impl ReceivedRecords {
 
     /// Retires the record that `fetch` acknowledges and all earlier ones. Returns an empty run that starts at this
     /// record. Writes complete in order, so it is normally the oldest one.
-    fn take(&mut self, fetch: ChannelFetch<'_>) -> Option<AckRun> {
+    fn take(&mut self, fetch: &ChannelFetch<'_>) -> Option<AckRun> {
         let candidates = if self.search_budget >= self.records.len() { self.records.len() } else { 1 };
         let found = self.records.iter().take(candidates).position(|record| fetch.acknowledges(record));
         self.search_budget = self.search_budget.saturating_sub(found.unwrap_or(candidates));
         let record = self.records.drain(..=found?).next_back()?;
-        let Fetch { seq, config_version, .. } = *fetch.fetch;
+        let Fetch { seq, config_version, .. } = fetch.fetch;
         let seq_advance = seq.wrapping_sub(record.summary.fetch_seq);
         Some(AckRun { first: record.number, count: 0, seq_advance, config_version, checksum: 0 })
     }
@@ -201,7 +210,7 @@ impl ReceivedRecords {
             if buf.len() + HEADER_BYTES_MAX > space.len_max {
                 break;
             }
-            let Some(next) = self.take(fetch) else { break };
+            let Some(next) = self.take(&fetch) else { break };
             let run = open_run.get_or_insert_with(|| {
                 p::start_raw_item(buf);
                 next

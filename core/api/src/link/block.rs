@@ -14,7 +14,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::{ChannelKey, Epoch, Position};
 use wukong_proto::peer as p;
+use wukong_raft::group::Batch;
 use wukong_raft::message::{Body, Entry, Item as LogItem, Message};
+use wukong_raft::steady::Append;
 
 /// An upper bound on the size of a record header or of two acknowledgment runs, together with the start of their item.
 pub(super) const HEADER_BYTES_MAX: usize = 128;
@@ -28,7 +30,7 @@ pub(super) struct FrameSpace {
     pub weight: usize,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 struct RecordHeader {
     id_len: usize,
     kind: u8,
@@ -43,6 +45,49 @@ struct RecordHeader {
 }
 
 impl RecordHeader {
+    /// Returns the channel, the header and the end of the record for `item`, or `None` if no record can express it.
+    fn of(item: &Item) -> Option<(&ChannelKey, Self, Position)> {
+        match *item {
+            Item::Append { ref channel, generation, ref append } => {
+                let end = append.end();
+                let header = Self {
+                    id_len: channel.id.len(),
+                    kind: channel.kind,
+                    generation,
+                    epoch: end.epoch,
+                    prev: Position { index: append.prev, ..end },
+                    hw: append.hw,
+                    distributed: append.distributed,
+                    leader_last_index: end.index,
+                    fetch_seq: append.fetch_seq,
+                    item_count: append.batch.len(),
+                };
+                Some((channel, header, end))
+            }
+            Item::Group { group: Group::Channel { ref channel, generation }, ref envelope } => {
+                let Message::Items { prev, ref items, hw, distributed, leader_last_index, fetch_seq } =
+                    envelope.message
+                else {
+                    return None;
+                };
+                let header = Self {
+                    id_len: channel.id.len(),
+                    kind: channel.kind,
+                    generation,
+                    epoch: envelope.epoch,
+                    prev,
+                    hw,
+                    distributed,
+                    leader_last_index,
+                    fetch_seq,
+                    item_count: items.len(),
+                };
+                Some((channel, header, record_end(envelope.epoch, prev, items)?))
+            }
+            _ => None,
+        }
+    }
+
     fn summary(&self, end: Position) -> RecordSummary {
         let Self { kind, generation, epoch, hw, fetch_seq, .. } = *self;
         RecordSummary { kind, generation, epoch, end, hw: hw.min(end.index), fetch_seq }
@@ -55,13 +100,35 @@ pub struct BlockRecord {
     pub(super) number: u64,
     pub(super) channel: ChannelKey,
     pub(super) summary: RecordSummary,
-    message: Message,
+    header: RecordHeader,
+    content: Content,
+}
+
+#[derive(Debug)]
+enum Content {
+    /// The payloads of an [`Append`].
+    Steady(Batch),
+    General(Vec<LogItem>),
 }
 
 impl BlockRecord {
     pub(super) fn into_item(self, endpoints: &from_wire::Endpoints) -> Item {
-        let group = Group::Channel { channel: self.channel, generation: self.summary.generation };
-        Item::Group { group, envelope: endpoints.envelope(self.summary.epoch, self.message) }
+        let RecordHeader { generation, epoch, prev, hw, distributed, leader_last_index, fetch_seq, .. } = self.header;
+        let channel = self.channel;
+        match self.content {
+            Content::Steady(batch) => {
+                let append =
+                    Append { header: endpoints.header(epoch), prev: prev.index, batch, hw, distributed, fetch_seq };
+                Item::Append { channel, generation, append }
+            }
+            Content::General(items) => {
+                let message = Message::Items { prev, items, hw, distributed, leader_last_index, fetch_seq };
+                Item::Group {
+                    group: Group::Channel { channel, generation },
+                    envelope: endpoints.envelope(epoch, message),
+                }
+            }
+        }
     }
 }
 
@@ -89,7 +156,7 @@ fn take_bytes(block: &Bytes, rest: &mut &[u8], len: usize) -> Result<Bytes, Fram
 fn record_end(epoch: Epoch, prev: Position, items: &[LogItem]) -> Option<Position> {
     items.iter().try_fold(prev, |end, item| match item {
         LogItem::EpochMarker { epoch: started, at } => {
-            (*started == epoch && *at == end.index).then_some(Position { epoch, ..end })
+            (*started == epoch && end.epoch < epoch && *at == end.index).then_some(Position { epoch, ..end })
         }
         LogItem::Entry(entry) => {
             let is_next = entry.epoch == end.epoch && Some(entry.index) == end.index.checked_add(1);
@@ -118,40 +185,33 @@ pub(super) fn put_block(
 
 /// Appends `item` as a record. Returns `None` and changes nothing if it does not fit or needs an item of its own.
 fn put_record(item: &Item, sent: &mut SentRecords, space: &mut FrameSpace, buf: &mut BytesMut) -> Option<()> {
-    let Item::Group { group: Group::Channel { channel, generation }, envelope } = item else { return None };
-    let Message::Items { prev, ref items, hw, distributed, leader_last_index, fetch_seq } = envelope.message else {
-        return None;
-    };
-    let end = record_end(envelope.epoch, prev, items)?;
+    let (channel, header, end) = RecordHeader::of(item)?;
     let bytes_max = HEADER_BYTES_MAX + channel.id.len() + item.estimated_size();
     if bytes_max > limits::LINK_ITEM_MAX || buf.len() + bytes_max > space.len_max {
         return None;
     }
-    space.weight = space.weight.checked_sub(1 + items.len())?;
-    let header = RecordHeader {
-        id_len: channel.id.len(),
-        kind: channel.kind,
-        generation: *generation,
-        epoch: envelope.epoch,
-        prev,
-        hw,
-        distributed,
-        leader_last_index,
-        fetch_seq,
-        item_count: items.len(),
-    };
+    space.weight = space.weight.checked_sub(1 + header.item_count)?;
     put_varints(buf, &header);
     buf.extend_from_slice(channel.id.as_bytes());
-    for item in items {
-        if let LogItem::Entry(Entry { body: Body::Data(body), .. }) = item {
-            put_varints(buf, &(body.len() + 1));
-            buf.extend_from_slice(body);
-        } else {
-            buf.extend_from_slice(&[0]);
+    if let Item::Append { append, .. } = item {
+        append.batch.iter().for_each(|body| put_entry(buf, body));
+    } else if let Item::Group { envelope, .. } = item
+        && let Message::Items { items, .. } = &envelope.message
+    {
+        for item in items {
+            match item {
+                LogItem::Entry(Entry { body: Body::Data(body), .. }) => put_entry(buf, body),
+                _ => buf.extend_from_slice(&[0]),
+            }
         }
     }
     sent.push(channel.id.clone(), header.summary(end));
     Some(())
+}
+
+fn put_entry(buf: &mut BytesMut, body: &[u8]) {
+    put_varints(buf, &(body.len() + 1));
+    buf.extend_from_slice(body);
 }
 
 /// Calls `emit` for each record of `block`, and subtracts the number of records and log items from `weight`. The
@@ -164,24 +224,38 @@ pub fn read_block(block: &Bytes, weight: &mut usize, mut emit: impl FnMut(BlockR
     let mut number: u64 = take_varints(&mut rest)?;
     while !rest.is_empty() {
         let header: RecordHeader = take_varints(&mut rest)?;
-        let RecordHeader { kind, epoch, prev, hw, distributed, leader_last_index, fetch_seq, item_count, .. } = header;
-        *weight = weight.checked_sub(item_count.saturating_add(1)).ok_or(FrameError::TooLarge)?;
+        *weight = weight.checked_sub(header.item_count.saturating_add(1)).ok_or(FrameError::TooLarge)?;
         let id = from_wire::channel_id(take_bytes(block, &mut rest, header.id_len)?)?;
-        let (mut items, mut end) = (Vec::with_capacity(item_count.min(rest.len())), prev);
-        for _ in 0..item_count {
-            if let Some(len) = take_varints::<usize>(&mut rest)?.checked_sub(1) {
-                end.index = end.index.checked_add(1).ok_or(FrameError::Malformed)?;
-                let body = Body::Data(take_bytes(block, &mut rest, len)?);
-                items.push(LogItem::Entry(Entry { index: end.index, epoch: end.epoch, body }));
-            } else {
-                end.epoch = epoch;
-                items.push(LogItem::EpochMarker { epoch, at: end.index });
-            }
-        }
+        let (content, end) = take_content(block, &mut rest, &header)?;
         let next_number = number.checked_add(1).ok_or(FrameError::Malformed)?;
-        let message = Message::Items { prev, items, hw, distributed, leader_last_index, fetch_seq };
-        emit(BlockRecord { number, channel: ChannelKey { id, kind }, summary: header.summary(end), message });
+        let channel = ChannelKey { id, kind: header.kind };
+        emit(BlockRecord { number, channel, summary: header.summary(end), header, content });
         number = next_number;
     }
     Ok(())
+}
+
+/// Removes the log items of a record from the front of `rest`. Also returns the position after them.
+fn take_content(block: &Bytes, rest: &mut &[u8], header: &RecordHeader) -> Result<(Content, Position), FrameError> {
+    let RecordHeader { epoch, prev, leader_last_index, item_count, .. } = *header;
+    if prev.epoch == epoch && item_count > 0 && prev.index.checked_add(item_count as u64) == Some(leader_last_index) {
+        let mut batch = Batch::new();
+        for _ in 0..item_count {
+            let len = take_varints::<usize>(rest)?.checked_sub(1).ok_or(FrameError::Malformed)?;
+            batch.push(take_bytes(block, rest, len)?);
+        }
+        return Ok((Content::Steady(batch), Position { epoch, index: leader_last_index }));
+    }
+    let (mut items, mut end) = (Vec::with_capacity(item_count.min(rest.len())), prev);
+    for _ in 0..item_count {
+        if let Some(len) = take_varints::<usize>(rest)?.checked_sub(1) {
+            end.index = end.index.checked_add(1).ok_or(FrameError::Malformed)?;
+            let body = Body::Data(take_bytes(block, rest, len)?);
+            items.push(LogItem::Entry(Entry { index: end.index, epoch: end.epoch, body }));
+        } else {
+            end.epoch = epoch;
+            items.push(LogItem::EpochMarker { epoch, at: end.index });
+        }
+    }
+    Ok((Content::General(items), end))
 }

@@ -17,6 +17,7 @@ use wukong_raft::config::{Config, Replica};
 use wukong_raft::message::{
     Body, Entry, Envelope, Fetch, Item as LogItem, LogSummary, Message, RefuseKind, Snapshot, TransferToken,
 };
+use wukong_raft::steady::Header;
 
 /// The two ends of the link on which a frame arrived.
 #[derive(Clone, Copy, Debug)]
@@ -27,6 +28,10 @@ pub(super) struct Endpoints {
 }
 
 impl Endpoints {
+    pub const fn header(&self, epoch: Epoch) -> Header {
+        Header { from: self.from, to: self.to, from_incarnation: self.from_incarnation, epoch }
+    }
+
     /// Converts one protobuf item.
     ///
     /// # Errors

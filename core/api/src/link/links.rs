@@ -17,6 +17,7 @@ use wukong_base::map::BTreeMap;
 use wukong_base::time::Instant;
 use wukong_proto::peer::{Frame, decode_frame};
 use wukong_raft::config::Replica;
+use wukong_raft::steady::{Ack, Append};
 use wukong_store::levels::FIRST_LEVEL;
 
 /// The last known process of another node, and the links to its shards.
@@ -362,8 +363,14 @@ impl Links {
 
 /// Returns whether the addresses inside the item match this process as the sender and `to` as the receiver.
 fn has_valid_endpoints(local: &LocalEndpoint, to: Replica, item: &Item) -> bool {
-    let Item::Group { envelope, .. } = item else { return true };
-    envelope.from == local.replica && envelope.from_incarnation == local.incarnation && envelope.to == to
+    let endpoints = match item {
+        Item::Group { envelope, .. } => (envelope.from, envelope.from_incarnation, envelope.to),
+        Item::Append { append: Append { header, .. }, .. } | Item::Ack { ack: Ack { header, .. }, .. } => {
+            (header.from, header.from_incarnation, header.to)
+        }
+        Item::BulkSync { .. } | Item::Ping(_) => return true,
+    };
+    endpoints == (local.replica, local.incarnation, to)
 }
 
 /// Appends at most one frame per remote shard and class to `out`. Fails if a class has waited too long for credit.

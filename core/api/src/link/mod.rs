@@ -39,6 +39,7 @@ use wukong_base::ids::{ChannelKey, Epoch, Incarnation, LinkClass, NodeId, SlotId
 use wukong_base::map::hasher;
 use wukong_raft::config::Replica;
 use wukong_raft::message::{Envelope, Item as LogItem, Message};
+use wukong_raft::steady::{Ack, Append, batch_size};
 
 /// Identifies a Raft group across nodes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -64,6 +65,24 @@ pub enum Item {
         group: Group,
         /// The message with its sender, receiver and epoch.
         envelope: Envelope,
+    },
+    /// The steady form of a channel's `Items`. A link may deliver either form in place of the other.
+    Append {
+        /// The channel, in stored form.
+        channel: ChannelKey,
+        /// The channel's generation.
+        generation: u64,
+        /// The entries. There is at least one.
+        append: Append,
+    },
+    /// The steady form of a channel's `Fetch`. A link may deliver either form in place of the other.
+    Ack {
+        /// The channel, in stored form.
+        channel: ChannelKey,
+        /// The channel's generation.
+        generation: u64,
+        /// The acknowledgment.
+        ack: Ack,
     },
     /// A message between a slot's leader and another replica, which compare and copy the slot's idle channels.
     BulkSync {
@@ -97,6 +116,17 @@ pub struct Ping {
 pub const WIRE_VERSION: u16 = wukong_proto::hello::WIRE_VERSION_MAX;
 
 impl Item {
+    /// Converts a steady form to [`Self::Group`]. Returns other items unchanged.
+    #[must_use]
+    pub fn into_general(self) -> Self {
+        let (channel, generation, envelope) = match self {
+            Self::Append { channel, generation, append } => (channel, generation, append.to_envelope()),
+            Self::Ack { channel, generation, ack } => (channel, generation, ack.to_envelope()),
+            other => return other,
+        };
+        Self::Group { group: Group::Channel { channel, generation }, envelope }
+    }
+
     /// Returns the link class (stream) that carries this item.
     #[must_use]
     pub fn class(&self) -> LinkClass {
@@ -107,6 +137,7 @@ impl Item {
                 Message::SnapshotChunk { .. } => LinkClass::Bulk,
                 _ => LinkClass::Control,
             },
+            Self::Append { .. } => LinkClass::Data,
             Self::BulkSync { msg, .. } if msg.is_bulk() => LinkClass::Bulk,
             _ => LinkClass::Control,
         }
@@ -117,6 +148,10 @@ impl Item {
     /// delays the later item.
     #[must_use]
     pub fn resend_key(&self) -> Option<u64> {
+        if let Self::Append { channel, generation, append } = self {
+            let epoch = append.header.epoch;
+            return Some(hasher(0).hash_one((channel, generation, epoch, (epoch.0, append.prev))));
+        }
         let Self::Group { group, envelope } = self else { return None };
         let start = match &envelope.message {
             Message::Items { prev, items, .. } | Message::LogItems { prev, items, .. } if !items.is_empty() => {
@@ -125,14 +160,17 @@ impl Item {
             Message::SnapshotChunk { id, offset, .. } => (*id, *offset),
             _ => return None,
         };
-        Some(hasher(0).hash_one((group, envelope.epoch, start)))
+        Some(match group {
+            Group::Slot(slot) => hasher(0).hash_one((slot, envelope.epoch, start)),
+            Group::Channel { channel, generation } => hasher(0).hash_one((channel, generation, envelope.epoch, start)),
+        })
     }
 
     /// Returns the wire version that introduced this item. A link with an older version does not carry it.
     #[must_use]
     pub const fn wire_version(&self) -> u16 {
         match self {
-            Self::Group { .. } | Self::BulkSync { .. } | Self::Ping(_) => 1,
+            Self::Group { .. } | Self::Append { .. } | Self::Ack { .. } | Self::BulkSync { .. } | Self::Ping(_) => 1,
         }
     }
 
@@ -150,6 +188,7 @@ impl Item {
                 Message::EndEpoch { successors } => BASE_BYTES + REPLICA_BYTES * successors.len(),
                 _ => BASE_BYTES,
             },
+            Self::Append { append, .. } => BASE_BYTES + batch_size(&append.batch),
             Self::BulkSync { msg, .. } => BASE_BYTES + msg.size(),
             _ => BASE_BYTES,
         }

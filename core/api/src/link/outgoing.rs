@@ -52,10 +52,12 @@ impl Outgoing {
 
     /// Removes the oldest item from the queue. Returns its resend key, if it has one.
     fn pop(&mut self) -> Option<u64> {
-        let item = self.queue.pop_front()?;
+        let item = self.queue.front()?;
         self.queued_bytes -= item.estimated_size();
         self.credit_needed = 0;
-        item.resend_key()
+        let key = item.resend_key();
+        self.queue.pop_front();
+        key
     }
 
     /// Removes the oldest item, which has been put into the next frame.

@@ -11,6 +11,7 @@ use wukong_raft::message::{Body, Envelope, Fetch, Item as LogItem, LogSummary, M
 pub(super) fn item(item: &Item) -> p::Item {
     let kind = match item {
         Item::Group { group, envelope } => ItemKind::Group(group_item(group, envelope)),
+        Item::Append { .. } | Item::Ack { .. } => return self::item(&item.clone().into_general()),
         Item::BulkSync { slot, epoch, msg, .. } => {
             ItemKind::BulkSync(p::BulkSync { slot: u32::from(slot.0), epoch: epoch.0, body: msg.encode() })
         }

@@ -10,6 +10,7 @@ use wukong_api::ids::{ChannelKey, Epoch, Incarnation, NodeId, Position, ShardId,
 use wukong_api::link::limits::LINK_DATA_WINDOW;
 use wukong_api::link::{FrameError, Group, Item, Links};
 use wukong_api::raft::message::{Body, Entry, Envelope, Fetch, Item as LogItem, Message};
+use wukong_api::raft::steady::{Ack, Append, Header};
 use wukong_api::time::Instant;
 use wukong_proto::peer::{ItemKind, decode_frame, encode_frame, frame_shard};
 
@@ -93,6 +94,42 @@ fn appends_of_one_turn_need_one_block_and_one_run() {
     let (a, b) = (pair.a.counters(), pair.b.counters());
     assert_eq!((a.items_out, a.records_out, b.items_out, b.records_acked), (1, 100, 1, 100));
     assert!(b.bytes_out < 100, "the acknowledgment has {} bytes", b.bytes_out);
+}
+
+/// Returns the steady forms of `append(1, 1)` and `ack(1, 1)`.
+fn steady_forms() -> [Item; 2] {
+    let header = |from| Header {
+        from: replica(from),
+        to: replica(peer_of(from)),
+        from_incarnation: Incarnation(1),
+        epoch: EPOCH,
+    };
+    let (channel, batch) = (ChannelKey { id: "c1".into(), kind: 2 }, vec![Bytes::from_static(&[7])].into());
+    let append = Append { header: header(A), prev: 0, batch, hw: 0, distributed: 0, fetch_seq: 1 };
+    let ack = Ack { header: header(B), index: 1, hw: 0, seq: 2, config_version: 1 };
+    [Item::Append { channel: channel.clone(), generation: 5, append }, Item::Ack { channel, generation: 5, ack }]
+}
+
+#[test]
+fn both_forms_arrive_in_steady_form() {
+    for [append, ack] in [steady_forms(), [append(1, 1), ack(1, 1)]] {
+        let (mut pair, mut items) = (Pair::new(), Vec::new());
+        pair.send([append]);
+        let frame = pair.frames_of_a().remove(0).1;
+        pair.b.receive(A, Incarnation(1), &frame, &mut items).unwrap();
+        pair.b.send(A, SlotId(0), ack);
+        let frame = pair.frames_of_b().remove(0).1;
+        pair.a.receive(B, Incarnation(1), &frame, &mut items).unwrap();
+        assert_eq!(items, steady_forms());
+    }
+}
+
+#[test]
+fn steady_append_suppresses_resend_and_steady_ack_needs_no_record() {
+    let (mut pair, [steady_append, steady_ack]) = (Pair::new(), steady_forms());
+    pair.send([steady_append, append(1, 1)]);
+    pair.b.send(A, SlotId(0), steady_ack);
+    assert_eq!(pair.exchange(), (vec![ack(1, 1)], vec![append(1, 1)]));
 }
 
 #[test]
@@ -249,7 +286,7 @@ impl World {
         let mut items = Vec::new();
         self.links.get_mut(&to).unwrap().receive(SHARDS[from].0, Incarnation(incarnation), &frame, &mut items).unwrap();
         let expected = self.expected.entry((from, to)).or_default();
-        for item in items {
+        for item in items.into_iter().map(Item::into_general) {
             let at = expected.iter().position(|sent| *sent == item);
             expected.drain(..=at.unwrap_or_else(|| panic!("not sent, duplicated or out of order: {item:?}")));
         }

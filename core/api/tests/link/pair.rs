@@ -83,13 +83,13 @@ impl Pair {
     pub fn deliver_to_b(&mut self, frame: &Bytes) -> Vec<Item> {
         let mut items = Vec::new();
         self.b.receive(A, Incarnation(1), frame, &mut items).expect("a generated frame should decode");
-        items
+        items.into_iter().map(Item::into_general).collect()
     }
 
     pub fn deliver_to_a(&mut self, frame: &Bytes) -> Vec<Item> {
         let mut items = Vec::new();
         self.a.receive(B, Incarnation(1), frame, &mut items).expect("a generated frame should decode");
-        items
+        items.into_iter().map(Item::into_general).collect()
     }
 
     /// Exchanges frames until neither side has any left. Returns the items that A received and the items that B

@@ -11,13 +11,38 @@ use wukong_raft::config::{ConfChange, Config, Replica};
 use wukong_raft::group::{Bounds, GroupConfig, Input, Mode, Outcome, Output, RaftGroup, Role, StoredState, Timing};
 use wukong_raft::message::{Body, Entry, Envelope, Item, Message, Snapshot};
 
-fn replica(n: u16) -> Replica {
+pub fn replica(n: u16) -> Replica {
     Replica { node: NodeId(n), store: StoreId(u128::from(n)) }
 }
 
-struct Cluster {
-    now: Instant,
-    groups: Vec<RaftGroup>,
+/// Creates the empty replica of node `n`.
+pub fn new_group(n: u16, mode: Mode, members: &Arc<Config>, bounds: Bounds) -> RaftGroup {
+    let stored = StoredState {
+        epoch: Epoch(0),
+        voted_for: None,
+        log: Log::default(),
+        hw: 0,
+        distributed: 0,
+        tail: Vec::new(),
+        configs: vec![(0, Arc::clone(members))],
+        snapshot: None,
+        corrupt: false,
+    };
+    let config = GroupConfig {
+        me: replica(n),
+        incarnation: Incarnation(1),
+        mode,
+        timing: Timing::default(),
+        bounds,
+        preferred: false,
+        seed: u64::from(n),
+    };
+    RaftGroup::new(config, stored, Instant(0))
+}
+
+pub struct Cluster {
+    pub now: Instant,
+    pub groups: Vec<RaftGroup>,
     /// Nodes that can neither send nor receive messages.
     partitioned: Vec<u16>,
     /// All outputs other than messages and writes, each with the number of its node.
@@ -31,32 +56,12 @@ impl Cluster {
     }
 
     fn with_bounds(nodes: u16, voters: u16, bounds: Bounds) -> Self {
-        let config = Arc::new(Config::with_voters((1..=voters).map(replica).collect()));
-        let groups = (1..=nodes)
-            .map(|n| {
-                let stored = StoredState {
-                    epoch: Epoch(0),
-                    voted_for: None,
-                    log: Log::default(),
-                    hw: 0,
-                    distributed: 0,
-                    tail: Vec::new(),
-                    configs: vec![(0, Arc::clone(&config))],
-                    snapshot: None,
-                    corrupt: false,
-                };
-                let config = GroupConfig {
-                    me: replica(n),
-                    incarnation: Incarnation(1),
-                    mode: Mode::Elected,
-                    timing: Timing::default(),
-                    bounds,
-                    preferred: false,
-                    seed: u64::from(n),
-                };
-                RaftGroup::new(config, stored, Instant(0))
-            })
-            .collect();
+        Self::with_config(nodes, Config::with_voters((1..=voters).map(replica).collect()), bounds)
+    }
+
+    pub fn with_config(nodes: u16, config: Config, bounds: Bounds) -> Self {
+        let config = Arc::new(config);
+        let groups = (1..=nodes).map(|n| new_group(n, Mode::Elected, &config, bounds)).collect();
         Self { now: Instant(0), groups, partitioned: Vec::new(), outputs: Vec::new() }
     }
 
@@ -84,7 +89,7 @@ impl Cluster {
         }
     }
 
-    fn run_for_ms(&mut self, ms: u64) {
+    pub fn run_for_ms(&mut self, ms: u64) {
         let end = Instant(self.now.0 + ms * 1_000_000);
         while let Some((at, n)) = (1..).zip(&self.groups).map(|(n, g)| (g.deadline(), n)).min()
             && at <= end
@@ -96,7 +101,7 @@ impl Cluster {
     }
 
     /// Returns the only leader among the nodes that are not partitioned.
-    fn leader(&self) -> u16 {
+    pub fn leader(&self) -> u16 {
         let leaders: Vec<u16> = (1..)
             .zip(&self.groups)
             .filter(|(n, g)| g.role() == Role::Leader && !self.partitioned.contains(n))

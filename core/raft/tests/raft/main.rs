@@ -5,5 +5,6 @@
 mod barrier;
 mod compare;
 mod group;
+mod steady;
 mod transcript;
 mod transcripts;

@@ -171,7 +171,7 @@ impl Channel {
 
     /// Arms the channel's single timer for the earliest of all its deadlines. The timer may fire early, but never late.
     pub(in crate::channel) fn arm(&mut self, ctx: &mut Ctx, index: u32) {
-        let group_at = self.replica.group().map_or(Instant::NEVER, |g| g.deadline());
+        let group_at = self.group_deadline();
         let directory_at = if self.lifecycle.phase == Phase::Stopped { Instant::NEVER } else { self.write.deadline() };
         let evict_at = match self.lifecycle.phase {
             Phase::Loading => Instant::NEVER,

@@ -10,8 +10,10 @@ mod log_reads;
 mod peer_up;
 mod prefetch;
 mod reconfigure;
+mod resends;
 mod restore;
 mod rows;
+mod steady;
 mod step;
 
 pub(super) use head::start_head_load;
@@ -37,6 +39,7 @@ use lag::LagCheck;
 use log_reads::FollowerReads;
 use peer_up::PeerUpNotifier;
 use reconfigure::ConfigNotifier;
+use resends::ResendQueue;
 use restore::LogTail;
 use rows::RowEncoder;
 
@@ -49,6 +52,8 @@ pub(super) struct ReplicaState {
     /// A number that changes whenever the log's generation ends, for example on deletion. Results of operations that
     /// were started under an earlier number are ignored.
     instance: u64,
+    /// The resend deadline that the [`ResendQueue`] watches, or `Instant::NEVER`.
+    watched_resend: Instant,
     /// The number of writes in flight. The log must not be reloaded before they finish, because a reload treats every
     /// entry that it finds as durable.
     writes_in_flight: u32,
@@ -78,6 +83,7 @@ pub(super) struct ReplicaDriver {
     scratch: BytesMut,
     /// The indexes of the channel leaders that may have paused replication because the link to a peer was full.
     paused: BTreeSet<u32>,
+    resends: ResendQueue,
     peer_up: PeerUpNotifier,
     config_notifier: ConfigNotifier,
     log_reads: FollowerReads,
@@ -112,6 +118,7 @@ impl ReplicaState {
         Self {
             group: None,
             instance,
+            watched_resend: Instant::NEVER,
             writes_in_flight: 0,
             leading: false,
             head,

@@ -12,9 +12,11 @@ use smallvec::SmallVec;
 impl Channels {
     /// Prefetches the replicas that the first [`PREFETCH_CHANNELS`] of `items` are addressed to.
     pub fn prefetch_for_items(&self, items: &[Item]) {
-        self.prefetch(items, |item| {
-            let Item::Group { group: Group::Channel { channel, .. }, .. } = item else { return None };
-            self.by_key.get(channel).copied()
+        self.prefetch(items, |item| match item {
+            Item::Append { channel, .. }
+            | Item::Ack { channel, .. }
+            | Item::Group { group: Group::Channel { channel, .. }, .. } => self.by_key.get(channel).copied(),
+            _ => None,
         });
     }
 

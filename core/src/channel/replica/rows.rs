@@ -11,7 +11,7 @@ use crate::channel::limits;
 use crate::channel::log::LogId;
 use crate::channel::{Channel, Channels};
 use crate::ctx::Ctx;
-use crate::ids::Epoch;
+use crate::ids::{Epoch, Position};
 use crate::raft::group::Op;
 use crate::raft::message::{Body, Entry, Item};
 use crate::router::Router;
@@ -84,9 +84,7 @@ impl Channels {
         Ok(())
     }
 
-    /// Writes one epoch marker or entry. If this replica proposed the entry, the entry's [`Record`] is still
-    /// staged. Otherwise the entry was received from the leader, and the record is decoded from the entry's
-    /// body.
+    /// Writes one epoch marker or entry.
     fn append_item(&mut self, ctx: &mut Router, index: u32, item: Item) -> Result<(), CorruptRow> {
         let channel = &mut self.slab[index as usize];
         let entry = match item {
@@ -104,6 +102,19 @@ impl Channels {
             Body::Pruned { .. } => self.replicas.row_encoder.encode(&Record::tombstone(entry.index, entry.epoch)),
             Body::Config(_) => return Err(CorruptRow),
         };
+        self.append_row(ctx, index, Position { epoch: entry.epoch, index: entry.index }, row)
+    }
+
+    /// Writes the entry whose body is `row`. If this replica proposed the entry, its [`Record`] is still staged.
+    /// Otherwise the record is decoded from `row`.
+    pub(super) fn append_row(
+        &mut self,
+        ctx: &mut Router,
+        index: u32,
+        entry: Position,
+        row: &Bytes,
+    ) -> Result<(), CorruptRow> {
+        let channel = &mut self.slab[index as usize];
         channel.replica.head.on_append(ctx, channel.slot, &channel.key, entry.index);
         match self.writes.take_staged() {
             Some(staged) => {

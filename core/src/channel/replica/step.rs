@@ -18,6 +18,7 @@ use crate::output::PersistClass;
 use crate::raft::group::{Input, Op, Ops, Output, Role};
 use crate::raft::journal::WriteToken;
 use crate::raft::message::{Envelope, Message};
+use crate::raft::steady::SteadyInput;
 use crate::router::Router;
 use crate::slot::Slots;
 
@@ -30,6 +31,11 @@ impl Channels {
         }
         self.replicas.stepping = true;
         self.step_one(ctx, slots, index, input);
+        self.finish_stepping(ctx, slots);
+    }
+
+    /// Processes the inputs that arose during a step.
+    pub(super) fn finish_stepping(&mut self, ctx: &mut Router, slots: &mut Slots) {
         while let Some((index, input)) = self.replicas.deferred_inputs.pop_front() {
             self.step_one(ctx, slots, index, input);
         }
@@ -37,8 +43,12 @@ impl Channels {
     }
 
     fn step_one(&mut self, ctx: &mut Router, slots: &mut Slots, index: u32, input: Input) {
+        if SteadyInput::of(&input).is_some_and(|input| self.step_steady(ctx, slots, index, input)) {
+            return;
+        }
         let Some(channel) = self.slab.get_mut(index as usize) else { return };
         let (Some(group), Some(slot)) = (channel.replica.group.as_mut(), slots.group(channel.slot)) else { return };
+        ctx.counters.channel.general_steps += 1;
         let mut out = core::mem::take(&mut ctx.raft_out);
         group.set_paused_nodes(ctx.links().full_peers());
         if !ctx.links().full_peers().is_empty() && group.is_leader() {
@@ -157,7 +167,7 @@ impl Channels {
 
     /// Finishes a Raft step: writes the head row (the stored summary of the log) and schedules further work if needed,
     /// and rearms the channel's timer.
-    fn after_step(&mut self, ctx: &mut Ctx, index: u32) {
+    pub(super) fn after_step(&mut self, ctx: &mut Ctx, index: u32) {
         let Some(channel) = self.slab.get_mut(index as usize) else { return };
         if channel.replica.head.needs_write() {
             // The step's writes normally include the head row. If it still needs a write, write it separately.
@@ -190,11 +200,7 @@ impl Channels {
                 );
                 self.replicas.log_reads.start(ctx, (index, channel.replica.instance, request), from..=to, query);
             }
-            Output::Committed { .. } => {
-                self.changes.record(&self.slab[index as usize].key);
-                self.commit(ctx, index);
-                self.retry_reads(ctx, slots, index);
-            }
+            Output::Committed { .. } => self.on_committed(ctx, slots, index),
             Output::Role { role: Role::Leader, .. } => {
                 self.become_leader(ctx, index);
                 self.retry_reads(ctx, slots, index);
@@ -217,6 +223,12 @@ impl Channels {
         }
     }
 
+    pub(super) fn on_committed(&mut self, ctx: &mut Router, slots: &mut Slots, index: u32) {
+        self.changes.record(&self.slab[index as usize].key);
+        self.commit(ctx, index);
+        self.retry_reads(ctx, slots, index);
+    }
+
     fn persist(&mut self, ctx: &mut Router, index: u32, token: WriteToken, ops: Ops) {
         // A commit hint only saves work after a restart, so a write that holds nothing else needs no immediate sync.
         let class = if ops.iter().all(|op| matches!(op, Op::CommitHint { .. })) {
@@ -229,6 +241,11 @@ impl Channels {
                 return self.stop(ctx, index, Some(StoreFault::Corrupt));
             }
         }
+        self.start_write(ctx, index, token, class);
+    }
+
+    /// Requests the write `token`, whose rows are in the write batch.
+    pub(super) fn start_write(&mut self, ctx: &mut Router, index: u32, token: WriteToken, class: PersistClass) {
         let channel = &mut self.slab[index as usize];
         if channel.replica.head.needs_write() {
             channel.write_head(ctx);

@@ -10,6 +10,8 @@ use wukong_proto::{Frame, ReasonCode};
 
 const RAFT_ITEMS_MAX: f64 = 0.6;
 const SHARD_MSGS_MAX: f64 = 2.3;
+/// Without steady steps, a message needs 8.
+const GENERAL_STEPS_MAX: f64 = 0.5;
 const CHANNELS: u64 = 1_000;
 /// The number of messages that the three nodes together receive in one turn.
 const MESSAGES_PER_TURN: u64 = 100;
@@ -76,10 +78,10 @@ fn busy_channels_share_raft_items_and_shard_msgs() {
     c.advance(SECOND / 2);
     // The deferred work of these rounds is counted in place of that of the last rounds.
     send_rounds(&mut c, 1..3);
-    let names = ["sendacks_success", "sends_forwarded", "items_out", "remote_msgs_out"];
+    let names = ["sendacks_success", "sends_forwarded", "items_out", "remote_msgs_out", "general_steps"];
     let before = names.map(|name| counter(&c, name));
     send_rounds(&mut c, 3..7);
-    let [acked, forwarded, raft_items, shard_msgs]: [f64; 4] =
+    let [acked, forwarded, raft_items, shard_msgs, general_steps]: [f64; 5] =
         std::array::from_fn(|i| (counter(&c, names[i]) - before[i]) as f64 / (4 * CHANNELS) as f64);
     println!("per message: {raft_items:.2} Raft items, {shard_msgs:.2} shard messages");
     // A message that waited for a timer would not have its SENDACK yet.
@@ -88,5 +90,27 @@ fn busy_channels_share_raft_items_and_shard_msgs() {
     c.advance(SECOND);
     assert_delivered(&mut c, 7);
     assert!(raft_items <= RAFT_ITEMS_MAX, "{raft_items} Raft items per message");
+    assert!(general_steps <= GENERAL_STEPS_MAX, "{general_steps} general Raft steps per message");
     assert!(shard_msgs <= SHARD_MSGS_MAX, "{shard_msgs} shard messages per message");
+}
+
+#[test]
+fn overdue_steady_append_is_resent() {
+    let mut c = Cluster::new(3, 1);
+    c.advance(6 * SECOND);
+    let leader = c.wait_for_leader();
+    c.log_in(leader, 1, "alice");
+    for number in ["m1", "m2", "m3"] {
+        assert_eq!(c.send_acked(leader, 1, "bob", number).0, ReasonCode::SUCCESS);
+    }
+    c.advance(3 * SECOND);
+    let (steps, resends) = (counter(&c, "general_steps"), counter(&c, "dropped_resends"));
+    c.delayed.extend([1, 2].map(|offset| (leader, (leader + offset) % 3)));
+    let bytes = send_frame("bob", "m4", "hello").freeze();
+    c.node(leader).feed(0, Input::ConnReceived { conn: ConnId(1), bytes });
+    c.advance(SECOND / 10);
+    assert_eq!((counter(&c, "appended_entries"), counter(&c, "general_steps")), (4, steps));
+    c.advance(SECOND / 5);
+    // The links drop the resends, because the first copies are still in transit.
+    assert!(counter(&c, "dropped_resends") >= resends + 2);
 }

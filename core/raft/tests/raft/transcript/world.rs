@@ -204,7 +204,9 @@ impl World {
                     node.memory.configs =
                         slot.memory.configs.last().map(|(_, c)| (0, Arc::clone(c))).into_iter().collect();
                 }
-                group.step_inherited(now, slot.group.as_ref().expect("the slot runs"), input, &mut outputs);
+                let slot = slot.group.as_ref().expect("the slot runs");
+                crate::steady::compare(group, now, slot, &input, (0, 0));
+                group.step_inherited(now, slot, input, &mut outputs);
             }
             None => group.step_into(now, input, &mut outputs),
         }
