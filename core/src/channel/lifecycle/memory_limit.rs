@@ -206,6 +206,8 @@ impl Channels {
         }
         ctx.counters.channel.channels_evicted += 1;
         ctx.counters.channel.channels_evicted_early += 1;
+        // After a failover, a dirty follower's watermark decides which messages are delivered again.
+        self.slab[index as usize].write_head_if_behind(ctx);
         self.evict(ctx, index);
     }
 }

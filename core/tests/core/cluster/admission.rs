@@ -1,6 +1,7 @@
 //! Tests admission control in a cluster: followers slow down activations, and count toward the memory limit.
 
-use super::leases::{call_all, slot_leader};
+use super::bulk_sync::{chat_with, write_channels};
+use super::leases::{call_all, slot_leader, three_node_cluster};
 use super::{Cluster, TICK};
 use crate::support::SECOND;
 use wukong_core::Input;
@@ -8,6 +9,8 @@ use wukong_core::api::{ApiRequest, ApiResponse, SendRequest, TransferSlot};
 use wukong_core::channel::limits::{CHANNEL_BASE_BYTES, CHANNELS_MIN};
 use wukong_core::ids::channel::compose;
 use wukong_core::ids::{CallId, SlotId, slot_of};
+use wukong_core::store::rows::{ChannelHead, RowFormat};
+use wukong_core::store::{Family, keys};
 use wukong_proto::ReasonCode;
 
 /// Starts a cluster that activates one channel at a time. Alice has connection 1 on the leader, which is returned.
@@ -82,6 +85,24 @@ fn followers_stay_within_memory_limit_and_store_every_message() {
     }
     c.advance(2 * SECOND);
     assert_eq!([0, 1, 2].map(|n| c.log_rows(n).len()), [60; 3]);
+}
+
+#[test]
+fn evicted_dirty_follower_keeps_its_distributed_seq() {
+    let mut c = three_node_cluster(1, 1);
+    c.crash(2);
+    c.start_with(2, |node| node.config.channel_bytes_max = CHANNELS_MIN * CHANNEL_BASE_BYTES);
+    c.advance(2 * SECOND);
+    c.log_in(0, 1, "alice");
+    // The second message keeps the channel from quiescing.
+    ["m1", "m2"].into_iter().for_each(|msg_no| _ = c.send_acked(0, 1, "bob", msg_no));
+    c.advance(3 * SECOND);
+    write_channels(&mut c, 0, CHANNELS_MIN, 1);
+    c.advance(2 * SECOND);
+    let (disk, chat) = (&c.node(2).disk.0, chat_with("bob"));
+    assert!(disk.contains_key(&(Family::Raft, keys::dirty(SlotId(0), &chat).to_vec())));
+    let head = bytes::Bytes::from(disk[&(Family::Raft, keys::head(SlotId(0), &chat).to_vec())].clone());
+    assert_eq!(ChannelHead::decode(&head).unwrap().distributed, 2);
 }
 
 #[test]
