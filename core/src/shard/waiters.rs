@@ -99,7 +99,13 @@ impl Shard {
                     rest.by_ref().take(PREFETCH_CHANNELS).for_each(|w| self.on_persisted(w));
                 }
             }
-            OpResult::Loaded(loaded) => loaded.into_iter().for_each(|(w, results)| self.on_loaded(w, Some(results))),
+            OpResult::Loaded(loaded) => {
+                let mut rest = loaded.into_iter();
+                while !rest.as_slice().is_empty() {
+                    self.channels.prefetch_for_loads(rest.as_slice());
+                    rest.by_ref().take(PREFETCH_CHANNELS).for_each(|(w, results)| self.on_loaded(w, Some(results)));
+                }
+            }
             OpResult::LoadFailed(waiters, fault) => {
                 self.ctx.observe(Observation::StoreFailed { fault });
                 waiters.into_iter().for_each(|w| self.on_loaded(w, None));

@@ -1,9 +1,9 @@
-//! Prefetches the replicas that a frame or a completed write is about to step (see [`crate::raft::prefetch`]).
+//! Prefetches the replicas that a frame, a write or a load is about to step (see [`crate::raft::prefetch`]).
 
 use super::ReplicaState;
 use crate::channel::limits::PREFETCH_CHANNELS;
-use crate::channel::{ChannelPersist, Channels};
-use crate::ctx::PersistWaiter;
+use crate::channel::{ChannelLoad, ChannelPersist, Channels};
+use crate::ctx::{LoadWaiter, PersistWaiter};
 use crate::link::{Group, Item};
 use crate::raft::prefetch::Depth;
 use core::hint::black_box;
@@ -24,6 +24,16 @@ impl Channels {
     pub fn prefetch_for_writes(&self, waiters: &[PersistWaiter]) {
         self.prefetch(waiters, |waiter| {
             let PersistWaiter::Channel(ChannelPersist::Group { index, .. }) = waiter else { return None };
+            Some(*index)
+        });
+    }
+
+    /// Prefetches the activating channels among the first [`PREFETCH_CHANNELS`] of `loads`.
+    pub(crate) fn prefetch_for_loads<T>(&self, loads: &[(LoadWaiter, T)]) {
+        self.prefetch(loads, |(waiter, _)| {
+            let LoadWaiter::Channel(ChannelLoad::Head { index, .. } | ChannelLoad::Dedup { index, .. }) = waiter else {
+                return None;
+            };
             Some(*index)
         });
     }
