@@ -230,6 +230,7 @@ impl ConversationSyncCall {
         let cached =
             cache.and_then(|cache| cache.get_or_start_scan(env.call, &scan.range.0, keys::sync_version(slot, uid)));
         if let Some((rows, highest_version)) = cached {
+            env.ctx.counters.slot.membership_cache_hits += 1;
             self.versions = Versions::new(env, self.query.version, highest_version);
             return Box::new(self).probe(env, rows);
         }
@@ -243,6 +244,7 @@ impl ConversationSyncCall {
                 && let Some(cache) = env.slots.membership_cache(slot)
             {
                 cache.finish_scan(env.call, &page.rows, &rows, highest_version);
+                env.slots.trim_membership_caches(env.ctx.config.channel_bytes_max);
             }
             self.after_key = page.next;
             Box::new(self).probe(env, rows)

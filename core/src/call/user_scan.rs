@@ -2,12 +2,12 @@
 //! concurrent channel reads.
 
 use super::rows::{Page, Scan};
-use super::{CallEnv, limits};
+use super::{CORRUPT, CallEnv, limits};
 use crate::error::Refusal;
 use crate::ids::ChannelKey;
 use crate::page_sizes::PageSizes;
 use crate::store::keys;
-use crate::store::rows::Membership;
+use crate::store::rows::{Membership, RowFormat};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_proto::Text;
@@ -66,5 +66,11 @@ pub(super) fn user_scan(env: &CallEnv<'_>, table: u8, uid: &Text, after_key: Opt
 
 /// Decodes a page of the membership rows of one user.
 pub(super) fn memberships(page: &Page) -> Result<Vec<(ChannelKey, Membership)>, Refusal> {
-    Ok(page.parse(keys::table::membership::Rows)?.into_iter().map(|((_, channel), row)| (channel, row)).collect())
+    // The rows are large and may be cached, so avoid copies and spare capacity.
+    let mut rows = Vec::with_capacity(page.rows.len());
+    for (key, row) in &page.rows {
+        let (_, channel) = keys::table::membership::parse(key).ok_or(CORRUPT)?;
+        rows.push((channel, Membership::decode(row).map_err(|_| CORRUPT)?));
+    }
+    Ok(rows)
 }

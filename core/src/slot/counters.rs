@@ -7,6 +7,8 @@ crate::counters! {
     slot_entries,
     /// Heartbeat rounds started to confirm slot leadership; each round covers a batch of reads.
     slot_confirmations,
+    /// Conversation syncs that found the user's membership rows in memory.
+    membership_cache_hits,
     /// Outbox entries completed. Each means that a change of a channel's member list was written to the membership rows
     /// of all affected users.
     outbox_completed,

@@ -50,5 +50,7 @@ pub const CONFIRM_ROUNDS_MAX: usize = 4;
 pub const OVERLAY_ROW_BYTES_MAX: usize = KIB;
 /// Maximum number of users per slot whose membership rows are cached. Each write is compared with all of them.
 pub const CACHED_USERS_MAX: usize = 16;
-/// Maximum number of cached membership rows per slot. Each takes about 300 bytes.
-pub const CACHED_MEMBERSHIPS_MAX: usize = 4_096;
+/// Estimated memory in bytes of a cached membership row, without its key.
+pub const CACHED_MEMBERSHIP_BYTES: usize = 256;
+/// The cached membership rows of a shard take at most `ShardConfig::channel_bytes_max` divided by this.
+pub const MEMBERSHIP_CACHE_DIVISOR: usize = 8;

@@ -23,6 +23,10 @@ struct CachedUser {
     version_key: Bytes,
     /// The highest version of the user's conversations.
     version: u64,
+    /// The estimated memory of the rows.
+    bytes: usize,
+    /// The number of the last call that has used the rows.
+    used_by: u64,
 }
 
 impl CachedUser {
@@ -67,7 +71,7 @@ impl MembershipCache {
             self.scan = Some(Scan { call, prefix: prefix.clone(), version_key });
             return None;
         };
-        let user = self.users.remove(index)?;
+        let user = CachedUser { used_by: call, ..self.users.remove(index)? };
         let found = (Arc::clone(&user.rows), user.version);
         self.users.push_back(user);
         Some(found)
@@ -77,10 +81,10 @@ impl MembershipCache {
     pub fn finish_scan(&mut self, call: u64, stored: &[(Bytes, Bytes)], rows: &Memberships, version: u64) {
         let Some(Scan { prefix, version_key, .. }) = self.scan.take_if(|scan| scan.call == call) else { return };
         let keys = stored.iter().map(|(key, _)| key.clone()).collect();
-        self.users.push_back(CachedUser { prefix, keys, rows: Arc::clone(rows), version_key, version });
-        while self.users.len() > limits::CACHED_USERS_MAX
-            || self.users.iter().map(|user| user.keys.len()).sum::<usize>() > limits::CACHED_MEMBERSHIPS_MAX
-        {
+        let bytes = stored.iter().map(|(key, _)| key.len() + limits::CACHED_MEMBERSHIP_BYTES).sum();
+        let rows = Arc::clone(rows);
+        self.users.push_back(CachedUser { prefix, keys, rows, version_key, version, bytes, used_by: call });
+        if self.users.len() > limits::CACHED_USERS_MAX {
             self.users.pop_front();
         }
     }
@@ -96,6 +100,18 @@ impl Slots {
     /// Returns `None` if this shard does not own the slot.
     pub(crate) fn membership_cache(&mut self, id: SlotId) -> Option<&mut MembershipCache> {
         self.slots.get_mut(&id.0).map(|slot| &mut slot.overlay.memberships)
+    }
+
+    /// Evicts the least recently used users of all slots, until the rest fits in a share of `channel_bytes_max`.
+    pub(crate) fn trim_membership_caches(&mut self, channel_bytes_max: usize) {
+        let users = self.slots.values().flat_map(|slot| &slot.overlay.memberships.users);
+        let mut bytes: usize = users.map(|user| user.bytes).sum();
+        while bytes > channel_bytes_max / limits::MEMBERSHIP_CACHE_DIVISOR {
+            let lists = self.slots.values_mut().map(|slot| &mut slot.overlay.memberships.users);
+            let oldest = lists.min_by_key(|users| users.front().map_or(u64::MAX, |user| user.used_by));
+            let Some(user) = oldest.and_then(VecDeque::pop_front) else { return };
+            bytes -= user.bytes;
+        }
     }
 }
 

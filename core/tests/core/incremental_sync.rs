@@ -290,6 +290,18 @@ fn cached_rows_follow_each_write() {
 }
 
 #[test]
+fn cached_rows_stay_within_their_memory() {
+    for (channel_bytes_max, hits) in [(1 << 20, 1), (1 << 17, 0)] {
+        let (mut n, mut phone) = node_with_many_chats();
+        n.idle_for_secs(80);
+        n.config.channel_bytes_max = channel_bytes_max;
+        let mut n = n.crash_and_restart();
+        (0..2).for_each(|_| assert_eq!(phone.sync(&mut n), ""));
+        assert_eq!(n.counter("membership_cache_hits"), hits);
+    }
+}
+
+#[test]
 fn chat_that_a_restore_has_lost_is_deleted() {
     let (mut n, mut phone) = (node(), Phone::of("bob"));
     send_to_bob(&mut n, &["ann"]);
