@@ -368,6 +368,7 @@ macro_rules! core_counter {
 
 /// Counters that must be above 0 after 200 runs with all kinds of faults.
 const REQUIRED: &[&str] = &[
+    core_counter!(slot.membership_cache_hits),
     "crash_mid_drain",
     "crash_with_unsynced",
     "crash_lost_batches",

@@ -154,4 +154,6 @@ page_sizes! {
     presence = limits::PRESENCE_RESYNC_PAGE,
     /// Runs of silent messages, and of recalled messages, that an unread count skips without reading their rows.
     uncounted_runs = limits::UNCOUNTED_RUNS_MAX,
+    /// Membership rows of a user from which they are cached.
+    cached_memberships_min = limits::CACHED_MEMBERSHIPS_MIN,
 }

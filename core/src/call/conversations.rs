@@ -238,9 +238,8 @@ impl ConversationSyncCall {
             let highest_version = highest.map_or(0, |row| row.value);
             self.versions = Versions::new(env, self.query.version, highest_version);
             let rows = Arc::new(memberships(&page)?);
-            let rows_min = (env.ctx.config.page_sizes.rows / limits::CACHED_PAGE_DIVISOR) as usize;
             if page.next.is_none()
-                && rows.len() >= rows_min
+                && rows.len() >= env.ctx.config.page_sizes.cached_memberships_min as usize
                 && let Some(cache) = env.slots.membership_cache(slot)
             {
                 cache.finish_scan(env.call, &page.rows, &rows, highest_version);

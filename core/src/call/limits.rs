@@ -39,8 +39,6 @@ pub const CONVERSATIONS_PAGED_MAX: usize = 100_000;
 pub const CONVERSATION_SYNC_RESTARTS_MAX: u8 = 2;
 /// Time after which a list of conversations omits the channels whose slot has no leader.
 pub const LIST_LEADER_WAIT: Duration = Duration::from_secs(3);
-/// A user's membership rows are cached if they fill at least this fraction of a page. Fewer are cheap to scan.
-pub const CACHED_PAGE_DIVISOR: u32 = 32;
 /// Time after a page for which the next page uses the same order.
 pub const PAGE_ORDER_LIFETIME: Duration = Duration::from_secs(300);
 /// Maximum number of conversations in the saved page orders of a shard. Each takes about 20 bytes.

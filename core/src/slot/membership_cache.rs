@@ -130,4 +130,25 @@ mod tests {
             assert_eq!(cache.get_or_start_scan(2, &prefix, version_key.clone()).is_some(), is_cached, "{key}");
         }
     }
+
+    #[test]
+    fn deletion_and_snapshot_discard_rows_and_scans() {
+        let [prefix, key, version_key] = ["bob/", "bob/g", "version"].map(Bytes::from);
+        let stored = [(key.clone(), Bytes::new())];
+        let rows = Arc::new(alloc::vec![(ChannelKey { id: "g".into(), kind: 2 }, Membership::default())]);
+        for (is_snapshot, is_cached) in [(false, false), (false, true), (true, false), (true, true)] {
+            let mut overlay = crate::slot::overlay::Overlay::new(0, 1);
+            overlay.memberships.get_or_start_scan(1, &prefix, version_key.clone());
+            if is_cached {
+                overlay.memberships.finish_scan(1, &stored, &rows, 0);
+            }
+            if is_snapshot {
+                overlay.clear();
+            } else {
+                overlay.write(key.clone(), None);
+            }
+            overlay.memberships.finish_scan(1, &stored, &rows, 0);
+            assert!(overlay.memberships.get_or_start_scan(2, &prefix, version_key.clone()).is_none());
+        }
+    }
 }

@@ -67,6 +67,10 @@ impl<M: SimStateMachine> World<M> {
             Size::Small => config.overlay_rows_max = 3,
             Size::Large => {}
         }
+        // Simulated users have few conversations.
+        if node.overlay != Size::Zero {
+            config.page_sizes.cached_memberships_min = 1;
+        }
         match node.dedup {
             Size::Zero => config.dedup_bytes_max = 0,
             Size::Small => config.dedup_bytes_max = 512,

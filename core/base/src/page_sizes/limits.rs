@@ -25,6 +25,8 @@ pub const HIDDEN_READ_MAX: u32 = 16;
 /// Maximum number of rows in one page when an API call reads a user's rows (such as membership rows) or the list of
 /// system accounts.
 pub const ROWS_PAGE: u32 = 2_048;
+/// Minimum number of a user's membership rows for which they are cached. Fewer are cheap to scan.
+pub const CACHED_MEMBERSHIPS_MIN: u32 = 64;
 /// Maximum number of channels that one API call reads concurrently. Its other channels wait.
 pub const CALL_READS_MAX: usize = 256;
 /// Number of channels that an API call reads concurrently before it knows how many bytes a channel returns. This
