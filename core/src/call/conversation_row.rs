@@ -6,6 +6,7 @@ use crate::api::{Conversation, ConversationState, ConversationSync};
 use crate::ids::{ChannelKey, access, kind};
 use crate::shard_msg::ReadResponse;
 use crate::store::Record;
+use crate::store::record::payload_hash;
 use crate::store::rows::{Membership, SyncStamp};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -160,23 +161,46 @@ impl ConversationRow {
     }
 }
 
-/// Matches the sorted [`ConversationSync::last_seqs`] with the user's membership rows.
+/// Matches [`ConversationSync::last_seqs`] with the user's membership rows.
 #[derive(Clone, Debug)]
 pub(super) struct ClientSeqs {
-    has_row: Vec<bool>,
+    /// The lowest entry of each channel. Sorted by hash first, so that few ids are compared.
+    entries: Vec<ClientSeq>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct ClientSeq {
+    id_hash: u64,
+    /// The index in [`ConversationSync::last_seqs`].
+    index: usize,
+    has_row: bool,
+}
+
+impl ClientSeq {
+    fn channel(self, query: &ConversationSync) -> (&[u8], u8) {
+        let (id, channel_type, _) = &query.last_seqs[self.index];
+        (id.as_bytes(), *channel_type)
+    }
 }
 
 impl ClientSeqs {
     pub fn new(query: &ConversationSync) -> Self {
-        Self { has_row: alloc::vec![false; query.last_seqs.len()] }
+        let seqs = &query.last_seqs;
+        let hashes = seqs.iter().map(|(id, ..)| payload_hash(id.as_bytes())).enumerate();
+        let mut entries = Vec::from_iter(hashes.map(|(index, id_hash)| ClientSeq { id_hash, index, has_row: false }));
+        entries.sort_unstable_by(|a, b| a.id_hash.cmp(&b.id_hash).then_with(|| seqs[a.index].cmp(&seqs[b.index])));
+        entries.dedup_by(|a, b| a.id_hash == b.id_hash && a.channel(query) == b.channel(query));
+        Self { entries }
     }
 
     /// Returns the client's last seq in a channel, and records that the channel has a row.
     pub fn find(&mut self, query: &ConversationSync, id: &str, channel_type: u8) -> Option<u64> {
-        let wanted = (id.as_bytes(), channel_type);
-        let index = query.last_seqs.binary_search_by(|entry| (entry.0.as_bytes(), entry.1).cmp(&wanted)).ok()?;
-        self.has_row[index] = true;
-        Some(query.last_seqs[index].2)
+        let (id_hash, wanted) = (payload_hash(id.as_bytes()), (id.as_bytes(), channel_type));
+        let compare = |entry: &ClientSeq| entry.id_hash.cmp(&id_hash).then_with(|| entry.channel(query).cmp(&wanted));
+        let position = self.entries.binary_search_by(compare).ok()?;
+        let entry = &mut self.entries[position];
+        entry.has_row = true;
+        Some(query.last_seqs[entry.index].2)
     }
 
     /// Returns deletions for the client's conversations that have no row, as after a restore or an erasure.
@@ -184,12 +208,16 @@ impl ClientSeqs {
         if query.version <= 0 || query.only_unread || query.page > 1 {
             return Vec::new();
         }
-        let entries = query.last_seqs.iter().zip(&self.has_row).filter_map(|((id, channel_type, seq), has_row)| {
-            if *has_row || *seq == 0 || !kind::in_conversations(id, *channel_type) {
+        let unmatched = self.entries.iter().filter(|entry| !entry.has_row);
+        let mut unmatched = Vec::from_iter(unmatched.map(|entry| &query.last_seqs[entry.index]));
+        unmatched.sort_unstable();
+        let entries = unmatched.into_iter().filter_map(|(id, channel_type, seq)| {
+            if *seq == 0 || !kind::in_conversations(id, *channel_type) {
                 return None;
             }
             Some(Conversation {
-                channel_id: id.clone(),
+                // The id shares the buffer of the whole request.
+                channel_id: id.detached(),
                 stored_id: access::resolve(&query.uid, id, *channel_type).ok()?.id,
                 channel_type: *channel_type,
                 state: ConversationState::Deleted,

@@ -11,7 +11,7 @@
 use super::step::Step;
 use super::{CallEnv, StepResult, limits, wait};
 use crate::channel::ChangeFilter;
-use crate::ids::{ChannelKey, SlotId};
+use crate::ids::{ChannelKey, SlotId, slot_of};
 use crate::map::BTreeMap;
 use crate::shard_msg::{ChangeProbe, ReadResponse, ShardRequest};
 use crate::store::rows::{ChangeMark, Membership, SyncStamp};
@@ -167,7 +167,7 @@ pub(super) struct Probes(BTreeMap<SlotId, Vec<ChangeProbe>>);
 impl Probes {
     pub fn add(&mut self, env: &CallEnv<'_>, id: u32, channel: &ChannelKey, mark: ChangeMark) {
         let probe = ChangeProbe { id, bucket: ChangeFilter::bucket_of(channel), mark };
-        self.0.entry(env.slot_of(&channel.id)).or_default().push(probe);
+        self.0.entry(slot_of(channel.id.as_bytes(), env.ctx.config.slots)).or_default().push(probe);
     }
 
     /// Passes the ids of the unchanged channels to `next`. Waits for a missing leader until `give_up_at`.

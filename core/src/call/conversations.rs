@@ -110,8 +110,6 @@ struct ConversationSyncCall {
 impl Execute for ConversationSync {
     fn start(mut self, env: &mut CallEnv<'_>) -> StepResult {
         self.msg_count = self.msg_count.min(limits::CONVERSATION_MESSAGES_MAX);
-        self.last_seqs.sort_unstable();
-        self.last_seqs.dedup_by(|a, b| a.0 == b.0 && a.1 == b.1);
         if self.msg_count < 1 {
             return respond(ApiResponse::Conversations(Vec::new()));
         }
@@ -256,8 +254,7 @@ impl ConversationSyncCall {
     }
 
     /// Returns the client's last seq or 0, or `None` if the request excludes the channel (http-api 7.1 steps 3 and 6).
-    fn filter_row(&mut self, channel: &ChannelKey, membership: &Membership) -> Option<u64> {
-        let uid = self.query.uid.as_str();
+    fn filter_row(&mut self, uid: &str, channel: &ChannelKey, membership: &Membership) -> Option<u64> {
         let has_access = || grants_access(uid, channel, membership);
         if self.query_kind != QueryKind::Newest {
             return (has_access() && kind::in_conversations(&channel.id, channel.kind)).then_some(0);
@@ -274,8 +271,11 @@ impl ConversationSyncCall {
         let ((skip, take), mut probes) = (self.skip_and_take(env), Probes::default());
         let offsets = skip as u64..(skip + take) as u64;
         let mut selected: Vec<Option<u64>> = alloc::vec![None; stored.len()];
+        // Each conversion of a `Text` validates it.
+        let uid = self.query.uid.clone();
+        let uid = uid.as_str();
         for (index, (channel, row)) in stored.iter().enumerate() {
-            let Some(client_seq) = self.filter_row(channel, row) else { continue };
+            let Some(client_seq) = self.filter_row(uid, channel, row) else { continue };
             if let Some(saved) = &self.saved
                 && !saved.get(&channel_hash(channel)).is_some_and(|offset| offsets.contains(offset))
             {

@@ -58,8 +58,13 @@ pub fn compose(a: &str, b: &str) -> Text {
 /// 4.2.2).
 #[must_use]
 pub fn split(id: &str) -> Option<(&str, &str)> {
-    let (a, b) = id.split_once('@')?;
-    (!b.contains('@')).then_some((a, b))
+    split_at_last(id, b'@').filter(|(a, _)| !a.as_bytes().contains(&b'@'))
+}
+
+/// Like `str::rsplit_once` with an ASCII separator, but faster for short texts.
+fn split_at_last(text: &str, separator: u8) -> Option<(&str, &str)> {
+    let at = text.bytes().rposition(|byte| byte == separator)?;
+    Some((&text[..at], &text[at + 1..]))
 }
 
 /// Returns `id` without the command channel suffix.
@@ -146,8 +151,8 @@ pub fn agent_channel_users(id: &str, kind: u8) -> Option<(&str, &str)> {
 /// if the text ends no entry, and so belongs to an id. The seq may be invalid, such as `undefined`.
 #[must_use]
 pub fn split_last_seq(part: &str) -> Option<(&str, u64, &str)> {
-    let (rest, seq) = part.rsplit_once(':').filter(|(_, seq)| !seq.contains('@'))?;
-    let (id, kind) = rest.rsplit_once(':')?;
+    let (rest, seq) = split_at_last(part, b':').filter(|(_, seq)| !seq.as_bytes().contains(&b'@'))?;
+    let (id, kind) = split_at_last(rest, b':')?;
     Some((id, kind.parse().ok()?, seq))
 }
 

@@ -121,17 +121,18 @@ async fn sync_conversations(api: ApiState, Body(body): Body<SyncConversationsReq
 /// both separators. A part without a numeric type therefore belongs to the id of the next entry. Other malformed
 /// entries are skipped. Parsing stops one entry above the limit, and the request is then rejected.
 fn parse_last_seqs(text: &str) -> Vec<(Text, u8, u64)> {
-    let mut id_prefix = String::new();
-    let parse_part = |part: &str| {
-        let Some((id_suffix, kind, seq)) = channel::split_last_seq(part) else {
-            id_prefix.extend([part, "|"]);
-            return None;
-        };
-        let id = Text::concat([id_prefix.as_str(), id_suffix]);
-        id_prefix.clear();
+    // The ids share one buffer.
+    let buffer = Text::from(text);
+    let (text, mut id_start, mut next_start) = (buffer.as_str(), 0_usize, 0_usize);
+    let parse_part = |part: &[u8]| {
+        let start = next_start;
+        next_start += part.len() + 1;
+        let (id_suffix, kind, seq) = channel::split_last_seq(&text[start..start + part.len()])?;
+        let id = buffer.slice_ref(&text[id_start..start + id_suffix.len()]);
+        id_start = next_start;
         Some((id, kind.try_into().ok()?, seq.parse().ok()?))
     };
-    text.split('|').filter_map(parse_part).take(limits::LAST_SEQS_MAX + 1).collect()
+    text.as_bytes().split(|byte| *byte == b'|').filter_map(parse_part).take(limits::LAST_SEQS_MAX + 1).collect()
 }
 
 #[derive(Deserialize, ToSchema)]
