@@ -156,7 +156,8 @@ impl<'a> Reader<'a> {
             return Ok(None);
         }
         let len = match wire {
-            WireType::Varint => encoded_len_varint({ next }.varint()?),
+            // The reader of the value validates it.
+            WireType::Varint => next.rest.iter().position(|byte| *byte < 0x80).ok_or(CorruptRow)? + 1,
             _ => usize::try_from(next.varint()?).map_err(|_| CorruptRow)?,
         };
         (next.rest, self.rest) = next.rest.split_at_checked(len).ok_or(CorruptRow)?;
@@ -167,7 +168,7 @@ impl<'a> Reader<'a> {
     fn nonzero_field(&mut self, tag: u16, wire: WireType) -> Decoded<Self> {
         let zero: &[u8] = if wire == WireType::Varint { &[0] } else { &[] };
         match self.field(tag, wire)? {
-            Some(value) if value.rest == zero => Err(CorruptRow),
+            Some(value) if matches!((wire, value.rest), (WireType::Varint, [0]) | (_, [])) => Err(CorruptRow),
             value => Ok(value.unwrap_or(Self { rest: zero, ..*self })),
         }
     }
