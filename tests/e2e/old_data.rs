@@ -24,7 +24,9 @@ fn old_directory_is_rejected_and_unchanged() {
     server.spawn().expect("failed to spawn the server");
     server.wait_for_failure(remedy);
     let mut command = Command::new(wukong_tests::server_binary());
-    assert_contains(&run(command.arg("check-data").arg(server.data_dir()), 1), remedy);
+    let printed = run(command.arg("check-data").arg(server.data_dir()), 1);
+    assert_contains(&printed, remedy);
+    assert_contains(&printed, "(format 8)");
     run(Command::new("diff").arg("-r").arg(original.dir.path().join("node1")).arg(server.data_dir()), 0);
 }
 
@@ -52,6 +54,21 @@ fn old_backup_restores_and_serves() {
         repository.run_ok("verify", None);
         check_data(&mut skipping);
     }
+}
+
+#[test]
+fn repository_with_an_unsupported_format_gets_no_backup() {
+    let fixture = Fixture::unpack("98ee30c", "backup");
+    let root = fixture.dir.path().join("repository");
+    let manifests = backup::files(&root.join("backups"));
+    let old = fs::read_to_string(&manifests[0]).unwrap();
+    let body = old[..old.rfind("crc ").unwrap()].replace(r#""format": 1"#, r#""format": 3"#);
+    fs::write(&manifests[0], format!("{body}crc {:08x}\n", crc32fast::hash(body.as_bytes()))).unwrap();
+    let repository = Repository { location: root.display().to_string(), ..Repository::local() };
+    repository.assert_fails("verify", None, "unsupported format (3)");
+    let server = Server::start(backup::options());
+    repository.assert_fails(&backup::backup_command(&server), None, "back up into a new repository");
+    assert_eq!(backup::files(&root.join("backups")), manifests);
 }
 
 /// An unpacked fixture archive, and a webhook receiver that accepts the events that are still pending in the old data.

@@ -46,6 +46,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn error_for_a_long_group_id_names_the_limit() {
+        let limit = crate::limits::CHANNEL_ID_MAX;
+        assert!(resolve("ann", &"g".repeat(limit), 2).is_ok());
+        let error = resolve("ann", &"g".repeat(limit + 1), 2).unwrap_err();
+        assert!(alloc::format!("{error}").contains(&alloc::format!("1 to {limit} bytes")), "{error}");
+    }
+
+    #[test]
     fn visitor_uid_may_contain_the_separator() {
         let key = ChannelKey { id: "auth0|65f1|shop".into(), kind: channel_type::CUSTOMER_SERVICE };
         assert_eq!(["auth0|65f1", "auth0"].map(|uid| kind::names(&key, uid)), [true, false]);

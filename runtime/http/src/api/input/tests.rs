@@ -50,7 +50,7 @@ fn field_types_are_not_coerced() {
         assert!(field::<String>(value).is_err(), "{value}");
     }
     assert_eq!((field("-9223372036854775808"), field("18446744073709551615")), (Ok(i64::MIN), Ok(u64::MAX)));
-    assert!(field::<i64>("9223372036854775808").is_err());
+    assert_eq!(field::<i64>("9223372036854775808").unwrap_err(), "uid must be an integer from -2^63 to 2^63-1");
     assert_eq!(["true", "1", "2", "false"].map(|value| field::<bool>(value).unwrap()), [true, true, false, false]);
     assert_eq!(["[1,255]", r#""Af8=""#].map(|value| field::<Base64>(value).unwrap().0), [[1, 255]; 2]);
     assert!(["[256]", "[null]", r#""Af8""#, "1"].iter().all(|value| field::<Base64>(value).is_err()));

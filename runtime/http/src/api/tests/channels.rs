@@ -214,6 +214,23 @@ fn sync_by_channels_and_channel_list_return_conversations() {
 }
 
 #[test]
+fn conversation_sync_at_the_limit_is_marked_as_truncated() {
+    let limit = wukong_api::limits::CONVERSATIONS_MAX as usize;
+    for count in [limit - 1, limit] {
+        let server = server(ApiResponse::Conversations(vec![Conversation::default(); count]));
+        let response = server.post("/conversation/sync", r#"{"uid":"a","msg_count":1}"#);
+        assert_eq!((response.code, response.headers.contains_key("x-wk-truncated")), (StatusCode::OK, count == limit));
+    }
+}
+
+#[test]
+fn huge_page_number_is_rejected_with_its_range() {
+    let body = r#"{"uid":"a","page":9223372036854775808}"#;
+    let message = server(ApiResponse::Done).assert_rejected("/conversation/sync", body);
+    assert!(message.contains("page must be an integer from -2^63 to 2^63-1"), "{message}");
+}
+
+#[test]
 fn conversation_routes_move_read_cursor() {
     let server = server(ApiResponse::Done);
     let move_cursor = |path: &str, extra_fields: &str| {
