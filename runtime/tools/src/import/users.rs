@@ -175,6 +175,12 @@ impl Worker<'_> {
         let channels: Vec<Value> = conversations.iter().map(|c| c.channel.request_body(json!({}))).collect();
         let body = json!({"uid": user.id, "channels": channels, "msg_count": 1});
         let copies: Value = self.target.post("/conversation/syncByChannels", &body)?;
+        // The response omits unavailable channels, which shifts the later entries.
+        let missing = conversations.len().saturating_sub(copies.as_array().map_or(0, Vec::len));
+        if missing > 0 {
+            self.add_problem(format!("{missing} channels are unavailable on the target server; run the import again"));
+            return Ok(());
+        }
         for (index, conversation) in conversations.iter().enumerate() {
             let (channel, read_seq) = (&conversation.channel, conversation.read_seq.max(conversation.deleted_to));
             let target_read_seq = copies[index]["readed_to_msg_seq"].as_u64().unwrap_or(0);
