@@ -67,6 +67,7 @@ fn assert_delivered(c: &mut Cluster, rounds: u64) {
 }
 
 #[test]
+#[expect(clippy::disallowed_macros, reason = "`--nocapture` shows the measured counts")]
 fn busy_channels_share_raft_items_and_shard_msgs() {
     let mut c = Cluster::with_config(3, 1, |config| {
         config.slots = 64;
