@@ -128,10 +128,10 @@ impl Router {
     /// Returns the total [`Self::credit_cost`] of a valid run of work items.
     pub fn run_cost(&self, run: &MsgRun) -> u32 {
         if let MsgRun::Pushes(pushes) = run {
-            return pushes.iter().map(|push| self.push_credit_cost(push)).sum();
+            return pushes.iter().map(|push| self.push_credit_cost(push)).fold(0, u32::saturating_add);
         }
         let MsgRun::Deliveries { bodies, targets } = run else { return run.item_count() as u32 };
-        targets.iter().map(|target| self.delivery_cost(&bodies[target.body])).sum()
+        targets.iter().map(|target| self.delivery_cost(&bodies[target.body])).fold(0, u32::saturating_add)
     }
 
     fn delivery_cost(&self, delivery: &Delivery) -> u32 {
@@ -142,7 +142,8 @@ impl Router {
     /// costs a credit. This limits the deliveries that wait at the target.
     pub fn push_credit_cost(&self, push: &Push) -> u32 {
         let shared = push.recipients.iter().filter(|entry| entry.uids.id().is_some());
-        1 + (shared.map(|entry| entry.uids.len()).sum::<usize>() / self.config.page_sizes.members as usize) as u32
+        let pages = shared.map(|entry| entry.uids.len()).sum::<usize>() / self.config.page_sizes.members as usize;
+        u32::try_from(1 + pages).unwrap_or(u32::MAX)
     }
 
     /// Sends work and consumes its credit. Does not check `has_credit`: without credit, the work is still sent and the
@@ -221,18 +222,22 @@ impl Router {
         ]
     }
 
-    /// Counts the work items in a message from a remote shard as unfinished.
-    pub(super) fn count_remote_work(&mut self, from: ShardAddr, msg: &ShardMsg) {
+    /// Counts the work items in a message from a remote shard as unfinished. Returns `false` if the shard has exceeded
+    /// its credit by so much that one message could not return it.
+    pub(super) fn count_remote_work(&mut self, from: ShardAddr, msg: &ShardMsg) -> bool {
         let cost = match msg {
             ShardMsg::Work(work) => self.credit_cost(work),
             ShardMsg::Run(run) => self.run_cost(run),
-            _ => return,
+            _ => return true,
         };
-        if let Some(class) = msg.work_class()
-            && let Some(window) = self.credit_window(from, class)
-        {
+        let Some(class) = msg.work_class() else { return true };
+        let Some(window) = self.credit_window(from, class) else { return true };
+        let used = cost.saturating_add(window.remote_in_flight + window.to_return);
+        let is_within_limit = used as usize <= limits::SHARD_MSG_CREDIT_RETURN_MAX;
+        if is_within_limit {
             window.remote_in_flight += cost;
         }
+        is_within_limit
     }
 
     /// Marks a work item from `from` as finished, so that its credit is given back.

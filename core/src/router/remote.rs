@@ -33,11 +33,15 @@ impl Router {
         let ReceivedBatch { from, class, clocks, batch } = self.shard_links.receive(self.ctx.now.mono, node, frame)?;
         let mut msgs =
             decode(&batch, clocks).inspect_err(|_| self.shard_links.fail(node, ShardLinkFault::Unreadable)).ok()?;
-        if !msgs.iter_mut().all(|msg| msg.is_valid(from, self.ctx.me()) && self.shared_uids.restore(from, msg)) {
+        let is_valid = msgs.iter_mut().all(|msg| {
+            msg.is_valid(from, self.ctx.me())
+                && self.shared_uids.restore(from, msg)
+                && self.count_remote_work(from, msg)
+        });
+        if !is_valid {
             self.shard_links.fail(node, ShardLinkFault::Invalid);
             return None;
         }
-        msgs.iter().for_each(|msg| self.count_remote_work(from, msg));
         if self.ctx.config.trace_shard_msgs {
             // The first decoding converted the times in the messages to this node's clock. Decode again without that
             // conversion, because the sender computed the checksum over its own times.

@@ -19,10 +19,11 @@ use wukong_core::impairment::{Condition, HealthMsg, HealthReport, NodeHealth};
 use wukong_core::link::limits::LINK_ITEM_MAX;
 use wukong_core::link::shard_msg::{ShardLinks, decode};
 use wukong_core::link::{Output, WIRE_VERSION};
+use wukong_core::page_sizes::limits::MEMBERS_PAGE;
 use wukong_core::shard_msg::{
     ChannelRef, ContactCheckRequest, Delivery, DeliveryTarget, EventJob, Forward, LeaderRequest, LeaderResponse,
     MsgRun, Notification, PresenceResync, Push, PushAck, PushId, PushOutcome, ReadJob, ReadKind, Reader, RequestId,
-    RunKind, SendEvent, ShardMsg, ShardRequest, ShardResponse, SlotRecipients, Work, WorkClass,
+    RunKind, SendEvent, ShardMsg, ShardRequest, ShardResponse, SlotRecipients, Uids, Work, WorkClass,
 };
 use wukong_core::store::Record;
 use wukong_core::store::lists::ListKind;
@@ -382,6 +383,27 @@ fn unknown_ids_and_extreme_values_in_shard_msgs_are_harmless() {
     ];
     msgs.extend(notifications.map(ShardMsg::Notification));
     peer.assert_each_handled(msgs, false);
+}
+
+#[test]
+fn work_far_above_credit_resets_link() {
+    const PAGES: usize = 64;
+    let mut peer = FakePeer::new();
+    let member_count = PAGES * MEMBERS_PAGE as usize;
+    let members: Vec<Text> = (0..member_count).map(|n| Text::from(format!("{n:05}").as_str())).collect();
+    let (epoch, uids) = (peer.epoch, Uids::shared(1, &members));
+    // Each reference to the list takes a few bytes and costs `PAGES` credits. The push costs just over half the limit.
+    let entry = SlotRecipients { slot: UNKNOWN_SLOT, epoch, redelivered: false, uids };
+    let mut recipients = vec![entry; limits::SHARD_MSG_CREDIT_RETURN_MAX / 2 / PAGES];
+    recipients.iter_mut().skip(1).for_each(|entry| entry.uids.make_reference());
+    let id = PushId { reply_to: peer.reply_address(UNKNOWN_CHANNEL), number: 1, attempt: 1 };
+    let push = Push { id, source: (SlotId(0), epoch), recipients: recipients.into(), deliveries: Default::default() };
+    for (count, resets_link) in [(1, false), (2, true)] {
+        peer.relink();
+        peer.send_msg(ShardMsg::Run(MsgRun::Pushes(vec![push.clone(); count])));
+        assert_eq!(!peer.cluster.node(peer.leader).link_resets.is_empty(), resets_link, "{count} pushes");
+        peer.cluster.advance(10 * TICK);
+    }
 }
 
 #[test]
