@@ -179,7 +179,7 @@ pub fn batch_size(batch: &[Bytes]) -> usize {
 
 impl Progress {
     /// Returns whether nothing is due to be sent to the peer while the leader's log ends at `end`.
-    fn is_settled(&self, now: Instant, end: Position) -> bool {
+    fn has_nothing_due(&self, now: Instant, end: Position) -> bool {
         let has_all_items = self.pos.is_none_or(|pos| (pos == end) == self.in_flight.is_none());
         has_all_items && self.begin_epoch_at > now && !self.respond_now && self.pending_log_read.is_none()
     }
@@ -220,14 +220,14 @@ impl RaftGroup {
         let end = self.log.end();
         let is_same_epoch = slot.channel_epoch() == Some(self.epoch) && !self.inherited.is_suspended;
         let is_same_config = Arc::ptr_eq(slot.membership(), self.membership());
-        let is_settled = match &self.leader_state {
+        let has_nothing_due = match &self.leader_state {
             Some(lead) => {
                 let is_serving = slot.is_leader() && lead.epoch_committed && lead.paused.is_empty();
-                is_serving && lead.peers.iter().all(|p| p.is_settled(self.now, end))
+                is_serving && lead.peers.iter().all(|p| p.has_nothing_due(self.now, end))
             }
             None => self.leader.is_some_and(|leader| leader != self.config.me),
         };
-        is_same_epoch && is_same_config && is_settled && end.epoch == self.epoch
+        is_same_epoch && is_same_config && has_nothing_due && end.epoch == self.epoch
     }
 
     fn is_current(&self, header: &Header) -> bool {

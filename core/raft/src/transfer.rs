@@ -45,6 +45,9 @@ impl RaftGroup {
     /// Sends `TimeoutNow` to the transfer target if the target has the entire log on disk. The message is sent at most
     /// once per transfer.
     pub(super) fn maybe_send_timeout_now(&mut self) {
+        if self.config.mode != Mode::Elected {
+            return;
+        }
         let end = self.log.end();
         let nonce = self.random();
         let epoch = self.epoch;
