@@ -76,6 +76,7 @@ struct Fixture {
     dir: TempDir,
     /// The content of `expected.json`.
     expected: Value,
+    has_recalls: bool,
     webhook_state: SharedState,
     /// The webhook receiver. It must listen before the server starts, because the events are so old that one failed
     /// delivery may turn them into dead letters.
@@ -91,7 +92,8 @@ impl Fixture {
         let expected = read_json(&dir.path().join("expected.json"));
         let (webhook_port, webhook_state) = (Port::claim(), shared_state(|_| OK));
         let receiver = Receiver::start(webhook_port.number(), webhook_state.clone(), None);
-        Self { dir, expected, webhook_state, _receiver: receiver, webhook_port }
+        let has_recalls = ["a966eb6", "98ee30c"].contains(&version);
+        Self { dir, expected, has_recalls, webhook_state, _receiver: receiver, webhook_port }
     }
 
     fn options(&self) -> Options {
@@ -133,8 +135,26 @@ impl Fixture {
                     ["version", "version_str"].into_iter().for_each(|field| new[field] = old[field].clone());
                 }
             }
-            assert_eq!(&without_new_fields(actual, expected), expected, "{path} {body}");
+            let expected = self.without_recalled_unread(read);
+            assert_eq!(without_new_fields(actual, &expected), expected, "{path} {body}");
         }
+    }
+
+    /// Returns the response of `read` with the current unread rule. Old versions counted recalled messages, and in the
+    /// fixtures with recalls, one is above bob's read position in `team`.
+    fn without_recalled_unread(&self, read: &Value) -> Value {
+        let mut response = read["response"].clone();
+        let chats = match text(&read["path"]) {
+            "/conversation/sync" => response.as_array_mut(),
+            "/conversation/list" => response["conversations"].as_array_mut(),
+            _ => None,
+        };
+        if self.has_recalls && read["body"]["uid"] == "bob" {
+            for chat in chats.into_iter().flatten().filter(|chat| chat["channel_id"] == "team") {
+                chat["unread"] = (chat["unread"].as_u64().unwrap() - 1).into();
+            }
+        }
+        response
     }
 
     fn check_webhooks(&self) {
