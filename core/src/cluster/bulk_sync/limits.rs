@@ -47,6 +47,9 @@ pub const SYNC_MOVE_SPEEDUP: u64 = 4;
 pub const SYNC_WAKE_COST: Duration = Duration::from_millis(2);
 /// Time for which unused rate accumulates. It lets a pass make up for the time that it waits for responses.
 pub const SYNC_BURST: Duration = Duration::from_millis(50);
+/// Delay of the passes after an election. A pass wakes a whole page of dirty channels, and the SENDs that have waited
+/// for the new leader must not queue behind them.
+pub const SYNC_FAILOVER_DELAY: Duration = Duration::from_millis(40);
 /// Time for which a corrupt or full leader tries to fill a new replica, before another such voter takes over.
 pub const SYNC_SOURCE_TIME_MIN: Duration = Duration::from_secs(10);
 

@@ -242,6 +242,9 @@ impl BulkSync {
         let inherited = inherited.filter(|state| {
             state.epoch.0 == epoch.0 - 1 && ctx.now.mono < state.expires_at && state.members.contains(&ctx.replica())
         });
+        if inherited.is_none() {
+            self.next_request_at = self.next_request_at.max(ctx.now.mono + limits::SYNC_FAILOVER_DELAY);
+        }
         self.on_leadership_lost(slot);
         for member in tracked_members(ctx, slots, slot) {
             let (state, applied_min) = if inherited.as_ref().is_some_and(|state| state.members.contains(&member)) {
