@@ -23,10 +23,10 @@ crate::counters! {
     appends,
     /// Messages appended to channel logs by their leaders.
     appended_entries,
-/// Inputs that the Raft groups of channels handled with a direct update, as is normal for a busy channel.
-steady_steps,
-/// Inputs that the Raft groups of channels handled with the general algorithm.
-general_steps,
+    /// Inputs that the Raft groups of channels handled with a direct update, as is normal for a busy channel.
+    steady_steps,
+    /// Inputs that the Raft groups of channels handled with the general algorithm.
+    general_steps,
     /// Channels loaded into memory.
     channels_activated,
     /// Times that an idle channel quiesced its Raft group.

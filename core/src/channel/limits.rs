@@ -120,7 +120,7 @@ pub const HEAD_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 // Admission control
 
 /// Maximum number of SENDs per shard that wait for the activation of their channel. Further SENDs to channels that are
-/// not in memory return to their owner. One sender can use half of it, and half of [`ACTIVATION_QUEUE_BYTES_MAX`].
+/// not in memory are retried or rejected. One sender can use half of it, and half of [`ACTIVATION_QUEUE_BYTES_MAX`].
 pub const ACTIVATION_QUEUE_MAX: usize = 131_072;
 /// Maximum size in bytes of the SENDs that wait for an activation, across all shards of a node.
 pub const ACTIVATION_QUEUE_BYTES_MAX: usize = HELD_SEND_BYTES_MAX / 4;

@@ -38,7 +38,7 @@ pub(super) struct UnackedPush {
     offline: Vec<(Feed, OfflineRecipient)>,
 }
 
-/// The state of one slot during an ack check. It decides for all pushes to the slot, so it is computed only once.
+/// The state of one slot during an ack check. It applies to all pushes to the slot, so it is computed only once.
 #[derive(Clone, Copy, Debug)]
 struct SlotConfirmation {
     /// The epoch in which this shard leads the slot, or `None` if it does not, or knows of a later epoch.

@@ -19,7 +19,7 @@ use wukong_proto::Text;
 use wukong_proto::events::parse_text;
 
 /// Returns the feed settings for the indexes `receivers`. The feeds exclude the messages that no query could return:
-/// commands (messages with `sync_once`), and messages of channel types that do not appear in conversation lists.
+/// commands (messages with `sync_once`), and messages of temporary and live channels.
 pub fn hook_config(receivers: impl IntoIterator<Item = Receiver>, max_backoff: Duration) -> HookConfig {
     let feed = |to, kind, batch_size| FeedConfig {
         batch_size,

@@ -115,7 +115,7 @@ fn table_options(family: Family, cache: &Cache, filters: Filters) -> BlockBasedO
 /// Returns the options of `family`, except for the sizes of its memtables.
 pub fn cf_options(family: Family, cache: &Cache, filters: Filters) -> Options {
     let mut o = options_without_setters(family);
-    // A memtable filter saves the skip list search for such keys. `log` has none, because its lookups find a row.
+    // A memtable filter saves the skip list search for absent keys. `log` has none, because its lookups find a row.
     if matches!(family, Family::Meta | Family::Index | Family::Raft) {
         o.set_memtable_whole_key_filtering(true);
         o.set_memtable_prefix_bloom_ratio(MEMTABLE_BLOOM_RATIO);

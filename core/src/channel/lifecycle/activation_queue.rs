@@ -101,7 +101,7 @@ impl ActivationQueue {
         is_below(2) || (is_below(1) && self.senders.get(&event.from_uid).is_none_or(|usage| usage.send_count == 0))
     }
 
-    /// Returns whether a client's SEND has recently waited in vain.
+    /// Returns whether a client's SEND has recently timed out in this queue.
     pub fn is_overloaded(&self, ctx: &Ctx) -> bool {
         ctx.now.mono < self.overloaded_until
     }

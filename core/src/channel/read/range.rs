@@ -167,7 +167,8 @@ impl RangeRead {
         self.loads_deleted_sender(log) || (self.phase == RangePhase::Counting && self.uncounted.has_unlisted_recalls())
     }
 
-    /// The sender row lacks the messages that were pruned before this replica got them, so the slot records those.
+    /// Returns whether the load includes the viewer's highest deleted seq. The slot stores it, because the sender row
+    /// lacks the messages that were pruned before this replica got them.
     fn loads_deleted_sender(&self, log: &LogReader) -> bool {
         self.sender_row == SenderRow::InNextLoad && log.deleted.last() > log.deleted.prefix_end()
     }
