@@ -58,7 +58,8 @@ pub(super) fn observe(env: &CallEnv<'_>, row: &Membership, read: &ReadResponse, 
         same if same == old.message_hash => old.message_version,
         _ => UNASSIGNED,
     };
-    let (user_hash, channel_hash) = (user_hash(env, row), hash([read.last, seq, unread, message_hash]));
+    let floor = read.floor.min(read.last);
+    let (user_hash, channel_hash) = (user_hash(env, row), hash([read.last, seq, unread, message_hash, floor]));
     let is_same = (user_hash, channel_hash) == (old.user_hash, old.channel_hash);
     // The change filter does not see stream events.
     let mark = read.mark.filter(|_| !read.records.last().is_some_and(|newest| newest.setting.stream()));

@@ -8,11 +8,13 @@ use std::collections::BTreeMap;
 use wukong_core::api::retention::RowSubject;
 use wukong_core::api::{
     ActivateConversation, ApiResponse, Conversation, ConversationState, ConversationSync, CountUnread, CursorMove,
-    ListChange, ListConversations, SendRequest, SetConversationSettings, SyncByChannels,
+    ListChange, ListConversations, SendRequest, SetChannel, SetConversationSettings, SyncByChannels,
 };
+use wukong_core::config::HistoryVisibility;
 use wukong_core::error::Refusal;
 use wukong_core::ids::{channel::compose, slot_of};
 use wukong_core::shard_msg::{Notification, ShardMsg};
+use wukong_core::store::lists::ChannelFlags;
 use wukong_core::tables::conversation_settings::SettingsPatch;
 use wukong_core::{Input, ShardConfig};
 use wukong_proto::Text;
@@ -95,6 +97,28 @@ fn each_change_by_the_user_is_returned_once() {
     change_members(n, group, ListChange::Remove, &["bob"]);
     phone.gets_once(n, "-g");
     Phone::of("bob").gets_once(n, "eve:0[1] ann:1[2] cat:1[1]");
+}
+
+#[test]
+fn change_of_the_history_floor_is_returned_once() {
+    let (n, mut phone, room) = (&mut node(), Phone::of("bob"), ("room", 9));
+    let set_open = |n: &mut Node, allow_stranger| {
+        let flags = ChannelFlags { history: Some(HistoryVisibility::Joined), allow_stranger, ..<_>::default() };
+        assert_eq!(n.call(SetChannel { channel: key(room), flags }), ApiResponse::Done);
+    };
+    set_open(n, false);
+    for uid in ["ann", "bob"] {
+        change_members(n, room, ListChange::Add, &[uid]);
+        send(n, message("ann", room));
+    }
+    phone.gets_once(n, "room:1[2]");
+    for (is_open, floor) in [(true, 0), (false, 1)] {
+        set_open(n, is_open);
+        let list = n.request(phone.request());
+        assert_eq!(Vec::from_iter(list.iter().map(|chat| chat.floor)), [floor]);
+        phone.apply(&list);
+        assert_eq!(phone.sync(n), "");
+    }
 }
 
 #[test]
