@@ -63,6 +63,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                     // Another leader may redeliver the message, regardless of how this node shut down.
                     && leader_changes().all(|(changed_at, leader, _)| leader == node || changed_at > *at)
                     && !leader_changes().any(|(at, _, gained)| !gained && until_exit.contains(&at))
+                    // A paused shard can write a RECV after the process has lost the leadership.
+                    && leader_changes().rfind(|(at, ..)| *at < handled_at).is_none_or(|(.., gained)| gained)
                 {
                     let (channel, conn) = (h.show_channel(channel), h.show_conn(conn));
                     let message = format!("{channel} seq {seq} was redelivered to {conn} after a graceful shutdown");
@@ -85,6 +87,16 @@ mod tests {
     fn redelivery(at: u64) -> (u64, Event) {
         let Event::RecvOut { conn, channel, seq, id, intent, violations, .. } = recv(0, 1) else { unreachable!() };
         (at, Event::RecvOut { conn, channel, seq, id, intent, violations, dup: true })
+    }
+
+    #[test]
+    fn recv_written_after_the_loss_of_leadership_may_be_redelivered() {
+        for is_leading in [false, true] {
+            let mut h = history(&[(0, stored(0, 1)), (2, recv(0, 1)), (3, Event::Drained), CRASH, redelivery(5)]);
+            let slot = h.slot(&h.channels[0].key.id);
+            h.leader_changes.push((1, slot, 0, is_leading));
+            assert_eq!(check(&h, &log(1)).is_err(), is_leading);
+        }
     }
 
     #[test]
