@@ -47,16 +47,25 @@ fn cgroup_memory_limit(line: &str, read: impl Fn(&Path) -> Option<String>) -> Op
     let (mount, files): (_, &[&str]) = match controllers {
         "" => ("/sys/fs/cgroup", &["memory.max", "memory.high"]),
         _ if controllers.split(',').any(|name| name == "memory") => {
-            ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
+            ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes", "memory.stat"])
         }
         _ => return None,
     };
-    // The limits of all ancestors apply too. A container without a cgroup namespace sees the host's path, but has its
-    // own group at the mount point, which is the last ancestor.
+    // A container without a cgroup namespace sees the host's path, but has its own group at the mount point.
+    let mounts = read(Path::new("/proc/self/mountinfo")).unwrap_or_default();
+    let root = mounts.lines().rfind(|line| line.split(' ').nth(4) == Some(mount));
+    let group = root.and_then(|line| group.strip_prefix(line.split(' ').nth(3)?)).unwrap_or(group);
+    // The limits of all ancestors apply too.
     let dirs = Path::new(group.trim_start_matches('/')).ancestors().map(|dir| Path::new(mount).join(dir));
     let paths = dirs.flat_map(|dir| files.iter().map(move |file| dir.join(file)));
-    // A group without a limit has the value `max` in v2, and a number near 2^63 in v1.
-    paths.filter_map(|path| read(&path)?.trim().parse().ok()).min()
+    paths.filter_map(|path| parse_limit(&read(&path)?)).min()
+}
+
+/// Parses a file with one limit, or the `memory.stat` of v1, whose limit includes the ancestors above the mount point.
+/// A group without a limit has the value `max` in v2, and a number near 2^63 in v1.
+fn parse_limit(text: &str) -> Option<u64> {
+    let inherited = text.lines().find_map(|line| line.strip_prefix("hierarchical_memory_limit "));
+    inherited.unwrap_or(text).trim().parse().ok()
 }
 
 #[cfg(test)]
@@ -88,6 +97,16 @@ mod tests {
         assert_eq!(limit(&[HOST, group, own]), Some(4_096));
         assert_eq!(limit(&[HOST, group, own, ("/sys/fs/cgroup/pods/memory.max", "2048\n")]), Some(2_048));
         assert_eq!(limit(&[HOST, group, own, ("/sys/fs/cgroup/pods/one/memory.high", "1024\n")]), Some(1_024));
+    }
+
+    #[test]
+    fn v1_container_finds_limits_above_and_below_mount_point() {
+        let group = ("/proc/self/cgroup", "4:memory:/task/a/service\n");
+        let mounts = ("/proc/self/mountinfo", "40 36 0:36 /task/a /sys/fs/cgroup/memory rw - cgroup cgroup rw\n");
+        let above = ("/sys/fs/cgroup/memory/memory.stat", "cache 1\nhierarchical_memory_limit 4096\n");
+        let below = ("/sys/fs/cgroup/memory/service/memory.limit_in_bytes", "2048\n");
+        assert_eq!(limit(&[HOST, group, mounts, above]), Some(4_096));
+        assert_eq!(limit(&[HOST, group, mounts, above, below]), Some(2_048));
     }
 
     #[test]
