@@ -283,8 +283,8 @@ settings! {
         /// Size of the block cache, which holds recently read parts of the database. The minimum is 32MiB.
         storage_block_cache: Option<u64> = "storage.blockCache", STORAGE_MEMORY, example("1GiB"),
             unset("1/8 of the memory, or 1/6 up to 256MiB if that is more");
-        /// Limit on the total size of the memtables, which hold recent writes. The minimum is 32MiB. A value above
-        /// 256MiB has little effect, because each column family also has a fixed flush size.
+        /// Target for the total size of the memtables, which hold recent writes. While flushes are behind, they can
+        /// grow to several times this size. The minimum is 32MiB. A value above 256MiB has little effect.
         storage_memtables: Option<u64> = "storage.memtables", STORAGE_MEMORY, example("256MiB"),
             unset("1/6 of the memory, up to 256MiB");
     }
