@@ -129,7 +129,7 @@ impl Settings {
                 unauthenticated: self.unauthenticated_per_address,
             },
             user_limits,
-            output_buffer_max: self.max_output_buffer,
+            output_buffer_max: self.max_output_buffer.unwrap_or(sizing.output_buffer_bytes),
             channel_bytes_max: self.max_channel_memory.unwrap_or(sizing.channel_bytes),
             activations_max: self.max_activations,
             sync_rate: self.sync_rate,

@@ -256,7 +256,8 @@ settings! {
             example("100"), unset("10 with access.strict, otherwise 100");
         /// Maximum total size of client output buffers. Above it, the client with the largest buffer is disconnected.
         /// That client syncs the missed messages later.
-        max_output_buffer: u64 = "limits.maxOutputBuffer", BYTES, reloadable(), default("256MiB");
+        max_output_buffer: Option<u64> = "limits.maxOutputBuffer", BYTES, reloadable(),
+            example("256MiB"), unset("256MiB, or down to 32MiB with less than 4GiB of memory");
         /// Maximum memory for loaded channels, including those that another node leads. A channel takes about 4 KiB.
         /// Near the limit, the least recently used channels are unloaded early. The minimum is 2MiB.
         max_channel_memory: Option<u64> = "limits.maxChannelMemory", CHANNEL_MEMORY, example("1GiB"),

@@ -1,5 +1,6 @@
 //! The defaults of the thread counts and cache sizes, which depend on the CPUs and the memory of the process.
 
+use wukong_api::config::limits::{OUTBOUND_BYTES_MAX, OUTPUT_BUFFER_TOTAL_MAX};
 use wukong_util::limits::SHARDS_MAX;
 use wukong_util::resources::Resources;
 
@@ -19,18 +20,23 @@ pub struct Sizing {
     pub block_cache_bytes: u64,
     pub memtable_bytes: u64,
     pub channel_bytes: u64,
+    pub output_buffer_bytes: u64,
 }
 
 impl Sizing {
     /// Returns the defaults for a process with these resources.
-    pub fn new(Resources { cpus, memory_bytes }: Resources) -> Self {
+    pub fn new(resources: Resources) -> Self {
+        let Resources { cpus, memory_bytes } = resources;
         let threads = |count: usize, min: u8, max: u8| count.clamp(min.into(), max.into()) as u8;
         // The three caches of a small host get at most half of its memory.
         let share_max = (memory_bytes / 6).max(CACHE_BYTES_MIN);
         let cache = |target_bytes: u64| (memory_bytes / 8).max(target_bytes.min(share_max));
+        // With two or three CPUs, one CPU is left free for the storage thread, the HTTP API and the kernel.
+        let shards = threads(if cpus < 4 { cpus.saturating_sub(1) } else { cpus }, 1, SHARDS_MAX);
+        // Each shard's share must fit the buffer of one connection.
+        let output_buffer_min = usize::from(shards) * OUTBOUND_BYTES_MAX;
         Self {
-            // With two or three CPUs, one CPU is left free for the storage thread, the HTTP API and the kernel.
-            shards: threads(if cpus < 4 { cpus.saturating_sub(1) } else { cpus }, 1, SHARDS_MAX),
+            shards,
             http_threads: threads(cpus / 2, 1, 16),
             peer_threads: threads(cpus / 4, 1, 8),
             reader_threads: threads(cpus, 2, 32),
@@ -41,6 +47,7 @@ impl Sizing {
             // More memory would stay unused, because the size limit of the WAL also triggers flushes.
             memtable_bytes: share_max.min(256 * MIB),
             channel_bytes: cache(1_024 * MIB),
+            output_buffer_bytes: (OUTPUT_BUFFER_TOTAL_MAX / resources.buffer_divisor()).max(output_buffer_min) as u64,
         }
     }
 }

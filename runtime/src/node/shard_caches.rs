@@ -1,20 +1,23 @@
-//! Fits the caches of a shard that have no setting into the memory of a small host.
+//! Fits the caches and buffers of a shard that have no setting into the memory of a small host.
 
 use wukong_api::ShardConfig;
 use wukong_util::limits::SLOTS;
+use wukong_util::resources::Resources;
 
 /// The deduplication caches of all shards get at most the memory divided by this number.
 const DEDUP_DIVISOR: u64 = 32;
 /// The cached log entries of all slots get at most the memory divided by this number.
 const SLOT_TAILS_DIVISOR: u64 = 64;
 
-/// Returns the default configuration for one of `shards` shards in a process that may use `memory_bytes`.
-pub(super) fn default_config(memory_bytes: u64, shards: u8) -> ShardConfig {
+/// Returns the default configuration for one of `shards` shards in a process with these resources.
+pub(super) fn default_config(resources: Resources, shards: u8) -> ShardConfig {
+    let memory_bytes = resources.memory_bytes;
     let mut config = ShardConfig::default();
     let dedup_bytes = memory_bytes / DEDUP_DIVISOR / u64::from(shards);
     config.dedup_bytes_max = dedup_bytes.min(config.dedup_bytes_max as u64) as usize;
     let tail_bytes = memory_bytes / SLOT_TAILS_DIVISOR / u64::from(SLOTS);
     config.page_sizes.slot_tail_bytes = tail_bytes.clamp(1, config.page_sizes.slot_tail_bytes.into()) as u32;
+    config.unacked_max /= resources.buffer_divisor();
     config
 }
 
@@ -24,8 +27,10 @@ mod tests {
 
     #[test]
     fn caches_shrink_only_on_a_small_host() {
-        let sizes = |config: ShardConfig| (config.dedup_bytes_max, config.page_sizes.slot_tail_bytes);
-        assert_eq!(sizes(default_config(512 << 20, 4)), (4 << 20, 128 << 10));
-        assert_eq!(sizes(default_config(64 << 30, 16)), sizes(ShardConfig::default()));
+        let sizes =
+            |config: ShardConfig| (config.dedup_bytes_max, config.page_sizes.slot_tail_bytes, config.unacked_max);
+        let host = |memory_bytes| Resources { cpus: 1, memory_bytes };
+        assert_eq!(sizes(default_config(host(512 << 20), 4)), (4 << 20, 128 << 10, 16 << 20));
+        assert_eq!(sizes(default_config(host(64 << 30), 16)), sizes(ShardConfig::default()));
     }
 }

@@ -7,6 +7,9 @@ use std::sync::OnceLock;
 
 /// The memory that is assumed if the operating system does not report any.
 const MEMORY_FALLBACK_BYTES: u64 = 2 << 30;
+/// The memory from which queues and buffers have their full size. A host with 4 GiB reports less than 4 GiB, because
+/// the kernel reserves a part.
+const FULL_BUFFERS_MEMORY_BYTES: u64 = 3_584 << 20;
 
 /// The capacity of the host, reduced to the limits of the process's control groups (cgroup v1 or v2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +31,13 @@ impl Resources {
             cpus: std::thread::available_parallelism().map_or(1, usize::from),
             memory_bytes: memory_limit(|path| fs::read_to_string(path).ok()).unwrap_or(MEMORY_FALLBACK_BYTES),
         })
+    }
+
+    /// Returns the number by which the byte limits of queues and buffers are divided on a small host: 1 with 4 GiB, 2
+    /// with 2 GiB, and at most 8, so that each of them still holds many messages of the maximum size.
+    #[must_use]
+    pub fn buffer_divisor(self) -> usize {
+        FULL_BUFFERS_MEMORY_BYTES.div_ceil(self.memory_bytes.max(1)).min(8).next_power_of_two() as usize
     }
 }
 
@@ -76,6 +86,12 @@ mod tests {
 
     fn limit(files: &[(&str, &str)]) -> Option<u64> {
         memory_limit(|path| files.iter().find(|(name, _)| Path::new(name) == path).map(|(_, text)| (*text).to_owned()))
+    }
+
+    #[test]
+    fn buffers_shrink_only_on_a_small_host() {
+        let divisor = |mib: u64| Resources { cpus: 1, memory_bytes: mib << 20 }.buffer_divisor();
+        assert_eq!([0, 512, 1_024, 2_048, 3_800, 65_536].map(divisor), [8, 8, 4, 2, 1, 1]);
     }
 
     #[test]

@@ -17,6 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
+use wukong_util::resources::Resources;
 
 /// The number of bytes at the start of each body that are not charged, so that small requests never wait for large
 /// ones.
@@ -90,7 +91,9 @@ enum ChargeResult {
 
 impl Default for BodyBudget {
     fn default() -> Self {
-        Self::new(LIMITS)
+        let total_bytes_max = LIMITS.total_bytes_max / Resources::available().buffer_divisor();
+        // The size of one body is reserved for the oldest body, so the others need as much again.
+        Self::with_sizes(LIMITS.body_bytes_max, total_bytes_max.max(2 * LIMITS.body_bytes_max))
     }
 }
 

@@ -35,8 +35,10 @@ const MIB: usize = 1024 * 1024;
 const BYTES_PER_CPU: usize = 256 * MIB;
 /// The maximum number of CPUs that count toward the budget.
 const CPUS_MAX: usize = 32;
-/// The size of the large pool is at most this fraction of the memory, but at least `BYTES_PER_CPU`.
+/// The size of the large pool is at most this fraction of the memory, but at least `LARGE_POOL_BYTES_MIN`.
 const MEMORY_DIVISOR: u64 = 4;
+/// The minimum size of the large pool. It fits the reservation of a conversation sync and two pages of messages.
+const LARGE_POOL_BYTES_MIN: usize = 128 * MIB;
 /// The number of bytes that one semaphore permit represents.
 const BYTES_PER_PERMIT: usize = 1024;
 /// The approximate size of a body chunk. A shorter response is sent without streaming.
@@ -53,6 +55,8 @@ const EVICTION_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 pub struct ResponseBudget {
     large: MemoryPool,
     small: MemoryPool,
+    /// The size of the large pool. A larger reservation takes the whole pool.
+    large_bytes: usize,
     /// The maximum time to wait for a reservation. While a request waits, a response that has been streaming for half
     /// of this time may be evicted.
     reserve_timeout: Duration,
@@ -103,7 +107,7 @@ impl Default for ResponseBudget {
 
 fn large_pool_bytes(Resources { cpus, memory_bytes }: Resources) -> usize {
     let memory_share = usize::try_from(memory_bytes / MEMORY_DIVISOR).unwrap_or(usize::MAX);
-    (cpus.clamp(2, CPUS_MAX) * BYTES_PER_CPU).min(memory_share).max(BYTES_PER_CPU)
+    (cpus.clamp(2, CPUS_MAX) * BYTES_PER_CPU).min(memory_share).max(LARGE_POOL_BYTES_MIN)
 }
 
 impl ResponseBudget {
@@ -112,12 +116,14 @@ impl ResponseBudget {
             semaphore: Arc::new(Semaphore::new(bytes / BYTES_PER_PERMIT)),
             streams: Arc::default(),
         };
-        Self { large: new_pool(bytes), small: new_pool(bytes / 4), reserve_timeout }
+        Self { large: new_pool(bytes), small: new_pool(bytes / 4), large_bytes: bytes, reserve_timeout }
     }
 
-    /// Returns the budget of the client API: half of the default, but no less than [`RESPONSES_BYTES_MIN`].
+    /// Returns the budget of the client API: half of the default, or [`RESPONSES_BYTES_MIN`] if that is more. It never
+    /// exceeds the default.
     pub fn for_client_api() -> Self {
-        Self::new((large_pool_bytes(Resources::available()) / 2).max(RESPONSES_BYTES_MIN), limits::CALL_TIMEOUT)
+        let default_bytes = large_pool_bytes(Resources::available());
+        Self::new(RESPONSES_BYTES_MIN.clamp(default_bytes / 2, default_bytes), limits::CALL_TIMEOUT)
     }
 
     /// Reserves `bytes` of memory, waiting for it if necessary.
@@ -125,7 +131,8 @@ impl ResponseBudget {
     /// # Errors
     /// Returns 503 if the memory does not become available within `reserve_timeout`.
     pub async fn reserve(&self, bytes: usize) -> Result<ResponseReservation, HttpError> {
-        let permits = u32::try_from(bytes.div_ceil(BYTES_PER_PERMIT)).unwrap_or(u32::MAX);
+        let permits = bytes.div_ceil(BYTES_PER_PERMIT).min(self.large_bytes / BYTES_PER_PERMIT);
+        let permits = u32::try_from(permits).unwrap_or(u32::MAX);
         let pool = if bytes <= SMALL_RESPONSE_BYTES_MAX { &self.small } else { &self.large };
         let mut permit = pin!(pool.semaphore.clone().acquire_many_owned(permits));
         let deadline = Instant::now() + self.reserve_timeout;
@@ -296,7 +303,7 @@ mod tests {
     #[test]
     fn budget_grows_with_cpus_within_memory() {
         let mib = |(cpus, gib): (usize, u64)| large_pool_bytes(Resources { cpus, memory_bytes: gib << 30 }) / MIB;
-        assert_eq!([(1, 64), (16, 64), (32, 2), (32, 0)].map(mib), [512, 4_096, 512, 256]);
+        assert_eq!([(1, 64), (16, 64), (32, 2), (32, 0)].map(mib), [512, 4_096, 512, 128]);
     }
 
     #[test]
@@ -353,6 +360,7 @@ mod tests {
             assert!(budget.reserve(4 * MIB).await.is_err());
             drop(to_bytes(response.into_body(), usize::MAX).await.unwrap());
             assert!(budget.reserve(4 * MIB).await.is_ok());
+            assert!(budget.reserve(5 * MIB).await.is_ok(), "a response above the budget must not wait forever");
         });
     }
 }
