@@ -9,6 +9,7 @@
 extern crate alloc;
 
 pub mod counters;
+pub mod encoding;
 pub mod error;
 pub mod histograms;
 pub mod ids;

@@ -5,6 +5,7 @@
 //! shares the full blocks, and scans it on its own thread. No decision depends on the timeline, so a run replays
 //! identically with or without it.
 
+use crate::encoding::to_slice;
 use crate::error::{CloseReason, LoginError};
 use crate::ids::{ConnId, Feed};
 use crate::limits;
@@ -188,7 +189,7 @@ impl Block {
 
     /// Appends a step. Returns `false` if it does not fit.
     fn record(&mut self, at: Instant, step: &TimelineStep<'_>) -> bool {
-        let Ok(written) = postcard::to_slice(&(at, step), &mut self.bytes[self.used..]) else { return false };
+        let Ok(written) = to_slice(&(at, step), &mut self.bytes[self.used..]) else { return false };
         self.used += written.len();
         self.last_step_at = at;
         true

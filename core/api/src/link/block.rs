@@ -12,6 +12,7 @@ use alloc::vec::Vec;
 use bytes::{Bytes, BytesMut};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use wukong_base::encoding::to_slice;
 use wukong_base::ids::{ChannelKey, Epoch, Position};
 use wukong_proto::peer as p;
 use wukong_raft::group::Batch;
@@ -135,7 +136,7 @@ impl BlockRecord {
 /// Appends the integers of `value` as varints.
 pub(super) fn put_varints(buf: &mut BytesMut, value: &impl Serialize) {
     let mut scratch = [0; HEADER_BYTES_MAX];
-    buf.extend_from_slice(postcard::to_slice(value, &mut scratch).expect("a header has at most 11 integers"));
+    buf.extend_from_slice(to_slice(value, &mut scratch).expect("a header has at most 11 integers"));
 }
 
 /// Removes a value that [`put_varints`] has written from the front of `rest`.

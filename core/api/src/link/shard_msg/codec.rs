@@ -13,6 +13,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use postcard::ser_flavors::{Flavor, Size};
 use serde::Serialize;
+use wukong_base::encoding::ShortFields;
 use wukong_base::ids::ChannelKey;
 use wukong_store::Record;
 
@@ -117,7 +118,7 @@ pub fn decode(mut batch: &[u8], clocks: Clocks) -> Result<Vec<ShardMsg>, FrameEr
 
 /// Appends the postcard encoding of `value` to `to`.
 pub(super) fn append(value: &impl Serialize, to: &mut Vec<u8>) {
-    postcard::serialize_with_flavor(value, Append(to))
+    postcard::serialize_with_flavor(value, ShortFields(Append(to)))
         .expect("shard messages always serialize: no variant is skipped and all sequence lengths are known");
 }
 
@@ -140,12 +141,7 @@ impl Flavor for Append<'_> {
 
     #[inline]
     fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
-        // Most fields are small integers or empty texts, for which a call of `memcpy` costs more than the copy.
-        match bytes {
-            [] => {}
-            [byte] => self.0.push(*byte),
-            _ => self.0.extend_from_slice(bytes),
-        }
+        self.0.extend_from_slice(bytes);
         Ok(())
     }
 
