@@ -35,8 +35,10 @@ impl Reassembler {
         self.message_bytes_max = FRAME_MAX;
     }
 
-    /// Adds a fragment, and returns the message unless `more` fragments follow. A message that consists of one fragment
-    /// is not copied.
+    /// Adds a fragment, and returns the message unless `more` fragments follow.
+    ///
+    /// The message never shares the memory of `data`. Tonic can then reuse its receive buffer. Otherwise it would
+    /// allocate a new one for almost every fragment, at twice the size, and copy the fragment there.
     ///
     /// # Errors
     /// Fails if the message exceeds the size limit.
@@ -45,7 +47,10 @@ impl Reassembler {
             return Err(ReceiveError::TooLarge(self.message_bytes_max));
         }
         if self.partial.is_empty() && !more {
-            return Ok(Some(data));
+            return Ok(Some(Bytes::copy_from_slice(&data)));
+        }
+        if self.partial.is_empty() {
+            self.partial.reserve(2 * data.len());
         }
         self.partial.extend_from_slice(&data);
         Ok((!more).then(|| std::mem::take(&mut self.partial).freeze()))
@@ -74,6 +79,14 @@ mod tests {
             let message: Bytes = (0..size).map(|n| (n % 251) as u8).collect();
             assert_eq!(transfer(&mut reassembler, message.clone()), Ok(message));
         }
+    }
+
+    #[test]
+    fn message_does_not_retain_the_receive_buffer() {
+        let buffer = Bytes::from(vec![1_u8; 64]);
+        let message = transfer(&mut Reassembler::new(), buffer.slice(..8)).unwrap();
+        assert!(buffer.is_unique());
+        assert_eq!(message, buffer.slice(..8));
     }
 
     #[test]
