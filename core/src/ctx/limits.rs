@@ -6,6 +6,9 @@ use core::time::Duration;
 
 /// Maximum number of bytes preallocated for the next storage write batch.
 pub const BATCH_RESERVE_MAX: usize = 256 * KIB;
+/// The size from which that preallocation is rounded up to a power of two. The buffer then grows less often, and the
+/// allocator can reuse an earlier one instead of touching new pages for each size.
+pub const BATCH_ROUNDED_MIN: usize = 32 * KIB;
 /// Maximum number of recipients of a push for which the timeline records each offline uid.
 ///
 /// For more recipients it records only a count, because one message to a large group would otherwise fill the timeline.

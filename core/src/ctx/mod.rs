@@ -419,7 +419,9 @@ impl Ctx {
     pub fn flush_store(&mut self) {
         if !self.batch.is_empty() {
             // The next batch will probably have a similar size.
-            let next = WriteBatch::with_capacity(self.batch.bytes().min(limits::BATCH_RESERVE_MAX));
+            let size = self.batch.bytes().min(limits::BATCH_RESERVE_MAX);
+            let capacity = if size < limits::BATCH_ROUNDED_MIN { size } else { size.next_power_of_two() };
+            let next = WriteBatch::with_capacity(capacity);
             let batch = core::mem::replace(&mut self.batch, next);
             let waiters = core::mem::take(&mut self.batch_waiters);
             let class = if self.batch_sync { PersistClass::Sync } else { PersistClass::Lazy };
