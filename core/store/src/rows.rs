@@ -107,7 +107,10 @@ impl RowReader {
 
     /// Reads the remainder of the body.
     pub fn rest(&mut self) -> Bytes {
-        self.body.split_off(self.at)
+        let mut rest = core::mem::take(&mut self.body);
+        bytes::Buf::advance(&mut rest, core::mem::take(&mut self.at));
+        // An empty remainder must not keep the row in memory.
+        if rest.is_empty() { Bytes::new() } else { rest }
     }
 
     /// Checks that the whole body has been read.

@@ -14,6 +14,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use wukong_base::encoding::to_slice;
 use wukong_base::ids::{ChannelKey, Epoch, Position};
+use wukong_proto::Text;
 use wukong_proto::peer as p;
 use wukong_raft::group::Batch;
 use wukong_raft::message::{Body, Entry, Item as LogItem, Message};
@@ -153,6 +154,16 @@ fn take_bytes(block: &Bytes, rest: &mut &[u8], len: usize) -> Result<Bytes, Fram
     Ok(block.slice_ref(bytes))
 }
 
+/// Like [`take_bytes`], for a channel id. A short id does not touch the reference count of `block`.
+fn take_channel_id(block: &Bytes, rest: &mut &[u8], len: usize) -> Result<Text, FrameError> {
+    let start = block.len() - rest.len();
+    *rest = rest.get(len..).ok_or(FrameError::Malformed)?;
+    if len > limits::LINK_CHANNEL_ID_MAX {
+        return Err(FrameError::TooLarge);
+    }
+    Text::from_range(block, start..start + len).map_err(|_| FrameError::Malformed)
+}
+
 /// Returns the position after `items`, or `None` if a record that follows `prev` in `epoch` cannot express them.
 fn record_end(epoch: Epoch, prev: Position, items: &[LogItem]) -> Option<Position> {
     items.iter().try_fold(prev, |end, item| match item {
@@ -226,7 +237,7 @@ pub fn read_block(block: &Bytes, weight: &mut usize, mut emit: impl FnMut(BlockR
     while !rest.is_empty() {
         let header: RecordHeader = take_varints(&mut rest)?;
         *weight = weight.checked_sub(header.item_count.saturating_add(1)).ok_or(FrameError::TooLarge)?;
-        let id = from_wire::channel_id(take_bytes(block, &mut rest, header.id_len)?)?;
+        let id = take_channel_id(block, &mut rest, header.id_len)?;
         let (content, end) = take_content(block, &mut rest, &header)?;
         let next_number = number.checked_add(1).ok_or(FrameError::Malformed)?;
         let channel = ChannelKey { id, kind: header.kind };

@@ -161,7 +161,7 @@ const fn log_summary(log: p::LogSummary) -> LogSummary {
     LogSummary { end: position(log.end), hw: log.hw, distributed: log.distributed }
 }
 
-pub(super) fn channel_id(id: Bytes) -> Result<Text, FrameError> {
+fn channel_id(id: Bytes) -> Result<Text, FrameError> {
     if id.len() > limits::LINK_CHANNEL_ID_MAX {
         return Err(FrameError::TooLarge);
     }
