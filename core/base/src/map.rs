@@ -3,6 +3,7 @@
 //! Hash maps are only for lookups. Code must not iterate over one if the iteration order could affect an output.
 
 pub use alloc::collections::{BTreeMap, BTreeSet};
+pub use hashbrown::hash_map::EntryRef;
 
 /// A hash map for lookups. Its hasher is seeded from the shard's seed, so clients cannot choose keys that collide.
 pub type Map<K, V> = hashbrown::HashMap<K, V, foldhash::fast::FixedState>;

@@ -9,7 +9,7 @@
 
 use super::limits;
 use super::membership_cache::MembershipCache;
-use crate::map::{Map, hasher};
+use crate::map::{EntryRef, Map, hasher};
 use alloc::collections::VecDeque;
 use bytes::Bytes;
 
@@ -88,22 +88,24 @@ impl Overlay {
     ///
     /// Panics if the row is cached but not pinned.
     pub fn unpin(&mut self, key: &Bytes) {
-        if let Some(row) = self.rows.get_mut(key) {
+        self.release(key, |row| {
             assert!(row.pins > 0, "unpin without pin");
             row.pins -= 1;
-            self.release_if_idle(key);
-        }
+        });
     }
 
     /// Records that an applied command wrote the row, or deleted it if `value` is `None`.
     ///
     /// The caller must also add the write to the shard's write batch. The row stays dirty until the matching
-    /// [`Self::on_persisted`].
-    pub fn write(&mut self, key: Bytes, value: Option<Bytes>) {
+    /// [`Self::on_persisted`]. Returns the key for that call, which shares its buffer with the cached key.
+    pub fn write(&mut self, key: Bytes, value: Option<Bytes>) -> Bytes {
         self.memberships.on_write(&key, value.as_ref());
-        let row = self.rows.entry(key).or_default();
+        let entry = self.rows.entry(key);
+        let key = entry.key().clone();
+        let row = entry.or_default();
         row.value = Some(value);
         row.dirty += 1;
+        key
     }
 
     /// Records that one write of the row is durable.
@@ -112,22 +114,21 @@ impl Overlay {
     ///
     /// Panics if the row is cached but not dirty.
     pub fn on_persisted(&mut self, key: &Bytes) {
-        if let Some(row) = self.rows.get_mut(key) {
+        self.release(key, |row| {
             assert!(row.dirty > 0, "on_persisted called for a row that is not dirty");
             row.dirty -= 1;
-            self.release_if_idle(key);
-        }
+        });
     }
 
-    /// Queues the row for eviction if it is neither pinned nor dirty. An oversized or single-use row is evicted
-    /// immediately.
-    fn release_if_idle(&mut self, key: &Bytes) {
-        let Some(row) = self.rows.get_mut(key) else {
-            return;
-        };
+    /// Applies `update` to the row, and queues it for eviction if it is then neither pinned nor dirty. An oversized or
+    /// single-use row is evicted immediately.
+    fn release(&mut self, key: &Bytes, update: impl FnOnce(&mut CachedRow)) {
+        let EntryRef::Occupied(mut entry) = self.rows.entry_ref(key) else { return };
+        let row = entry.get_mut();
+        update(row);
         if row.pins == 0 && row.dirty == 0 {
             if row.is_single_use || row.value.iter().flatten().any(|v| v.len() > limits::OVERLAY_ROW_BYTES_MAX) {
-                self.rows.remove(key);
+                entry.remove();
                 return;
             }
             self.idle.push_back(key.clone());

@@ -46,6 +46,7 @@ use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 /// A log entry that is appended but not applied yet.
 #[derive(Clone, Debug)]
@@ -704,7 +705,7 @@ impl Slot {
             if entry.index > hw || self.phase == SlotPhase::Stopped {
                 break;
             }
-            let rows: Vec<_> = entry.keys.iter().map_while(|k| self.overlay.peek(k)).collect();
+            let rows: SmallVec<[_; 4]> = entry.keys.iter().map_while(|k| self.overlay.peek(k)).collect();
             if rows.len() < entry.keys.len() {
                 break;
             }
@@ -720,8 +721,7 @@ impl Slot {
                     Some(value) => ctx.batch().put(Family::Meta, &key, value),
                     None => ctx.batch().delete(Family::Meta, &key),
                 }
-                self.overlay.write(key.clone(), value);
-                written.push(key);
+                written.push(self.overlay.write(key, value));
             }
             for key in &entry.keys {
                 self.overlay.unpin(key);
