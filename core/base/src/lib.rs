@@ -18,6 +18,7 @@ pub mod map;
 pub mod network;
 pub mod page_sizes;
 pub mod pools;
+pub mod queue;
 pub mod replica;
 pub mod rng;
 pub mod shared;

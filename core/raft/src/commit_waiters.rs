@@ -1,6 +1,7 @@
 //! A queue of values, such as client acknowledgments, that wait for log entries to commit.
 
 use alloc::collections::VecDeque;
+use wukong_base::queue::push_compact;
 
 /// A queue of the waiters of one leader, in log order. Each waiter has the index of the entry that it waits for.
 ///
@@ -21,7 +22,7 @@ impl<T> CommitWaiters<T> {
     /// Adds a waiter for the entry at `index`. `index` must not be lower than that of the previous waiter.
     pub fn push(&mut self, index: u64, waiter: T) {
         debug_assert!(self.queue.back().is_none_or(|(i, _)| *i <= index), "waiters must be pushed in index order");
-        self.queue.push_back((index, waiter));
+        push_compact(&mut self.queue, (index, waiter));
     }
 
     /// Removes and returns the oldest waiter and its index, if that index is at most the commit index `hw`.

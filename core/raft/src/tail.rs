@@ -3,6 +3,7 @@
 use super::message::{Body, Entry};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use wukong_base::queue::push_compact;
 
 /// A contiguous suffix of the log. Older entries are only on disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -52,7 +53,7 @@ impl Tail {
             "entry indexes must be consecutive"
         );
         self.bytes += entry.size();
-        self.entries.push_back(entry);
+        push_compact(&mut self.entries, entry);
     }
 
     /// Returns the entries from index `from` on, up to a total size of `max_bytes`. The first entry is included even if

@@ -11,12 +11,12 @@ use crate::channel::limits;
 use crate::ctx::Ctx;
 use crate::ids::{ChannelKey, ChannelNo, Position, SlotId};
 use crate::instrument::Site;
-use crate::map::BTreeMap;
 use crate::raft::group::RaftGroup;
 use crate::slot::Slots;
 use crate::store::rows::{ChannelHead, CorruptRow, Counter, GenerationRow, LogCheckpoint, RowFormat};
 use crate::store::{Family, Query, Record, keys};
 use crate::time::Instant;
+use alloc::vec::Vec;
 use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
 use wukong_proto::Text;
@@ -40,7 +40,9 @@ pub(in crate::channel) struct HeadState {
     written_end: u64,
     /// Message seqs that are not in the sender rows yet, by sender. Each list holds the sender's last committed seq and
     /// any later seqs, which may still be truncated. Only a committed seq is written to a sender row.
-    senders: BTreeMap<Text, SmallVec<[u64; 2]>>,
+    ///
+    /// Sorted by uid. Each write of the head row removes the committed seqs, so the list stays short.
+    senders: Vec<(Text, SmallVec<[u64; 2]>)>,
     /// When to write the head row, so that its stored `distributed` watermark catches up. `Instant::NEVER` if no flush
     /// is scheduled.
     flush_at: Instant,
@@ -59,7 +61,7 @@ impl Default for HeadState {
             dirty: false,
             has_deletions: false,
             written_end: 0,
-            senders: BTreeMap::new(),
+            senders: Vec::new(),
             flush_at: Instant::NEVER,
             row: ChannelHead::default(),
             last_stale_generation: 0,
@@ -234,11 +236,20 @@ impl HeadState {
         self.exists && self.dirty && distributed > self.row.distributed
     }
 
+    /// Returns the position of `uid` in `senders`, or as an error the position at which to insert it.
+    fn find_sender(&self, uid: &Text) -> Result<usize, usize> {
+        self.senders.binary_search_by(|(sender, _)| sender.cmp(uid))
+    }
+
     /// Records that `uid` sent the message at `seq`. `hw` is the current high watermark.
     fn record_sender_seq(&mut self, uid: &Text, seq: u64, hw: u64) {
-        let Some(seqs) = self.senders.get_mut(uid) else {
-            self.senders.insert(uid.detached(), smallvec![seq]);
-            return;
+        if self.senders.is_empty() {
+            // Most channels have two users.
+            self.senders.reserve_exact(2);
+        }
+        let seqs = match self.find_sender(uid) {
+            Ok(at) => &mut self.senders[at].1,
+            Err(at) => return self.senders.insert(at, (uid.detached(), smallvec![seq])),
         };
         // Of the committed seqs, keep only the last one.
         while seqs.get(1).is_some_and(|next| *next <= hw) {
@@ -252,12 +263,12 @@ impl HeadState {
 
     /// Drops the sender seqs above `last_kept` after the log was truncated.
     pub(super) fn truncate(&mut self, last_kept: u64) {
-        self.senders.values_mut().for_each(|seqs| seqs.retain(|seq| *seq <= last_kept));
+        self.senders.iter_mut().for_each(|(_, seqs)| seqs.retain(|seq| *seq <= last_kept));
     }
 
     /// Returns the last seq sent by `uid` if it is not in the sender row yet. That seq may be uncommitted.
     pub fn last_seq_of(&self, uid: &Text) -> Option<u64> {
-        self.senders.get(uid)?.last().copied()
+        self.senders[self.find_sender(uid).ok()?].1.last().copied()
     }
 
     /// Adds the head row, updated from `group`, and the changed sender rows to the write batch. Writes nothing if there
@@ -284,15 +295,16 @@ impl HeadState {
         // If the channel is dirty, write only the committed seqs. The later seqs are not lost in a crash, because
         // loading a dirty channel rereads the entries above the high watermark.
         let final_up_to = self.stored_hw();
-        for (uid, mut seqs) in core::mem::take(&mut self.senders) {
+        self.senders.retain_mut(|(uid, seqs)| {
             if let Some(value) = seqs.iter().copied().rfind(|seq| *seq <= final_up_to) {
-                let key = keys::sender(slot, self.row.channel_no, &uid);
+                let key = keys::sender(slot, self.row.channel_no, uid.as_str());
                 ctx.batch().put_with(Family::Index, &key, |out| Counter { value }.encode(out));
             }
             seqs.retain(|seq| *seq > final_up_to);
-            if !seqs.is_empty() {
-                self.senders.insert(uid, seqs);
-            }
+            !seqs.is_empty()
+        });
+        if self.senders.is_empty() {
+            self.senders = Vec::new();
         }
         ctx.batch().put_with(Family::Raft, &keys::head(slot, key), |out| {
             if self.dirty {
@@ -321,6 +333,16 @@ pub(in crate::channel) fn start_head_load(slots: &mut Slots, slot: SlotId, key: 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn senders_are_found_in_any_order_of_arrival() {
+        let mut head = HeadState::default();
+        for (seq, uid) in (1..).zip(["c", "a", "d", "c"]) {
+            head.record_sender_seq(&Text::from(uid), seq, 0);
+        }
+        let seqs = ["a", "b", "c", "d"].map(|uid| head.last_seq_of(&Text::from(uid)));
+        assert_eq!(seqs, [Some(2), None, Some(4), Some(3)]);
+    }
 
     #[test]
     fn truncation_keeps_the_last_committed_seq_of_a_sender() {

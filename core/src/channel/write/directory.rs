@@ -22,6 +22,7 @@ use crate::tables::Command;
 use crate::tables::channel::ChannelCommand;
 use crate::time::Instant;
 use alloc::collections::VecDeque;
+use wukong_base::queue::push_compact;
 use wukong_proto::Text;
 
 /// Whether all participants have their membership row.
@@ -80,7 +81,7 @@ impl Directory {
         if self.is_ready() {
             ack.send(ctx);
         } else {
-            self.pending_acks.push_back(ack);
+            push_compact(&mut self.pending_acks, ack);
         }
     }
 

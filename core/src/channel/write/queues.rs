@@ -22,6 +22,7 @@ use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use wukong_base::queue::push_compact;
 use wukong_proto::{ReasonCode, Text};
 
 /// An authorized SEND that has not been appended yet.
@@ -217,7 +218,7 @@ impl Admission {
 
     /// Parks a SEND until the next dedup load (see `start_load`) shows whether it is a duplicate.
     pub fn park(&mut self, admitted: AdmittedSend) {
-        self.parked.push_back(ParkedSend { admitted, lookup: DedupLookup::InFlight(self.next_load_id) });
+        push_compact(&mut self.parked, ParkedSend { admitted, lookup: DedupLookup::InFlight(self.next_load_id) });
     }
 
     /// Counts a new dedup load as in flight and returns its ID.
@@ -273,7 +274,7 @@ impl Admission {
     pub fn push_ready(&mut self, ctx: &mut Ctx, admitted: AdmittedSend) {
         self.ready_bytes += admitted.bytes();
         ctx.ready_bytes += admitted.bytes();
-        self.ready.push_back(admitted);
+        push_compact(&mut self.ready, admitted);
     }
 
     /// Removes and returns the oldest ready SENDs, up to the count and size limits of one append. The first SEND is
