@@ -28,8 +28,8 @@ pub use crate::tables::table;
 /// Starts a key with the slot id and the table id. The buffer has room for `extra_capacity` more bytes.
 pub(crate) fn prefix(slot: SlotId, table: u8, extra_capacity: usize) -> BytesMut {
     let mut k = BytesMut::with_capacity(3 + extra_capacity);
-    k.put_u16(slot.0);
-    k.put_u8(table);
+    let [high, low] = slot.0.to_be_bytes();
+    k.extend_from_slice(&[high, low, table]);
     k
 }
 
@@ -38,8 +38,8 @@ pub(crate) fn put_text16(k: &mut BytesMut, s: impl AsRef<[u8]>) {
     let s = s.as_ref();
     // The `limits` module bounds ids far below this length, so a longer id is a bug.
     assert!(s.len() <= usize::from(u16::MAX), "key component is longer than 64 KiB");
-    k.put_u16(s.len() as u16);
-    k.put_slice(s);
+    k.extend_from_slice(&(s.len() as u16).to_be_bytes());
+    k.extend_from_slice(s);
 }
 
 /// Returns the key of a table that has one row per slot, such as [`table::APPLIED`] or [`table::HARD_STATE`].

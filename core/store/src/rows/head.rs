@@ -122,9 +122,11 @@ impl RowFormat for ChannelHead {
         {
             put_u64(v, out);
         }
-        let silent = self.silent.pack();
-        out.extend_from_slice(&(silent.len() as u32).to_be_bytes());
-        out.extend_from_slice(&silent);
+        out.extend_from_slice(&[0; 4]);
+        let start = out.len();
+        self.silent.pack_into(out);
+        let silent_len = (out.len() - start) as u32;
+        out[start - 4..start].copy_from_slice(&silent_len.to_be_bytes());
     }
 
     fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {

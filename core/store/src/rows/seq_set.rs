@@ -141,11 +141,17 @@ impl SeqSet {
     /// Encodes the differences between consecutive run boundaries as varints. A run of one seq typically takes two or
     /// three bytes.
     pub(crate) fn pack(&self) -> Vec<u8> {
-        let (mut packed, mut previous) = (Vec::new(), 0);
-        for end in self.0.iter().flat_map(|run| [run.start, run.end]) {
-            encode_varint(end - core::mem::replace(&mut previous, end), &mut packed);
-        }
+        let mut packed = Vec::new();
+        self.pack_into(&mut packed);
         packed
+    }
+
+    /// Appends the result of [`Self::pack`] to `out`.
+    pub(crate) fn pack_into(&self, out: &mut Vec<u8>) {
+        let mut previous = 0;
+        for end in self.0.iter().flat_map(|run| [run.start, run.end]) {
+            encode_varint(end - core::mem::replace(&mut previous, end), out);
+        }
     }
 
     /// Decodes the body of a row. Returns `None` if it is invalid.

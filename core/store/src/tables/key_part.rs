@@ -85,7 +85,8 @@ parts! { key, v;
     /// The MD5 hash of a uid.
     UidHash([u8; 16]) -> [u8; 16], 16, key.put_slice(&v), key.try_get_u128().ok().map(u128::to_be_bytes);
     /// A channel id as [`Text16`], and the `u8` channel type.
-    Channel(&'a ChannelKey) -> ChannelKey as channel, 3 + v.id.len(), { Text16::put(key, &v.id); key.put_u8(v.kind) },
+    Channel(&'a ChannelKey) -> ChannelKey as channel, 3 + v.id.len(),
+        { crate::keys::put_text16(key, &v.id); key.put_u8(v.kind) },
         Some(ChannelKey { id: Text16::take(key)?, kind: U8::take(key)? });
     /// The `u64` generation of a channel log, which is unique within the slot.
     Generation(u64) -> u64 as generation, 8, key.put_u64(v), U64::take(key);
