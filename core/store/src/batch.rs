@@ -79,6 +79,15 @@ pub enum Write<'a> {
     },
 }
 
+impl Write<'_> {
+    /// Returns the column family that the write changes.
+    #[must_use]
+    pub const fn family(&self) -> Family {
+        let (Self::Put { family, .. } | Self::Delete { family, .. } | Self::DeleteRange { family, .. }) = *self;
+        family
+    }
+}
+
 const PUT: u8 = 0;
 const DELETE: u8 = 1;
 const DELETE_RANGE: u8 = 2;
@@ -199,6 +208,7 @@ pub struct WriteIter<'a> {
 impl<'a> Iterator for WriteIter<'a> {
     type Item = Write<'a>;
 
+    #[inline]
     fn next(&mut self) -> Option<Write<'a>> {
         let (header, rest) = self.rest.split_at_checked(HEADER_BYTES)?;
         let family = Family::from_u8(header[1]);

@@ -211,7 +211,10 @@ impl Rocks {
         let size: usize = batches.clone().map(|b| b.bytes() + 64).sum();
         let mut combined = rocksdb::WriteBatch::with_capacity_bytes(size);
         let families = Family::ALL.map(|family| self.cf_handle(family));
-        for write in batches.flat_map(WriteBatch::iter) {
+        // Inserts are faster if they stay in one memtable. The order of writes matters only within a column family.
+        let writes = batches.flat_map(WriteBatch::iter);
+        let writes_to = |family: Family| writes.clone().filter(move |write| write.family() == family);
+        for write in Family::ALL.into_iter().flat_map(writes_to) {
             match write {
                 Write::Put { family, key, value } => combined.put_cf(families[family as usize], key, value),
                 Write::Delete { family, key } => combined.delete_cf(families[family as usize], key),
