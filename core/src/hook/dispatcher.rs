@@ -395,11 +395,11 @@ impl HookDispatcher {
     }
 
     /// Handles the response to a log read. A failed read is retried later. A message that is repeatedly found corrupt
-    /// becomes a dead letter.
+    /// becomes a dead letter. If its slot has other replicas, it first waits for a repair for the max retry age.
     pub fn on_read(&mut self, ctx: &mut Router, updates: &mut TaskUpdates, read_id: u64, response: ReadResponse) {
         let Some(PendingRead { task_id, item_count: requested, .. }) = self.reads.remove(&read_id) else { return };
         let Some(state) = self.tasks.by_id.get_mut(&task_id) else { return };
-        let TaskSource::Stored { task, .. } = &state.source else { return };
+        let TaskSource::Stored { slot, task, .. } = &state.source else { return };
         if is_final(&response) {
             // If the log was deleted, the read returns no messages. In that case, skip the whole requested range. The
             // position of a stream end is not a seq.
@@ -409,10 +409,16 @@ impl HookDispatcher {
             let items = task_items(ctx, &self.config, task, response);
             return self.on_items(ctx, updates, task_id, items, read_to);
         }
-        state.corrupt_reads += u8::from(response.result == Err(Refusal::Store(StoreFault::Corrupt)));
-        if state.corrupt_reads > limits::HOOK_POISON_FAILURES_MAX {
-            let up_to = state.delivered_to + 1;
-            self.abandon(ctx, updates, task_id, up_to, DeadLetterCause::Unreadable);
+        if response.result == Err(Refusal::Store(StoreFault::Corrupt)) {
+            state.corrupt_reads = state.corrupt_reads.saturating_add(1);
+            state.corrupt_since = state.corrupt_since.min(ctx.now.mono);
+            let placement = ctx.config.topology.as_ref().and_then(|topology| topology.placement(*slot));
+            let is_replicated = placement.is_some_and(|placement| placement.holders.len() > 1);
+            let awaits_repair = is_replicated && ctx.now.mono.since(state.corrupt_since) < self.config.max_retry_age;
+            if state.corrupt_reads > limits::HOOK_POISON_FAILURES_MAX && !awaits_repair {
+                let up_to = state.delivered_to + 1;
+                self.abandon(ctx, updates, task_id, up_to, DeadLetterCause::Unreadable);
+            }
         }
         self.tasks.delay(task_id, ctx.now.mono + limits::READ_RETRY_INTERVAL);
     }
@@ -429,7 +435,7 @@ impl HookDispatcher {
     ) {
         let Some(state) = self.tasks.by_id.get_mut(&task_id) else { return };
         while items.pop_front_if(|(position, _)| *position <= state.delivered_to).is_some() {}
-        (state.items, state.read_to, state.corrupt_reads) = (items, read_to, 0);
+        (state.items, state.read_to, state.corrupt_reads, state.corrupt_since) = (items, read_to, 0, Instant::NEVER);
         // Positions before the first item have nothing to deliver, so mark them as delivered.
         let up_to = state.remove_first(0);
         state.advance(ctx, updates, up_to);

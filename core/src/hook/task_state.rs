@@ -85,6 +85,8 @@ pub(super) struct TaskState {
     pub failed_at: Instant,
     /// Number of reads that found corrupt data. Reset when a read succeeds or items are abandoned.
     pub corrupt_reads: u8,
+    /// Time of the first read that found corrupt data since the last successful read, or `NEVER`.
+    pub corrupt_since: Instant,
     pub in_call: bool,
     /// Whether some of the messages in `items` may have been deleted since they were read.
     pub stale: bool,
@@ -110,6 +112,7 @@ impl TaskState {
             poison_position: 0,
             failed_at: now,
             corrupt_reads: 0,
+            corrupt_since: Instant::NEVER,
             in_call: false,
             stale: false,
             expiring_message: None,

@@ -47,6 +47,7 @@ impl<M: SimStateMachine> World<M> {
                 self.log_event(format_args!("the row of {message:?} on n{n} is corrupt"));
                 self.coverage.hit("row corrupted");
                 self.nodes[n].storage.disk.corrupt(key);
+                self.history.hooks.corrupted_at.entry(message.0.clone()).or_insert(self.now);
                 self.corrupted.push(message);
             }
         }

@@ -65,9 +65,11 @@ fn hook_oracles_detect_falsified_histories() {
         }
     });
     assert_detected("DEAD-LETTER", "disappeared", &|h| h.hooks.remaining_dead_letters.clear());
-    assert_detected("DEAD-LETTER", "not justified", &|h| {
-        h.hooks.dead_letters.values_mut().for_each(|l| l.dead_letter.cause = DeadLetterCause::Rejected)
-    });
+    for cause in [DeadLetterCause::Rejected, DeadLetterCause::Unreadable] {
+        assert_detected("DEAD-LETTER", "not justified", &|h| {
+            h.hooks.dead_letters.values_mut().for_each(|l| l.dead_letter.cause = cause)
+        });
+    }
     assert_detected("DEAD-LETTER", "not justified", &|h| {
         h.hooks.feeds.iter_mut().for_each(|f| f.max_retry_age.0 *= 100)
     });

@@ -7,7 +7,12 @@ use super::operator::node_ids;
 use super::{Cluster, replica};
 use crate::support::SECOND;
 use crate::updates::recall;
+use std::time::Duration;
+use wukong_core::Input;
 use wukong_core::api::ClusterChange;
+use wukong_core::api::hooks::{HookItem, HookPayload, HookResult};
+use wukong_core::config::FeedConfig;
+use wukong_core::ids::{FeedKind, Receiver};
 use wukong_core::status::MoveStage;
 use wukong_core::store::redaction::REDACTED_PAYLOAD;
 use wukong_core::store::rows::{ChannelHead, RowFormat};
@@ -337,4 +342,45 @@ fn row_repair_does_not_bring_a_recalled_payload_back() {
     repair(&mut c, 2);
     c.advance(5 * SECOND);
     assert_eq!([0, 1].map(|n| c.log_rows(n)[0].2.as_bytes() == REDACTED_PAYLOAD), [true; 2]);
+}
+
+/// Accepts all hook calls for `seconds`, and returns the seqs of their messages.
+fn accept_hooks(c: &mut Cluster, seconds: u64) -> Vec<u64> {
+    let mut seqs = Vec::new();
+    for _ in 0..2 * seconds {
+        c.advance(SECOND / 2);
+        for node in c.nodes.iter_mut().flatten() {
+            while let Some((shard, id, call)) = node.hook_calls.pop_front() {
+                let HookPayload::Notify { items, .. } = call.payload else { panic!("only a feed is configured") };
+                for item in items {
+                    let HookItem::Stored { record, .. } = item else { panic!("only stored messages are configured") };
+                    seqs.push(record.seq);
+                }
+                node.feed_and_run(shard, Input::HookCompleted { id, result: HookResult::Accepted });
+            }
+        }
+    }
+    seqs
+}
+
+#[test]
+fn hook_waits_for_the_repair_of_a_message_until_the_max_retry_age() {
+    for is_repaired in [true, false] {
+        let max_retry_age = Duration::from_secs(70);
+        let feed = FeedConfig { max_retry_age, ..FeedConfig::new(Receiver::WEBHOOK, FeedKind::Stored) };
+        let mut c = start(3, 3, |config| config.hooks.feeds = vec![feed]);
+        call_all(&mut c, 0, (0..3).map(|n| message("alice", "u2", n, 1)).collect());
+        c.advance(QUIESCE_WAIT);
+        // The restart removes the messages from memory, and no leader can read the first one.
+        (0..3).for_each(|n| c.crash(n));
+        for n in 0..3 {
+            c.start(n);
+            corrupt_message(&mut c, n, 1);
+        }
+        assert_eq!(accept_hooks(&mut c, 60), [0_u64; 0]);
+        if is_repaired {
+            (0..3).for_each(|n| c.node(n).corrupt_rows.clear());
+        }
+        assert_eq!(accept_hooks(&mut c, 60), if is_repaired { vec![1, 2, 3] } else { vec![2, 3] });
+    }
 }

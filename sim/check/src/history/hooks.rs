@@ -142,6 +142,8 @@ pub struct HookHistory {
     pub rewritten_payloads: BTreeSet<Bytes>,
     /// Per connection, the time at which its shard learned that it was closed.
     pub closed: BTreeMap<ConnIx, u64>,
+    /// Per channel, the time at which the fault `bit-rot` first corrupted one of its messages.
+    pub corrupted_at: BTreeMap<ids::ChannelKey, u64>,
     /// All dead letters that the operator saw during the run.
     pub dead_letters: BTreeMap<DeadLetterId, DeadLetterRecord>,
     /// The dead letters in the operator's final listing.

@@ -16,7 +16,7 @@ use crate::oracle::{Logs, first_read_times, violation};
 use crate::scenario::hooks::Feed;
 use wukong_api::api::hooks::HookResult;
 use wukong_api::limits::HOOK_POISON_FAILURES_MAX;
-use wukong_api::store::hooks::DeadLetterCause;
+use wukong_api::store::hooks::{DeadLetterCause, TaskSubject};
 
 const INVARIANT: &str = "DEAD-LETTER";
 
@@ -66,9 +66,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
                 DeadLetterCause::MaxRetryAge => {
                     exceeds_max_retry_age(h, feed, record, earliest_pending_time(h, &first_read_at, *fact))
                 }
-                // The simulator injects no corruption, and the server must not treat a temporary read error as
-                // corruption.
-                DeadLetterCause::Unreadable => false,
+                DeadLetterCause::Unreadable => has_waited_for_repair(h, feed, record),
             };
             if let Some(fact) = facts.iter().find(|f| !is_justified(f)) {
                 let message = format!("dead letter {id} is not justified for {fact:?}: {:?}", record.dead_letter);
@@ -168,4 +166,17 @@ fn exceeds_max_retry_age(h: &History, feed: &Feed, record: &DeadLetterRecord, pe
     // Allow 1% for clock drift.
     age >= feed.max_retry_age.0 / 100 * 99
         && h.hooks.calls_of(feed).any(|exchange| exchange.at <= record.created_by && !exchange.succeeded())
+}
+
+/// Returns whether the log of a dead letter was corrupted at least the max retry age before. Another replica always has
+/// an intact copy, and a temporary read error is not corruption.
+fn has_waited_for_repair(h: &History, feed: &Feed, record: &DeadLetterRecord) -> bool {
+    let channel = match &record.dead_letter.task.subject {
+        TaskSubject::Log { channel, .. } => channel,
+        TaskSubject::Stream(stream) => &stream.channel,
+        TaskSubject::Status { .. } => return false,
+    };
+    let corrupted_at = h.hooks.corrupted_at.get(channel);
+    // Allow 1% for clock drift.
+    corrupted_at.is_some_and(|at| record.created_by.saturating_sub(*at) >= feed.max_retry_age.0 / 100 * 99)
 }
