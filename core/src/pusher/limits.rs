@@ -25,6 +25,11 @@ pub const PUSH_BY_RECIPIENT_BYTES_MAX: usize = 64 * KIB;
 /// Up to this limit, a waiting push returns its credit to the sender at once, so that it does not block pushes to other
 /// slots. Further pushes keep their credit, which applies backpressure.
 pub const RESYNC_PUSH_BYTES_MAX: usize = 32 * MIB;
+/// Number of a slot's latest parked pushes that are searched for the recipient list of a new one.
+pub const RESYNC_LIST_SEARCH_MAX: usize = 64;
+/// Number of pages of recipients after which the release of parked pushes waits for the local owners. Most of these
+/// pushes hold no credit, so nothing else limits their deliveries.
+pub const RESYNC_RELEASE_PAGES: usize = 2_048;
 /// Extra capacity in bytes above `OWNER_QUEUE_BYTES`, so that a flood in one channel does not disconnect the
 /// recipients of other channels.
 pub const OWNER_RESERVE_BYTES: usize = 32 * MIB;

@@ -56,6 +56,8 @@ struct ParkedPush {
     /// The credit of the original push if this part holds it, or 0. It is returned once the part has been sent to
     /// the owners on this node, or rejected.
     credit: u32,
+    /// The share of this part in `Pusher::parked_bytes`.
+    bytes: usize,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -79,6 +81,8 @@ pub struct Pusher {
     by_slot: Vec<SlotPushState>,
     parked: BTreeMap<SlotId, VecDeque<ParkedPush>>,
     parked_bytes: usize,
+    /// Parked pushes wait until the pushes up to this sequence number have been sent to the local owners.
+    release_push_seq: u64,
     owners: BTreeMap<ShardAddr, OwnerQueue>,
     unacked: Vec<UnackedPush>,
     /// The pushes whose credit has not been returned yet, by sequence number. The value is the shard that sent the
@@ -113,8 +117,13 @@ fn slots_of(push: &Push) -> PushSlots {
     push.recipients.iter().map(|entry| entry.slot).collect()
 }
 
-fn push_size(push: &Push) -> usize {
-    let uids = push.recipients.iter().map(|entry| size_of_val(&*entry.uids));
+/// Returns the bytes that `push` adds to `queue`. The pushes to a large group share one list, which counts only once.
+fn push_size(push: &Push, queue: &VecDeque<ParkedPush>) -> usize {
+    let uids = push.recipients.iter().map(|entry| {
+        let mut latest = queue.iter().rev().take(limits::RESYNC_LIST_SEARCH_MAX).flat_map(|p| &p.push.recipients);
+        let is_counted = entry.uids.id().is_some() && latest.any(|other| other.uids.as_ptr() == entry.uids.as_ptr());
+        if is_counted { size_of::<ParkedPush>() } else { size_of_val(&*entry.uids) }
+    });
     push.deliveries.iter().map(|d| d.size() as usize).chain(uids).sum()
 }
 
@@ -173,12 +182,13 @@ impl Pusher {
         for entry in push.split_off(must_park).into_iter().flat_map(|parked| parked.recipients) {
             let queue = self.parked.entry(entry.slot).or_default();
             let push = Push { recipients: smallvec::smallvec![entry], deliveries: push.deliveries.clone(), ..push };
-            self.parked_bytes += push_size(&push);
+            let bytes = push_size(&push, queue);
+            self.parked_bytes += bytes;
             // Up to the byte limit, a parked part does not hold the push's credit. The sender uses the same credit for
             // all slots of this shard, so a resyncing slot would otherwise block the synced slots.
             let credit =
                 if self.parked_bytes > limits::RESYNC_PUSH_BYTES_MAX { core::mem::take(&mut credit) } else { 0 };
-            queue.push_back(ParkedPush { from, push, credit });
+            queue.push_back(ParkedPush { from, push, credit, bytes });
         }
         self.deliver(ctx, slots, users, from, push, credit);
     }
@@ -296,6 +306,9 @@ impl Pusher {
 
     /// Returns the slots whose first parked push can now be delivered or rejected.
     fn ready_parked_slots(&self, ctx: &Router, slots: &Slots, users: &Users) -> SlotSet {
+        if self.owners.iter().any(|(owner, queue)| ctx.is_local(*owner) && !queue.is_sent(self.release_push_seq)) {
+            return SlotSet::default();
+        }
         let heads = self.parked.values().filter_map(|queue| queue.front()?.push.recipients.first());
         heads
             .filter(|s| users.is_synced(s.slot) || !self.is_leader(ctx, slots, s.slot, s.epoch))
@@ -317,13 +330,17 @@ impl Pusher {
     /// Delivers or rejects the parked pushes that no longer need to wait. Returns their number.
     pub fn run_parked(&mut self, ctx: &mut Router, slots: &Slots, users: &Users) -> usize {
         let mut handled = 0;
+        let mut uids_left = limits::RESYNC_RELEASE_PAGES * ctx.config.page_sizes.members as usize;
         for slot in self.ready_parked_slots(ctx, slots, users).iter() {
             let mut queue = self.parked.remove(&slot).unwrap_or_default();
             let synced = users.is_synced(slot);
-            while let Some(ParkedPush { from, mut push, credit }) = queue.pop_front_if(|parked| {
-                synced || !parked.push.recipients.iter().any(|s| self.is_leader(ctx, slots, slot, s.epoch))
-            }) {
-                self.parked_bytes -= push_size(&push);
+            while uids_left > 0
+                && let Some(ParkedPush { from, mut push, credit, bytes }) = queue.pop_front_if(|parked| {
+                    synced || !parked.push.recipients.iter().any(|s| self.is_leader(ctx, slots, slot, s.epoch))
+                })
+            {
+                self.parked_bytes -= bytes;
+                uids_left = uids_left.saturating_sub(push.recipients.iter().map(|entry| entry.uids.len()).sum());
                 self.refuse_moved(ctx, slots, from, &mut push);
                 self.deliver(ctx, slots, users, from, push, credit);
                 handled += 1;
@@ -331,6 +348,9 @@ impl Pusher {
             if !queue.is_empty() {
                 self.parked.insert(slot, queue);
             }
+        }
+        if uids_left == 0 {
+            self.release_push_seq = self.last_push_seq;
         }
         handled
     }

@@ -103,6 +103,11 @@ impl OwnerQueue {
         self.batches.len() + self.reserve.bytes.len()
     }
 
+    /// Returns whether all batches up to `push_seq` have left the queue.
+    pub fn is_sent(&self, push_seq: u64) -> bool {
+        self.batches.front().is_none_or(|batch| batch.push_seq > push_seq)
+    }
+
     pub const fn is_acked(&self, push_seq: u64) -> bool {
         self.acked_seq >= push_seq
     }

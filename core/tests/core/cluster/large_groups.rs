@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use wukong_core::Input;
 use wukong_core::api::hooks::{HookItem, HookPayload, HookResult};
-use wukong_core::api::{ApiRequest, ApiResponse, ChangeList, ListChange, SendRequest};
+use wukong_core::api::{ApiRequest, ApiResponse, ChangeList, ListChange, SendRequest, TransferSlot};
 use wukong_core::channel::limits::MEMBER_LIST_IDLE;
 use wukong_core::config::{FeedConfig, HistoryVisibility, ShardConfig};
 use wukong_core::ids::{CallId, ChannelKey, FeedKind, Receiver, SlotId, slot_of};
@@ -310,4 +310,39 @@ fn bot_feed_gets_only_offline_bots_that_are_members() {
     let reported: Vec<_> = g.offline_reports().into_iter().filter(|(seq, _)| *seq == 3).collect();
     assert_eq!(reported, [(3, uid(ONLINE))]);
     assert_eq!(g.counter("member_pages_read"), pages);
+}
+
+/// Above their byte limit, parked pushes hold credit, which also stops the pushes to synced slots.
+#[test]
+fn pushes_that_wait_for_a_presence_resync_count_their_list_once() {
+    const MESSAGES: u64 = 20;
+    // With these pages, the pushes are released in two steps.
+    let mut c = Cluster::with_config(3, 1, |config| config.page_sizes.members = 4);
+    let leader = c.wait_for_leader();
+    let (owner, next_leader) = ((leader + 1) % 3, (leader + 2) % 3);
+    let mut g = Group { c, leader };
+    g.c.log_in(owner, 1, &uid(0));
+    g.c.log_in(next_leader, 1, &uid(1));
+    g.c.advance(7 * SECOND);
+    g.change("g", ListChange::Add(uids(0..MEMBERS)));
+    let mut c = g.c;
+    c.delayed.insert((owner, next_leader));
+    let transfer = TransferSlot { slot: SlotId(0), to: super::replica(next_leader).node };
+    c.node(leader).call_on_shard(0, transfer.into());
+    c.advance(SECOND / 2);
+    for call in 1..=MESSAGES {
+        let send = SendRequest { channel_id: "g".into(), channel_type: 2, wait: true, ..SendRequest::default() };
+        let request = SendRequest { payload: "hi".into(), ..send }.into();
+        c.node(next_leader).feed_and_run(0, Input::Call { call: CallId(call), request });
+        c.advance(SECOND / 20);
+    }
+    let counts = c.node(next_leader).shards[0].as_ref().unwrap().view().in_flight();
+    let (_, bytes) = counts.into_iter().find(|(name, _)| name.ends_with("waiting for a presence resync")).unwrap();
+    assert!((1..8 * MEMBERS as usize * size_of::<Text>()).contains(&bytes), "{bytes} bytes");
+    c.delayed.clear();
+    c.advance(SECOND);
+    for n in [owner, next_leader] {
+        let seqs: Vec<u64> = c.node(n).take_recvs(1).into_iter().map(|(seq, _)| seq).collect();
+        assert_eq!(seqs, Vec::from_iter(1..=MESSAGES));
+    }
 }
