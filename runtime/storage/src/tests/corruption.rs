@@ -109,6 +109,35 @@ fn corrupt_bloom_filter_does_not_prevent_a_start() {
     world.close().unwrap();
 }
 
+#[test]
+fn check_reads_all_rows_of_files_with_corrupt_bloom_filters() {
+    // RocksDB opens 16 files at the start. It opens the others on demand, and then reads all their filter partitions.
+    const FILES: usize = 20;
+    let scratch = ScratchDir::new();
+    let mut world = World::start(&scratch);
+    for key in (0..FILES).map(row_key) {
+        world.persist(0, put(&key, b"value")).unwrap();
+        let rocks = world.storage().rocks();
+        rocks.db().compact_range_cf(rocks.cf_handle(Family::Meta), Some(&key), Some(&key));
+    }
+    let mut files = world.storage().rocks().db().live_files().unwrap();
+    files.retain(|file| file.column_family_name == Family::Meta.name());
+    assert_eq!(files.len(), FILES);
+    world.close().unwrap();
+    let (_, intact) = check_data(&scratch, &mut |_| {}).unwrap();
+    for file in files {
+        let path = scratch.join("db").join(file.name.trim_start_matches('/'));
+        let mut bytes = fs::read(&path).unwrap();
+        // The filter has 69 bytes, and follows a data block of 36 bytes.
+        bytes[64] ^= 1;
+        fs::write(&path, bytes).unwrap();
+    }
+    let (_, report) = check_data(&scratch, &mut |_| {}).unwrap();
+    assert_eq!(report.rows, intact.rows);
+    assert!(report.problems.iter().any(|problem| problem.contains("Bloom filter")), "{report:?}");
+    assert!(!report.corrupt_files.is_empty());
+}
+
 /// Copies a directory recursively.
 fn copy_dir(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();

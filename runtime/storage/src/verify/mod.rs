@@ -82,7 +82,8 @@ pub fn check_data(path: &Path, progress: &mut dyn FnMut(CheckProgress)) -> Resul
         report.notes.push("there is no database yet".to_owned());
         return Ok((dir.identity(), report));
     }
-    let rocks = precheck::open_read_only(&db, precheck.wal.torn.as_ref(), &std::env::temp_dir(), Filters::On)?;
+    let open = |filters| precheck::open_read_only(&db, precheck.wal.torn.as_ref(), &std::env::temp_dir(), filters);
+    let rocks = open(Filters::Off)?;
     synced_seq::check_no_data_loss(&db, &dir.synced_seq_path(), precheck.synced_seq.unwrap_or(0), rocks.latest_seq())?;
     crate::level::check(&rocks, path, FEATURE_LEVEL)?;
     let mut verifier =
@@ -92,6 +93,7 @@ pub fn check_data(path: &Path, progress: &mut dyn FnMut(CheckProgress)) -> Resul
         verifier.check_slot(slot);
         next = slot.0.checked_add(1).map(SlotId);
     }
+    verifier.check_filters(&open(Filters::On)?).map_err(|e| precheck::to_open_error(&db, &e))?;
     if verifier.dirty_logs > 0 {
         verifier.report.notes.push(format!(
             "{} channel(s) were active when the server stopped, so no row records where their logs end. A last message \
@@ -142,6 +144,29 @@ impl Verifier<'_> {
         if self.report.problems.len() < LISTED_PROBLEMS_MAX {
             self.report.problems.push(text);
         }
+    }
+
+    /// Reports the SST files that only a corrupt Bloom filter makes unreadable. `filtered` is the same database, opened
+    /// with filters as by a server.
+    fn check_filters(&mut self, filtered: &Rocks) -> Result<(), rocksdb::Error> {
+        for file in filtered.db().live_files()? {
+            let family = Family::ALL.into_iter().find(|family| family.name() == file.column_family_name);
+            let (Some(family), Some(from)) = (family, file.start_key) else { continue };
+            let to = [from.as_slice(), &[0]].concat();
+            let range = (from.as_slice(), to.as_slice());
+            let read = |rocks: &Rocks| rocks.scan(family, ReadOptions::default(), range, false, |_, _| false);
+            if let Err(error) = read(filtered)
+                && read(self.rocks).is_ok()
+            {
+                let error = self.describe_error(&error, &from, &to);
+                if self.reported_errors.insert(error.clone()) {
+                    self.report_problem(format!(
+                        "a Bloom filter is corrupt, so only `wukongim backup --data-dir` can read its file: {error}"
+                    ));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Returns the first slot at or after `from` that has rows, or may have unreadable rows, in any column family.
