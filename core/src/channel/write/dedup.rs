@@ -9,16 +9,18 @@
 //! all other cases, the caller must read the dedup row after a cache miss.
 
 use super::bloom::BloomFilter;
+use super::chunked_slab::ChunkedSlab;
 use crate::channel::limits;
 use crate::map::{Map, hasher};
 use core::hash::{BuildHasher, Hasher};
-use slab::Slab;
 
 /// A 128-bit hash of (channel, sender, `client_msg_no`).
 ///
 /// The lower half uses a random seed, so that clients cannot construct collisions. The upper half is the same in every
 /// process, so that the Bloom filter's results do not depend on a seed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+// With the alignment of a `u128`, a map entry would take 32 bytes instead of 20.
+#[repr(C, packed(4))]
 pub(super) struct Fingerprint(u128);
 
 /// The stored message that a dedup key refers to.
@@ -45,7 +47,7 @@ pub(super) enum KeyState {
 }
 
 /// A node of the doubly linked LRU list. `newer` and `older` are slab indexes, or `NONE` at the ends.
-#[derive(Clone, Debug)]
+#[derive(Clone, Copy, Debug)]
 struct LruNode {
     key: Fingerprint,
     entry: DedupEntry,
@@ -69,7 +71,7 @@ pub(super) struct DedupCache {
     pending: Map<Fingerprint, u64>,
     /// The index in `nodes` of each committed key.
     map: Map<Fingerprint, u32>,
-    nodes: Slab<LruNode>,
+    nodes: ChunkedSlab<LruNode>,
     newest: u32,
     oldest: u32,
     nodes_max: usize,
@@ -88,7 +90,7 @@ impl DedupCache {
             hashers: [hasher(0), hasher(seeds[0])],
             pending: Map::with_hasher(hasher(seeds[1])),
             map: Map::with_hasher(hasher(seeds[1])),
-            nodes: Slab::new(),
+            nodes: ChunkedSlab::new(),
             newest: NONE,
             oldest: NONE,
             nodes_max: bytes_max.min(limits::DEDUP_BYTES_MAX * 16) / NODE_BYTES,

@@ -12,6 +12,7 @@
 mod admit;
 mod append;
 mod bloom;
+mod chunked_slab;
 mod contact_check;
 mod dedup;
 mod directory;
