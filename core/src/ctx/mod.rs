@@ -167,6 +167,8 @@ pub struct Ctx {
     /// Whether `batch` must be synced to disk immediately. If not, it may wait briefly to share a sync with other
     /// writes.
     batch_sync: bool,
+    /// The expected size of a batch in bytes: a decaying maximum of the recent sizes.
+    batch_size_hint: usize,
     batch_waiters: Vec<PersistWaiter>,
     /// Queries that have not been submitted yet, in the order of `load_waiters`.
     load_queries: Vec<Query>,
@@ -231,6 +233,7 @@ impl Ctx {
             out: VecDeque::new(),
             batch: WriteBatch::new(),
             batch_sync: false,
+            batch_size_hint: 0,
             batch_waiters: Vec::new(),
             load_queries: Vec::new(),
             load_waiters: Vec::new(),
@@ -418,8 +421,9 @@ impl Ctx {
     /// `Load::needs_only_durable` describes the exception.
     pub fn flush_store(&mut self) {
         if !self.batch.is_empty() {
-            // The next batch will probably have a similar size.
-            let size = self.batch.bytes().min(limits::BATCH_RESERVE_MAX);
+            // Small and large batches alternate under load, and a buffer that grows is copied.
+            let size = self.batch.bytes().max(self.batch_size_hint / 4 * 3).min(limits::BATCH_RESERVE_MAX);
+            self.batch_size_hint = size;
             let capacity = if size < limits::BATCH_ROUNDED_MIN { size } else { size.next_power_of_two() };
             let next = WriteBatch::with_capacity(capacity);
             let batch = core::mem::replace(&mut self.batch, next);
