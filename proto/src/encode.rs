@@ -3,7 +3,7 @@
 //! Each frame is encoded in two passes. The first pass measures and validates the body, and the second writes it
 //! directly to the caller's buffer. If a function returns an [`EncodeError`], the buffer is unchanged.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 
 use crate::body::{Body, Sink};
 use crate::codes::FrameKind;
@@ -103,12 +103,12 @@ pub fn encode_recv_ack(frame: &RecvAck, version: u8, out: &mut BytesMut) -> Resu
 /// Appends a PING frame. A server must never send one, because some clients expect a length after the header byte
 /// (wire-protocol 4.7).
 pub fn encode_ping(out: &mut BytesMut) {
-    out.put_u8((FrameKind::Ping as u8) << 4);
+    out.extend_from_slice(&[(FrameKind::Ping as u8) << 4]);
 }
 
 /// Appends a PONG frame, which is a single byte.
 pub fn encode_pong(out: &mut BytesMut) {
-    out.put_u8((FrameKind::Pong as u8) << 4);
+    out.extend_from_slice(&[(FrameKind::Pong as u8) << 4]);
 }
 
 /// Appends a DISCONNECT frame. The layout is the same in all versions.
@@ -143,7 +143,7 @@ fn emit<B: Body>(frame: &B, version: u8, out: &mut BytesMut) -> Result<(), Encod
     }
     // The header takes at most five bytes: one for the type and flags, and four for the length.
     out.reserve(5 + counter.len);
-    out.put_u8((B::KIND as u8) << 4 | frame.header_flags() & 0x0F);
+    out.extend_from_slice(&[(B::KIND as u8) << 4 | frame.header_flags() & 0x0F]);
     put_length(counter.len, out);
     let body_start = out.len();
     frame.write(version, out);
@@ -154,10 +154,10 @@ fn emit<B: Body>(frame: &B, version: u8, out: &mut BytesMut) -> Result<(), Encod
 /// Appends the length of the body (the Remaining Length field) as the shortest possible varint (wire-protocol 2.3).
 fn put_length(mut len: usize, out: &mut BytesMut) {
     while len > 0x7F {
-        out.put_u8((len & 0x7F) as u8 | 0x80);
+        out.extend_from_slice(&[(len & 0x7F) as u8 | 0x80]);
         len >>= 7;
     }
-    out.put_u8(len as u8);
+    out.extend_from_slice(&[len as u8]);
 }
 
 /// The sink of the first pass. It counts the bytes of the body and records the first validation error.
@@ -204,30 +204,31 @@ impl Sink for SizeCounter {
 }
 
 /// The sink of the second pass. `SizeCounter` has already validated the fields, so the casts cannot truncate.
+// Unlike the methods of `BufMut`, `extend_from_slice` is inlined, so an integer needs no call of `memcpy`.
 impl Sink for BytesMut {
     fn u8(&mut self, value: u8) {
-        self.put_u8(value);
+        self.extend_from_slice(&[value]);
     }
 
     fn u32(&mut self, value: u32) {
-        self.put_u32(value);
+        self.extend_from_slice(&value.to_be_bytes());
     }
 
     fn u64(&mut self, value: u64) {
-        self.put_u64(value);
+        self.extend_from_slice(&value.to_be_bytes());
     }
 
     fn str16(&mut self, _: &'static str, text: &Text) {
-        self.put_u16(text.len() as u16);
-        self.put_slice(text.as_bytes());
+        self.extend_from_slice(&(text.len() as u16).to_be_bytes());
+        self.extend_from_slice(text.as_bytes());
     }
 
     fn rest(&mut self, bytes: &Bytes) {
-        self.put_slice(bytes);
+        self.extend_from_slice(bytes);
     }
 
     fn narrow_seq(&mut self, seq: u64) {
-        self.put_u32(seq as u32);
+        self.extend_from_slice(&(seq as u32).to_be_bytes());
     }
 
     // The first pass has already rejected such a frame, so this is never called.

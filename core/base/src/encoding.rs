@@ -3,6 +3,9 @@
 use postcard::ser_flavors::{Flavor, Slice};
 use serde::Serialize;
 
+/// Maximum length of a short field. Every varint of 64 bits is one.
+const SHORT_BYTES_MAX: usize = 10;
+
 /// Like `postcard::to_slice`, but faster for short fields. Returns the written prefix of `buffer`.
 ///
 /// # Errors
@@ -12,8 +15,7 @@ pub fn to_slice<'a>(value: &impl Serialize, buffer: &'a mut [u8]) -> postcard::R
     postcard::serialize_with_flavor(value, ShortFields(Slice::new(buffer)))
 }
 
-/// Wraps a postcard output, and writes fields of up to three bytes without a call of `memcpy`, which would cost more
-/// than the copy.
+/// Wraps a postcard output, and writes short fields without a call of `memcpy`, which would cost more than the copy.
 #[derive(Debug)]
 pub struct ShortFields<F>(pub F);
 
@@ -32,6 +34,7 @@ impl<F: Flavor> Flavor for ShortFields<F> {
             [a] => self.0.try_push(a),
             [a, b] => self.0.try_extend(&[a, b]),
             [a, b, c] => self.0.try_extend(&[a, b, c]),
+            _ if bytes.len() <= SHORT_BYTES_MAX => bytes.iter().try_for_each(|byte| self.0.try_push(*byte)),
             _ => self.0.try_extend(bytes),
         }
     }

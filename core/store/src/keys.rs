@@ -236,11 +236,11 @@ pub fn epoch_marker(slot: SlotId, channel: ChannelNo, epoch: Epoch) -> [u8; 18] 
 /// `client_msg_no` comes before the sender, so a message can be found without knowing its sender (http-api 4.7).
 pub fn dedup_into(k: &mut BytesMut, slot: SlotId, channel: ChannelNo, uid: &Text, client_msg_no: &Text) {
     k.clear();
-    k.put_u16(slot.0);
-    k.put_u8(table::DEDUP);
-    k.put_u64(channel.0);
+    k.extend_from_slice(&slot.0.to_be_bytes());
+    k.extend_from_slice(&[table::DEDUP]);
+    k.extend_from_slice(&channel.0.to_be_bytes());
     put_text16(k, client_msg_no);
-    k.put_slice(uid.as_bytes());
+    k.extend_from_slice(uid.as_bytes());
 }
 
 /// Returns the key range of the dedup rows of all senders who used `client_msg_no` in a channel.
