@@ -21,13 +21,15 @@ pub(super) fn split_fragment(message: &mut Bytes) -> (Bytes, bool) {
 pub(in crate::peers) struct Reassembler {
     /// The fragments of the incomplete message.
     partial: BytesMut,
+    /// The length of the last message that had several fragments.
+    last_len: usize,
     message_bytes_max: usize,
 }
 
 impl Reassembler {
     /// Creates a reassembler for an unauthenticated stream, which accepts messages of at most [`HANDSHAKE_MAX`] bytes.
     pub fn new() -> Self {
-        Self { partial: BytesMut::new(), message_bytes_max: HANDSHAKE_MAX }
+        Self { partial: BytesMut::new(), last_len: 0, message_bytes_max: HANDSHAKE_MAX }
     }
 
     /// Raises the message size limit to [`FRAME_MAX`].
@@ -50,9 +52,10 @@ impl Reassembler {
             return Ok(Some(Bytes::copy_from_slice(&data)));
         }
         if self.partial.is_empty() {
-            self.partial.reserve(2 * data.len());
+            self.partial.reserve(if self.last_len > 2 * data.len() { 4 * data.len() } else { 2 * data.len() });
         }
         self.partial.extend_from_slice(&data);
+        self.last_len = self.partial.len();
         Ok((!more).then(|| std::mem::take(&mut self.partial).freeze()))
     }
 }
