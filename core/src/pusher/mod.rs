@@ -37,7 +37,6 @@ use crate::shard_msg::{
 use crate::slot::Slots;
 use crate::store::hooks::OfflineRecipient;
 use crate::user::Users;
-use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -109,7 +108,8 @@ fn send_push_ack(
         ctx.counters.pusher.pushes_refused += u64::from(outcome != PushOutcome::Accepted);
         // The shard that has relayed a push has a link to its channel.
         let to = if to == ctx.me() { id.reply_to.shard } else { to };
-        ctx.respond(to, ShardResponse::PushAck(Box::new(PushAck { id, slots, outcome, offline })));
+        let ack = ctx.spare_boxes.box_ack(PushAck { id, slots, outcome, offline });
+        ctx.respond(to, ShardResponse::PushAck(ack));
     }
 }
 

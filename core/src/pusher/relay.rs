@@ -10,7 +10,6 @@ use crate::router::Router;
 use crate::shard_msg::{Push, SlotRecipients, Work, WorkClass};
 use crate::slot::Slots;
 use crate::user::Users;
-use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
@@ -84,7 +83,8 @@ impl Pusher {
                 ctx.consume_credit(to, WorkClass::Push, cost);
                 self.on_push(ctx, slots, users, to, part);
             } else {
-                ctx.send_work(to, Work::Push(Box::new(part)));
+                let boxed = ctx.spare_boxes.box_push(part);
+                ctx.send_work(to, Work::Push(boxed));
             }
         }
         self.relay.is_scheduled = true;

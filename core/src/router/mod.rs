@@ -37,7 +37,7 @@ use crate::link::shard_msg::ShardLinks;
 use crate::link::{self, Links};
 use crate::map::{Map, hasher};
 use crate::route::{Route, Routes};
-use crate::shard_msg::ShardMsg;
+use crate::shard_msg::{ShardMsg, SpareBoxes};
 use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -74,6 +74,8 @@ pub struct Router {
     /// The items for each remote shard that have not been passed to `shard_links` yet.
     runs: Vec<runs::LinkRuns>,
     shared_uids: shared_uids::SharedUids,
+    /// Reusable boxes for pushes and push acks.
+    pub spare_boxes: SpareBoxes,
     /// Number of local shard messages since the last one that was encoded and decoded to test the codec.
     msgs_since_codec_check: u32,
     /// Reusable buffer for the outputs of the links.
@@ -123,6 +125,7 @@ impl Router {
             shard_links: ShardLinks::new(ctx.me(), config.shards, config.fragment_bytes_max),
             runs: Vec::new(),
             shared_uids: shared_uids::SharedUids::default(),
+            spare_boxes: SpareBoxes::default(),
             msgs_since_codec_check: 0,
             link_out: Vec::new(),
             system_uids: None,

@@ -71,7 +71,7 @@ impl Router {
         let runs = &mut self.runs[link];
         let open = if kind == RunKind::Pushes { &mut runs.pushes } else { &mut runs.current };
         let open = open.get_or_insert_with(|| OpenRun { kind, run: MsgRun::new(kind), bytes: 0 });
-        open.bytes += open.run.append(msg);
+        open.bytes += open.run.append(msg, &mut self.spare_boxes);
         // The small fragments of a simulation also make its runs fill up.
         if open.bytes >= limits::MSG_RUN_BYTES.min(self.ctx.config.fragment_bytes_max.saturating_mul(4)) {
             self.close_link_runs(link);

@@ -42,7 +42,10 @@ impl Shard {
                     ctx.finish_work(from, WorkClass::Route);
                     channels.on_send(ctx, slots, event);
                 }
-                Work::Push(push) if ctx.is_local(from) => pusher.on_push(ctx, slots, users, from, *push),
+                Work::Push(push) if ctx.is_local(from) => {
+                    let push = ctx.spare_boxes.unbox_push(push);
+                    pusher.on_push(ctx, slots, users, from, push);
+                }
                 // The push comes from another node.
                 Work::Push(push) => pusher.on_remote_pushes(ctx, slots, users, from, alloc::vec![*push]),
                 Work::Deliver { conn, ref delivery, slot, epoch } => {
@@ -156,7 +159,8 @@ impl Shard {
             self.channels.on_push_ack(&mut self.ctx, ack);
         } else {
             // This shard has relayed the push from another node.
-            self.ctx.respond(to, ShardResponse::PushAck(ack.into()));
+            let ack = self.ctx.spare_boxes.box_ack(ack);
+            self.ctx.respond(to, ShardResponse::PushAck(ack));
         }
     }
 
@@ -261,7 +265,10 @@ impl Shard {
                 }
                 None => conns.on_send_ack(ctx, conn.id, ack_id, message_id, seq, reason),
             },
-            ShardResponse::PushAck(ack) => self.on_push_ack(*ack),
+            ShardResponse::PushAck(ack) => {
+                let ack = ctx.spare_boxes.unbox_ack(ack);
+                self.on_push_ack(ack);
+            }
             ShardResponse::Intercepted { requester: CheckRequester::Call(call), payload, .. } => {
                 self.resume_call(call, CallInput::Intercepted(*payload))
             }

@@ -25,6 +25,7 @@ mod request_kinds;
 mod response;
 mod run;
 mod session;
+mod spare;
 pub mod store_check;
 mod validate;
 pub mod watch;
@@ -43,6 +44,7 @@ pub use request::{
 pub use response::{ConnectVerdict, ContactMetadata, QuiescedEnd, ShardResponse};
 pub use run::{DeliveryTarget, MsgRun, RunKind};
 pub use session::{CredentialResync, CredentialUpdate, SessionCredential};
+pub use spare::SpareBoxes;
 pub use work::{ConnectEvent, SendEvent, Work, WorkClass};
 
 use alloc::boxed::Box;

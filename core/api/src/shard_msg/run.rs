@@ -3,7 +3,7 @@
 //! A *run* is one shard message with many *items* of one kind, from any channels. The receiver handles the items in
 //! order, each like the shard message that [`MsgRun::into_msgs`] returns for it.
 
-use super::{Deliveries, Delivery, Push, PushAck, SendEvent, SendOutcome, ShardMsg, ShardResponse, Work};
+use super::{Deliveries, Delivery, Push, PushAck, SendEvent, SendOutcome, ShardMsg, ShardResponse, SpareBoxes, Work};
 use crate::limits;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -111,7 +111,7 @@ impl MsgRun {
     ///
     /// # Panics
     /// Panics if `msg` belongs to another [`RunKind`].
-    pub fn append(&mut self, msg: ShardMsg) -> usize {
+    pub fn append(&mut self, msg: ShardMsg, spare: &mut SpareBoxes) -> usize {
         let mut bytes = limits::MSG_RUN_BYTES / limits::MSG_RUN_ITEMS_MAX;
         match (self, msg) {
             (Self::Sends(sends), ShardMsg::Work(Work::ChannelSend(send))) => {
@@ -128,11 +128,11 @@ impl MsgRun {
             (Self::Pushes(pushes), ShardMsg::Work(Work::Push(push))) => {
                 let uids = push.recipients.iter().flat_map(|entry| &*entry.uids).map(|uid| 1 + uid.len());
                 bytes += push.deliveries.iter().map(|delivery| body_size(delivery)).chain(uids).sum::<usize>();
-                pushes.push(*push);
+                pushes.push(spare.unbox_push(push));
             }
             (Self::PushAcks(acks), ShardMsg::Response(ShardResponse::PushAck(ack))) => {
                 bytes += ack.offline.iter().map(|entry| size_of_val(entry) + entry.1.uid.len()).sum::<usize>();
-                acks.push(*ack);
+                acks.push(spare.unbox_ack(ack));
             }
             (Self::Deliveries { bodies, targets }, ShardMsg::Work(Work::Deliver { conn, delivery, slot, epoch })) => {
                 let body = bodies.iter().rposition(|other| Arc::ptr_eq(other, &delivery)).unwrap_or(bodies.len());
@@ -200,7 +200,8 @@ mod tests {
         let record = Record { stream_no: Text::from("s".repeat(1_000)), ..Record::default() };
         let delivery = Arc::new(Delivery::message(ChannelKey::default(), record, None));
         let (conn, mut run) = (ConnRef { shard: ShardAddr::NONE, id: ConnId(1) }, MsgRun::new(RunKind::Deliveries));
-        let bytes = run.append(ShardMsg::Work(Work::Deliver { conn, delivery, slot: SlotId(0), epoch: Epoch(1) }));
+        let msg = ShardMsg::Work(Work::Deliver { conn, delivery, slot: SlotId(0), epoch: Epoch(1) });
+        let bytes = run.append(msg, &mut SpareBoxes::default());
         assert!(Batch::from_msg(ShardMsg::Run(run)).bytes().len() <= bytes);
     }
 }

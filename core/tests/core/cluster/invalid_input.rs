@@ -23,7 +23,7 @@ use wukong_core::page_sizes::limits::MEMBERS_PAGE;
 use wukong_core::shard_msg::{
     ChannelRef, ContactCheckRequest, Delivery, DeliveryTarget, EventJob, Forward, LeaderRequest, LeaderResponse,
     MsgRun, Notification, PresenceResync, Push, PushAck, PushId, PushOutcome, ReadJob, ReadKind, Reader, RequestId,
-    RunKind, SendEvent, ShardMsg, ShardRequest, ShardResponse, SlotRecipients, Uids, Work, WorkClass,
+    RunKind, SendEvent, ShardMsg, ShardRequest, ShardResponse, SlotRecipients, SpareBoxes, Uids, Work, WorkClass,
 };
 use wukong_core::store::Record;
 use wukong_core::store::lists::ListKind;
@@ -100,7 +100,7 @@ fn oversized_ids_in_api_requests_are_rejected() {
 fn run_of(msgs: Vec<ShardMsg>) -> Option<ShardMsg> {
     let mut run = MsgRun::new(RunKind::of(&msgs[0])?);
     for msg in msgs {
-        run.append(msg);
+        run.append(msg, &mut SpareBoxes::default());
     }
     Some(ShardMsg::Run(run))
 }

@@ -26,7 +26,6 @@ use crate::shard_msg::{ChannelRef, Deliveries, Push, PushId, PushRecipients, Slo
 use crate::store::hooks::OfflineRecipient;
 use crate::time::Instant;
 use acks::{AwaitedAcks, PausedSlot};
-use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -329,7 +328,8 @@ impl PendingPushes {
         for (to, recipients) in msgs {
             ctx.counters.channel.pushes_remote += u64::from(!ctx.is_local(to));
             let deliveries = with_floors.as_ref().unwrap_or(&push.deliveries).clone();
-            ctx.send_work(to, Work::Push(Box::new(Push { id, source, recipients, deliveries })));
+            let boxed = ctx.spare_boxes.box_push(Push { id, source, recipients, deliveries });
+            ctx.send_work(to, Work::Push(boxed));
         }
         lost.into_iter().for_each(|slot| self.pause(ctx, slot));
     }
