@@ -79,14 +79,21 @@ pub struct SlotRecipients {
 /// All slots of a channel share one list. With a list per slot, a push to a group would cause a cache miss per slot.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(from = "DecodedUids")]
-pub struct Uids {
-    list: Arc<[Text]>,
-    range: Range<u32>,
-    /// The value of [`Self::id`], or 0.
-    id: u64,
+pub struct Uids(Storage);
+
+#[derive(Clone, Debug)]
+enum Storage {
+    /// The usual case in a person channel. It needs no list and no reference count. A shared list never has this form.
+    One(Text),
+    /// `id` is the value of [`Uids::id`], or 0.
+    Part { list: Arc<[Text]>, range: Range<u32>, id: u64 },
 }
 
 impl Uids {
+    fn from_list(id: u64, list: Arc<[Text]>) -> Self {
+        Self(Storage::Part { range: 0..list.len() as u32, list, id })
+    }
+
     /// Copies `uids` into one buffer. Unless `id` is 0, the result is a *shared* list, which other shards recognize in
     /// later pushes. Its uids must be sorted and not empty, and the creating shard must never use `id` again.
     #[must_use]
@@ -97,18 +104,23 @@ impl Uids {
             end += uid.len();
             buffer.slice_ref(&all[end - uid.len()..end])
         });
-        Self { id, ..Self::from_iter(copies) }
+        Self::from_list(id, copies.collect())
     }
 
     /// Returns the id of a shared list, and `None` for any other list.
     #[must_use]
     pub fn id(&self) -> Option<u64> {
-        (self.id != 0).then_some(self.id)
+        match self.0 {
+            Storage::One(_) => None,
+            Storage::Part { id, .. } => (id != 0).then_some(id),
+        }
     }
 
     /// Removes the uids and keeps the id, for a receiver that has a copy of this shared list.
     pub const fn make_reference(&mut self) {
-        self.range.end = self.range.start;
+        if let Storage::Part { range, .. } = &mut self.0 {
+            range.end = range.start;
+        }
     }
 
     /// Returns the approximate memory used by the uids, in bytes.
@@ -117,27 +129,39 @@ impl Uids {
         self.iter().map(|uid| size_of::<Text>() + uid.len()).sum()
     }
 
-    /// Removes and returns the first `count` uids, or all of them if there are fewer. The result shares the list.
+    /// Removes and returns the first `count` uids, or all of them if there are fewer.
     #[must_use]
     pub fn split_to(&mut self, count: usize) -> Self {
-        let start = self.range.start;
-        self.range.start += count.min(self.len()) as u32;
-        Self { list: Arc::clone(&self.list), range: start..self.range.start, id: 0 }
+        let count = count.min(self.len());
+        let Storage::Part { list, range, .. } = &mut self.0 else {
+            let empty = Self::from(Vec::<Text>::new());
+            return if count == 0 { empty } else { core::mem::replace(self, empty) };
+        };
+        let start = range.start;
+        range.start += count as u32;
+        Self(if count == 1 {
+            Storage::One(list[start as usize].clone())
+        } else {
+            Storage::Part { list: Arc::clone(list), range: start..range.start, id: 0 }
+        })
     }
 }
 
 impl Deref for Uids {
     type Target = [Text];
 
+    #[inline]
     fn deref(&self) -> &[Text] {
-        &self.list[self.range.start as usize..self.range.end as usize]
+        match &self.0 {
+            Storage::One(uid) => core::slice::from_ref(uid),
+            Storage::Part { list, range, .. } => &list[range.start as usize..range.end as usize],
+        }
     }
 }
 
 impl FromIterator<Text> for Uids {
     fn from_iter<I: IntoIterator<Item = Text>>(uids: I) -> Self {
-        let list: Arc<[Text]> = uids.into_iter().collect();
-        Self { range: 0..list.len() as u32, list, id: 0 }
+        Self::from_list(0, uids.into_iter().collect())
     }
 }
 
@@ -153,13 +177,16 @@ struct DecodedUids(u64, #[serde(with = "small_vec")] SmallVec<[Text; 2]>);
 
 impl From<DecodedUids> for Uids {
     fn from(DecodedUids(id, uids): DecodedUids) -> Self {
-        Self { id, range: 0..uids.len() as u32, list: Arc::from(uids.as_slice()) }
+        match uids.as_slice() {
+            [uid] if id == 0 => Self(Storage::One(uid.clone())),
+            all => Self::from_list(id, Arc::from(all)),
+        }
     }
 }
 
 impl Serialize for Uids {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        (self.id, &**self).serialize(serializer)
+        (self.id().unwrap_or(0), &**self).serialize(serializer)
     }
 }
 
