@@ -219,10 +219,15 @@ pub fn decrypt_send(keys: &SessionKeys, send: &Send, buffers: &mut CryptoBuffers
 /// `recv` must contain the plaintext payload and the final values of all other fields for this recipient. The function
 /// replaces the payload, sets the `MsgKey`, and clears [`Setting::NO_ENCRYPT`].
 pub fn encrypt_recv(keys: &SessionKeys, recv: &mut Recv, buffers: &mut CryptoBuffers) {
-    let out = &mut buffers.encrypted;
-    out.reserve(encrypted_len(recv.payload.len()) + MSG_KEY_LEN);
     let plaintext = core::mem::take(&mut recv.payload);
-    let msg_key = encrypt_into(keys, recv, &plaintext, out);
+    encrypt_recv_from(keys, recv, &plaintext, buffers);
+}
+
+/// Like [`encrypt_recv`], but encrypts `plaintext` instead of `recv.payload`.
+pub fn encrypt_recv_from(keys: &SessionKeys, recv: &mut Recv, plaintext: &[u8], buffers: &mut CryptoBuffers) {
+    let out = &mut buffers.encrypted;
+    out.reserve(encrypted_len(plaintext.len()) + MSG_KEY_LEN);
+    let msg_key = encrypt_into(keys, recv, plaintext, out);
     recv.payload = out.split().freeze();
     out.extend_from_slice(&msg_key);
     recv.msg_key = ascii_text(out.split().freeze());

@@ -17,6 +17,7 @@ use crate::shard_msg::{Content, Delivery};
 use crate::store::Record;
 use crate::timeline::{StepKind, WithholdReason};
 use alloc::sync::Arc;
+use bytes::Bytes;
 use wukong_proto::{Flags, Recv, Text};
 
 impl Conns {
@@ -112,7 +113,9 @@ impl Conns {
         let Some((conn, record)) = self.map.get_mut(&id).zip(delivery.record()) else { return };
         let mut recv = build_recv(delivery, record, &conn.uid, conn.version, dup);
         if let Some(keys) = &conn.keys {
-            crypto::encrypt_recv(keys, &mut recv, &mut self.crypto_buffers);
+            crypto::encrypt_recv_from(keys, &mut recv, &record.payload, &mut self.crypto_buffers);
+        } else {
+            recv.payload = record.payload.clone();
         }
         conn.traffic.out_msgs += 1;
         conn.traffic.out_msg_bytes += delivery.payload_len() as u64;
@@ -130,7 +133,7 @@ impl Conns {
     }
 }
 
-/// Builds the plaintext RECV for the recipient `uid` (wire-protocol 8.4).
+/// Builds the RECV for the recipient `uid`, without its payload (wire-protocol 8.4).
 fn build_recv(delivery: &Delivery, record: &Record, uid: &Text, version: u8, dup: bool) -> Recv {
     let is_sender = record.from_uid == *uid;
     let mut flags = if is_sender { record.flags.without(Flags::RED_DOT) } else { record.flags }.without(Flags::DUP);
@@ -162,6 +165,6 @@ fn build_recv(delivery: &Delivery, record: &Record, uid: &Text, version: u8, dup
         message_seq: record.seq,
         timestamp: record.timestamp(),
         topic: record.topic.clone(),
-        payload: record.payload.clone(),
+        payload: Bytes::new(),
     }
 }
