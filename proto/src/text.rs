@@ -102,7 +102,9 @@ impl Text {
     #[must_use]
     pub fn into_bytes(self) -> Bytes {
         match self.0 {
-            Storage::Inline(short) => Bytes::copy_from_slice(short.as_ref()),
+            Storage::Inline(ShortBuffer { len: 0, .. }) => Bytes::new(),
+            // A plain copy would allocate again when it is first cloned.
+            Storage::Inline(short) => Bytes::from_owner(short),
             Storage::Shared(bytes) => bytes,
         }
     }
