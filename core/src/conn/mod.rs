@@ -537,6 +537,9 @@ impl Conns {
         conn.traffic.out_packet_bytes += frame.len() as u64;
         if conn.frames.is_empty() {
             self.dirty.push(id);
+        } else if conn.frames.len() == conn.frames.inline_size() {
+            // The connection is busy, so skip the smallest allocation.
+            conn.frames.reserve(3 * conn.frames.len());
         }
         conn.frames.push(frame);
         if conn.output_bytes > ctx.config.outbound_max {
@@ -560,9 +563,9 @@ impl Conns {
 
     /// Passes the frames queued in this turn to the runtime, as one output per connection.
     pub fn flush(&mut self, ctx: &mut Ctx) {
-        for id in core::mem::take(&mut self.dirty) {
-            self.flush_one(ctx, id);
-        }
+        let mut dirty = core::mem::take(&mut self.dirty);
+        dirty.drain(..).for_each(|id| self.flush_one(ctx, id));
+        self.dirty = dirty;
     }
 
     /// Handles the verdict of the user authority `from` on a CONNECT.

@@ -427,7 +427,8 @@ impl Ctx {
             let capacity = if size < limits::BATCH_ROUNDED_MIN { size } else { size.next_power_of_two() };
             let next = WriteBatch::with_capacity(capacity);
             let batch = core::mem::replace(&mut self.batch, next);
-            let waiters = core::mem::take(&mut self.batch_waiters);
+            let next_waiters = Vec::with_capacity(self.batch_waiters.len().next_power_of_two());
+            let waiters = core::mem::replace(&mut self.batch_waiters, next_waiters);
             let class = if self.batch_sync { PersistClass::Sync } else { PersistClass::Lazy };
             self.batch_sync = false;
             self.counters.store.persists += 1;

@@ -124,7 +124,8 @@ impl AppendState {
 impl Channels {
     /// Starts one append for each channel that has ready SENDs and no append in flight.
     pub(in crate::channel) fn flush_appends(&mut self, ctx: &mut Router, slots: &mut Slots) {
-        for index in core::mem::take(&mut self.writes.flush_list) {
+        let mut indexes = core::mem::take(&mut self.writes.flush_list);
+        for index in indexes.drain(..) {
             let Some(channel) = self.slab.get_mut(index as usize) else {
                 continue;
             };
@@ -133,6 +134,9 @@ impl Channels {
                 self.append(ctx, slots, index);
             }
         }
+        // Reuse the list, and keep the channels that the appends have added.
+        indexes.append(&mut self.writes.flush_list);
+        self.writes.flush_list = indexes;
     }
 
     fn append(&mut self, ctx: &mut Router, slots: &mut Slots, index: u32) {

@@ -22,6 +22,7 @@ use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use smallvec::SmallVec;
 use wukong_base::queue::push_compact;
 use wukong_proto::{ReasonCode, Text};
 
@@ -279,7 +280,7 @@ impl Admission {
 
     /// Removes and returns the oldest ready SENDs, up to the count and size limits of one append. The first SEND is
     /// always included.
-    pub fn take_ready(&mut self, ctx: &mut Ctx) -> Vec<AdmittedSend> {
+    pub fn take_ready(&mut self, ctx: &mut Ctx) -> SmallVec<[AdmittedSend; 2]> {
         let (mut count, mut bytes) = (0, 0);
         for admitted in &self.ready {
             bytes += admitted.bytes();
@@ -289,7 +290,7 @@ impl Admission {
             }
             count += 1;
         }
-        let batch: Vec<AdmittedSend> = self.ready.drain(..count).collect();
+        let batch: SmallVec<[AdmittedSend; 2]> = self.ready.drain(..count).collect();
         let batch_bytes = batch.iter().map(AdmittedSend::bytes).sum::<usize>();
         self.ready_bytes -= batch_bytes;
         ctx.ready_bytes -= batch_bytes;

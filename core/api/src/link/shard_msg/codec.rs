@@ -7,7 +7,7 @@
 use super::reader::{Clocks, take};
 use crate::link::FrameError;
 use crate::link::limits;
-use crate::shard_msg::{Delivery, ShardMsg};
+use crate::shard_msg::{Delivery, MsgRun, ShardMsg};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -59,6 +59,7 @@ impl Batch {
     /// Appends a message. Returns the number of its deliveries that were replaced by back references.
     pub fn put(&mut self, mut msg: ShardMsg) -> usize {
         let (mut back_refs, mut at) = (BackRefs::new(), 0);
+        self.originals.reserve(expected_deliveries(&msg));
         msg.for_each_delivery(|delivery| {
             let mut recent = self.originals.iter().enumerate().rev().take(limits::SHARD_LINK_DEDUP_WINDOW);
             if let Some((index, _)) = recent.find(|(_, original)| Arc::ptr_eq(original, delivery)) {
@@ -99,6 +100,7 @@ pub fn decode(mut batch: &[u8], clocks: Clocks) -> Result<Vec<ShardMsg>, FrameEr
         let ((mut msg, back_refs), rest) =
             take::<(ShardMsg, BackRefs)>(batch, clocks).map_err(|_| FrameError::Malformed)?;
         let (mut back_refs, mut at) = (back_refs.into_iter().peekable(), 0);
+        originals.reserve(expected_deliveries(&msg));
         // An invalid back reference is never consumed, so it fails the check below.
         msg.for_each_delivery(|delivery| {
             match back_refs.next_if(|(position, index)| *position == at && *index < originals.len()) {
@@ -114,6 +116,15 @@ pub fn decode(mut batch: &[u8], clocks: Clocks) -> Result<Vec<ShardMsg>, FrameEr
         batch = rest;
     }
     Ok(msgs)
+}
+
+/// Estimates the number of deliveries in a run. Returns 0 for any other message.
+fn expected_deliveries(msg: &ShardMsg) -> usize {
+    match msg {
+        ShardMsg::Run(MsgRun::Pushes(pushes)) => pushes.len(),
+        ShardMsg::Run(MsgRun::Deliveries { bodies, .. }) => bodies.len(),
+        _ => 0,
+    }
 }
 
 /// Appends the postcard encoding of `value` to `to`.
