@@ -9,7 +9,7 @@
 //! all other cases, the caller must read the dedup row after a cache miss.
 
 use super::bloom::BloomFilter;
-use super::chunked_slab::ChunkedSlab;
+use crate::channel::chunked_slab::ChunkedSlab;
 use crate::channel::limits;
 use crate::map::{Map, hasher};
 use core::hash::{BuildHasher, Hasher};
@@ -47,7 +47,7 @@ pub(super) enum KeyState {
 }
 
 /// A node of the doubly linked LRU list. `newer` and `older` are slab indexes, or `NONE` at the ends.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 struct LruNode {
     key: Fingerprint,
     entry: DedupEntry,

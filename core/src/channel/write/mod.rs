@@ -12,7 +12,6 @@
 mod admit;
 mod append;
 mod bloom;
-mod chunked_slab;
 mod contact_check;
 mod dedup;
 mod directory;
