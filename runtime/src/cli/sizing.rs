@@ -28,8 +28,10 @@ impl Sizing {
     pub fn new(resources: Resources) -> Self {
         let Resources { cpus, memory_bytes } = resources;
         let threads = |count: usize, min: u8, max: u8| count.clamp(min.into(), max.into()) as u8;
-        // The three caches of a small host get at most half of its memory.
-        let share_max = (memory_bytes / 6).max(CACHE_BYTES_MIN);
+        // The three caches of a small host get at most half of its memory. The smallest hosts need more than the other
+        // half for fixed costs and for the free memory that the allocators retain.
+        let divisor = if memory_bytes < 768 * MIB { 8 } else { 6 };
+        let share_max = (memory_bytes / divisor).max(CACHE_BYTES_MIN);
         let cache = |target_bytes: u64| (memory_bytes / 8).max(target_bytes.min(share_max));
         // With two or three CPUs, one CPU is left free for the storage thread, the HTTP API and the kernel.
         let shards = threads(if cpus < 4 { cpus.saturating_sub(1) } else { cpus }, 1, SHARDS_MAX);
@@ -77,6 +79,7 @@ mod tests {
             [s.block_cache_bytes, s.memtable_bytes, s.channel_bytes].map(|bytes| bytes / MIB)
         };
         assert_eq!(mib(64), [32, 32, 32]);
+        assert_eq!(mib(512), [64, 64, 64]);
         assert_eq!(mib(768), [128, 128, 128]);
         assert_eq!(mib(2_048), [256, 256, 341]);
         assert_eq!(mib(4_096), [512, 256, 682]);
