@@ -70,6 +70,9 @@ pub struct ShardConfig {
     /// The limit on the payload bytes of unacknowledged RECVs, summed over all connections. When the sum exceeds this
     /// limit, each connection may use only an equal share of the limit. Defaults to `limits::UNACKED_TOTAL_BYTES_MAX`.
     pub unacked_max: usize,
+    /// The number by which the byte limits of the queues for SENDs, writes and pushes are divided on a small host, from
+    /// 1 to 8.
+    pub queue_divisor: usize,
     /// The maximum number of clean (already durable) rows in each slot's row cache, which is called the overlay. It
     /// does not affect results (decisions A4).
     pub overlay_rows_max: usize,
@@ -182,6 +185,7 @@ impl Default for ShardConfig {
             user_limits: UserLimits::default(),
             output_buffer_max: limits::OUTPUT_BUFFER_TOTAL_MAX,
             unacked_max: limits::UNACKED_TOTAL_BYTES_MAX,
+            queue_divisor: 1,
             overlay_rows_max: limits::OVERLAY_ROWS_MAX,
             channel_bytes_max: limits::CHANNEL_BYTES_MAX,
             activations_max: limits::ACTIVATIONS_MAX,

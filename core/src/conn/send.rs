@@ -133,7 +133,7 @@ impl Conns {
         let Some(event) = blocked else { return };
         let queue = self.send_queues.queues.entry(id).or_insert(SendQueue { ban, events: VecDeque::new() });
         ctx.record_queue(Queue::SendBytes, self.send_queues.bytes, None);
-        if self.send_queues.bytes >= limits::SENDS_BUFFERED_BYTES_MAX {
+        if self.send_queues.bytes >= ctx.queue_capacity(Queue::SendBytes) {
             ctx.counters.overload.queue_refusals += 1;
             return ack_unstored(ctx, &event, ReasonCode::RATE_LIMIT);
         }

@@ -203,6 +203,7 @@ impl Ctx {
             are_settings_verified: config.cluster_slot().and(config.state.as_ref()).is_none_or(|s| !s.may_omit_hook()),
             linked_plugin_version: 0,
             feature_level: config.levels.stored,
+            pools: pools::Pools::new(config.queue_divisor),
             config,
             store: boot.store,
             incarnation: boot.incarnation,
@@ -211,7 +212,6 @@ impl Ctx {
             clock: NodeClock::default(),
             counters: Counters::default(),
             histograms: Histograms::default(),
-            pools: pools::Pools::default(),
             timeline: Timeline::default(),
             instruments: Instruments::default(),
             has_injected_backpressure: false,
@@ -616,8 +616,10 @@ impl Ctx {
     }
 
     /// Returns this shard's part of the node's write queue limit, in bytes.
-    fn write_queue_bytes_max(&self) -> usize {
-        limits::WRITE_QUEUE_BYTES_MAX / usize::from(self.config.shards)
+    pub fn write_queue_bytes_max(&self) -> usize {
+        // A small host gets no less per shard than a node with the most shards.
+        let parts = usize::from(self.config.shards) * self.config.queue_divisor;
+        limits::WRITE_QUEUE_BYTES_MAX / parts.min(wukong_proto::hello::SHARDS_MAX as usize)
     }
 
     /// Returns whether no write is in flight or waiting in the current batch.

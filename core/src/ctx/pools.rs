@@ -99,10 +99,15 @@ pub struct Pools {
     pub stopwatch: Option<fn() -> u64>,
 }
 
-impl Default for Pools {
-    fn default() -> Self {
+impl Pools {
+    /// Creates empty metrics. The capacities in bytes are divided by `divisor`.
+    pub fn new(divisor: usize) -> Self {
+        let mut queues = QUEUES.to_vec();
+        for queue in [Queue::SendBytes, Queue::RoutedBytes, Queue::OwnerBytes] {
+            queues[queue as usize].capacity /= divisor;
+        }
         let handlers = HANDLERS.iter().map(|&(chain, handler)| HandlerMetrics { chain, handler, ..Default::default() });
-        Self { queues: QUEUES.to_vec(), handlers: handlers.collect(), stopwatch: None }
+        Self { queues, handlers: handlers.collect(), stopwatch: None }
     }
 }
 
@@ -135,6 +140,11 @@ impl Ctx {
         metrics.calls += 1;
         metrics.errors += u64::from(failed);
         metrics.record_duration(self.now.mono.0.saturating_sub(since.0));
+    }
+
+    /// Returns the length at which `queue` is full.
+    pub fn queue_capacity(&self, queue: Queue) -> usize {
+        self.pools.queues[queue as usize].capacity
     }
 
     /// Records the `length` of a queue at which an event arrives, and reports the queue if it is nearly full. `channel`

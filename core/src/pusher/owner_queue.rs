@@ -122,7 +122,7 @@ impl OwnerQueue {
         if !ctx.is_local(owner) {
             ctx.record_queue(Queue::OwnerBytes, self.bytes, None);
         }
-        if !ctx.is_local(owner) && !self.try_admit(&batch) {
+        if !ctx.is_local(owner) && !self.try_admit(ctx, &batch) {
             ctx.count_error(Handler::PushDispatch);
             let has_stored = batch.deliveries.iter().any(|d| d.seq() > 0);
             ctx.counters.pusher.pushes_abandoned += u64::from(!has_stored);
@@ -143,9 +143,9 @@ impl OwnerQueue {
         self.schedule(ctx, owner);
     }
 
-    fn try_admit(&mut self, batch: &OwnerBatch) -> bool {
-        self.bytes < limits::OWNER_QUEUE_BYTES
-            || self.bytes < limits::OWNER_QUEUE_BYTES + limits::OWNER_RESERVE_BYTES && self.reserve.try_acquire(batch)
+    fn try_admit(&mut self, ctx: &Ctx, batch: &OwnerBatch) -> bool {
+        let capacity = ctx.queue_capacity(Queue::OwnerBytes);
+        self.bytes < capacity || self.bytes < capacity + limits::OWNER_RESERVE_BYTES && self.reserve.try_acquire(batch)
     }
 
     pub fn schedule(&mut self, ctx: &mut Ctx, owner: ShardAddr) {

@@ -473,7 +473,7 @@ impl Router {
     ///   leader, no credit is needed while less than `FORWARD_BURST_BYTES` are buffered for the slot.
     pub fn can_forward(&self, slot_leader: SlotLeader) -> bool {
         let slot_bytes = self.forwards.bytes_by_slot[usize::from(slot_leader.slot.0)];
-        let bytes_max = limits::SENDS_BUFFERED_BYTES_MAX;
+        let bytes_max = self.ctx.queue_capacity(Queue::RoutedBytes);
         let full = self.forwards.bytes >= bytes_max && slot_bytes >= bytes_max / usize::from(self.ctx.config.slots);
         let within_burst = !self.ctx.is_local(slot_leader.shard) && slot_bytes < limits::FORWARD_BURST_BYTES;
         !full
@@ -498,7 +498,8 @@ impl Router {
         let buffered_bytes = self.forwards.bytes;
         self.record_queue(Queue::RoutedBytes, buffered_bytes, None);
         let may_wait = || {
-            buffered_bytes < limits::SENDS_BUFFERED_BYTES_MAX && self.forwards.congestion.may_wait(&self.ctx, &event)
+            buffered_bytes < self.ctx.queue_capacity(Queue::RoutedBytes)
+                && self.forwards.congestion.may_wait(&self.ctx, &event)
         };
         if !self.can_forward(slot_leader) && !may_wait() {
             self.count_error(Handler::SendRoute);

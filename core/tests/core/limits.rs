@@ -160,7 +160,12 @@ fn send_in_dedup_lookup_is_rejected_once_when_disk_space_gets_low() {
 /// the accepted sends must complete when the disk resumes.
 #[test]
 fn write_queue_is_bounded_during_disk_stall() {
-    let mut n = Node::new(config(16));
+    check_write_queue_limit(config(16));
+    check_write_queue_limit(ShardConfig { queue_divisor: 8, ..config(4) });
+}
+
+fn check_write_queue_limit(config: ShardConfig) {
+    let mut n = Node::new(config);
     let shard_limit = limits::WRITE_QUEUE_BYTES_MAX / 16;
     let payload = bytes::Bytes::from(vec![b'x'; limits::PAYLOAD_MAX]);
     let shard = n.shard_for_key("g");

@@ -17,7 +17,8 @@ pub(super) fn default_config(resources: Resources, shards: u8) -> ShardConfig {
     config.dedup_bytes_max = dedup_bytes.min(config.dedup_bytes_max as u64) as usize;
     let tail_bytes = memory_bytes / SLOT_TAILS_DIVISOR / u64::from(SLOTS);
     config.page_sizes.slot_tail_bytes = tail_bytes.clamp(1, config.page_sizes.slot_tail_bytes.into()) as u32;
-    config.unacked_max /= resources.buffer_divisor();
+    config.queue_divisor = resources.buffer_divisor();
+    config.unacked_max /= config.queue_divisor;
     config
 }
 

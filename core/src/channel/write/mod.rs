@@ -337,7 +337,7 @@ impl Channels {
 
 /// Returns this shard's share of `limits::HELD_SEND_BYTES_MAX`.
 fn held_bytes_max(ctx: &Ctx) -> usize {
-    limits::HELD_SEND_BYTES_MAX / usize::from(ctx.config.shards)
+    limits::HELD_SEND_BYTES_MAX / limits::WRITE_QUEUE_BYTES_MAX * ctx.write_queue_bytes_max()
 }
 
 /// Fails if this shard cannot serve the slot of the channel `key`, for example because the slot has stopped.
