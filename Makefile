@@ -69,7 +69,7 @@ cluster: server ## run three nodes on this machine until Ctrl-C
 release-server:
 	@scripts/build.sh release
 
-dist-server: ## build the production server, target/dist/wukongim
+dist-server: ## build the production server, target/dist/wukongim; PGO=off builds faster
 	@scripts/build.sh dist
 
 dist: $(if $(BINARY),,dist-server) ## build an installable archive in dist/; BINARY=FILE packages that binary

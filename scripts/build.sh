@@ -19,6 +19,8 @@ release) selection=(-p wukong-runtime) output=release rocksdb=release cpu_minute
 dist) selection=(-p wukong-runtime) output=dist rocksdb=release cpu_minutes=40 ;;
 *) say "error: unknown profile '$profile' (known: dev, release, dist)" >&2 && exit 2 ;;
 esac
+build=(cargo build ${CI:+--locked} --profile "$profile" "${selection[@]}")
+if [[ $profile = dist && ${PGO:-} != off ]]; then build=(scripts/pgo.sh) cpu_minutes=65; fi
 
 is_first_build=true
 [ ! -x "${CARGO_TARGET_DIR:-target}/$output/wukongim" ] || is_first_build=false
@@ -40,6 +42,6 @@ if [ -z "${ROCKSDB_LIB_DIR:-}" ]; then
     setsid scripts/rocksdb.sh "$rocksdb" >/dev/null &
     trap 'for pid in $(jobs -rp); do kill -TERM -- "-$pid" 2>/dev/null || true; done' EXIT
 fi
-cargo build ${CI:+--locked} --profile "$profile" "${selection[@]}"
+"${build[@]}"
 wait
 announce "done after $((SECONDS / 60)) min $((SECONDS % 60)) s"

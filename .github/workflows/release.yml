@@ -22,7 +22,7 @@ jobs:
           - { arch: x86_64, runner: ubuntu-22.04 }
           - { arch: aarch64, runner: ubuntu-22.04-arm }
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 90
+    timeout-minutes: 120
     env:
       ARCH: ${{ matrix.arch }}
     steps:
@@ -30,6 +30,7 @@ jobs:
       - name: Check that the tag matches the crate version
         if: github.ref_type == 'tag'
         run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
+      - run: rustup toolchain install && rustup component add llvm-tools
       - run: make dist
       - name: Run the end-to-end tests against the packaged binary
         run: |
