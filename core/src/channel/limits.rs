@@ -120,10 +120,9 @@ pub const HEAD_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 // Admission control
 
 /// Maximum number of SENDs per shard that wait for the activation of their channel. Further SENDs to channels that are
-/// not in memory are retried or rejected. One sender can use half of it, and half of [`ACTIVATION_QUEUE_BYTES_MAX`].
+/// not in memory are retried or rejected. Their bytes have the limit of the write queue, which is a quarter of
+/// [`HELD_SEND_BYTES_MAX`]. One sender can use half of each limit.
 pub const ACTIVATION_QUEUE_MAX: usize = 131_072;
-/// Maximum size in bytes of the SENDs that wait for an activation, across all shards of a node.
-pub const ACTIVATION_QUEUE_BYTES_MAX: usize = HELD_SEND_BYTES_MAX / 4;
 /// Time after which an activation that has not committed its first messages stops counting toward the limit.
 pub const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time for which a committed activation counts toward the limit while a follower has not stored its messages.

@@ -510,3 +510,20 @@ fn burst_waits_for_a_full_activation_queue() {
     assert_eq!(reasons(&mut n, 1), [OK; 20]);
     assert!(n.counter("sends_retried") <= 40);
 }
+
+/// Waiting SENDs count as held, so they could otherwise leave no capacity for the channels that are in memory.
+#[test]
+fn activation_queue_shrinks_on_a_small_host() {
+    let mut n = Node::new(ShardConfig { user_limits: UNLIMITED, queue_divisor: 4, activations_max: 4, ..config(4) });
+    let waiting = |n: &Node| -> u64 {
+        let gauges = n.shards.iter().flatten().flat_map(|shard| shard.view().metrics().gauges);
+        gauges.filter(|gauge| gauge.name == "sends_awaiting_activation").map(|gauge| gauge.value).sum()
+    };
+    n.log_in(0, 1, "u1");
+    n.hold_writes = true;
+    (0..64).for_each(|i| api_send(&mut n, &format!("sender{i}"), "peer", "x", true));
+    let before = waiting(&n);
+    let payload = bytes::Bytes::from(vec![b'x'; limits::PAYLOAD_MAX]);
+    (0..20).for_each(|_| api_send(&mut n, "bot", "peer", payload.clone(), true));
+    assert_eq!(waiting(&n) - before, 12, "one sender may use half of 16 MiB");
+}

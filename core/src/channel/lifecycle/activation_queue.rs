@@ -94,7 +94,7 @@ impl ActivationQueue {
     /// Returns whether `event` may be queued. The second half of the capacity is reserved for senders that have no SEND
     /// in the queue, so that one sender cannot fill it.
     pub fn has_capacity(&self, ctx: &Ctx, event: &SendEvent) -> bool {
-        let bytes_max = limits::ACTIVATION_QUEUE_BYTES_MAX / usize::from(ctx.config.shards);
+        let bytes_max = ctx.write_queue_bytes_max();
         let is_below = |divisor: usize| {
             self.send_count < limits::ACTIVATION_QUEUE_MAX / divisor && self.bytes < bytes_max / divisor
         };
