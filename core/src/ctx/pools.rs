@@ -100,12 +100,13 @@ pub struct Pools {
 }
 
 impl Pools {
-    /// Creates empty metrics. The capacities in bytes are divided by `divisor`.
+    /// Creates empty metrics. `divisor` shrinks the queues for SENDs and for pushes to other nodes.
     pub fn new(divisor: usize) -> Self {
         let mut queues = QUEUES.to_vec();
-        for queue in [Queue::SendBytes, Queue::RoutedBytes, Queue::OwnerBytes] {
-            queues[queue as usize].capacity /= divisor;
-        }
+        queues[Queue::SendBytes as usize].capacity /= divisor;
+        queues[Queue::RoutedBytes as usize].capacity /= divisor;
+        // It must still hold the parked pushes, which a new leader releases together.
+        queues[Queue::OwnerBytes as usize].capacity /= divisor.min(2);
         let handlers = HANDLERS.iter().map(|&(chain, handler)| HandlerMetrics { chain, handler, ..Default::default() });
         Self { queues, handlers: handlers.collect(), stopwatch: None }
     }

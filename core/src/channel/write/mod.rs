@@ -335,7 +335,7 @@ impl Channels {
     }
 }
 
-/// Returns this shard's share of `limits::HELD_SEND_BYTES_MAX`.
+/// Returns this shard's share of `limits::HELD_SEND_BYTES_MAX`, which shrinks with the write queue on a small host.
 fn held_bytes_max(ctx: &Ctx) -> usize {
     limits::HELD_SEND_BYTES_MAX / limits::WRITE_QUEUE_BYTES_MAX * ctx.write_queue_bytes_max()
 }
