@@ -161,7 +161,7 @@ fn send_in_dedup_lookup_is_rejected_once_when_disk_space_gets_low() {
 #[test]
 fn write_queue_is_bounded_during_disk_stall() {
     check_write_queue_limit(config(16));
-    check_write_queue_limit(ShardConfig { queue_divisor: 8, ..config(4) });
+    check_write_queue_limit(ShardConfig { queue_divisor: 4, ..config(4) });
 }
 
 fn check_write_queue_limit(config: ShardConfig) {
