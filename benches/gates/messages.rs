@@ -65,10 +65,10 @@ fn single_message_costs_one_sync() {
     assert_per_message_max(&stats, "syncs", stats.syncs, 1.01);
     assert_per_message_max(&stats, "batches", stats.batches, 1.01);
     assert_per_message_max(&stats, "loads", stats.loads, 0.0);
-    assert_per_message_max(&stats, "allocations", stats.allocs.allocations, 14.0);
+    assert_per_message_max(&stats, "allocations", stats.allocs.allocations, 8.9);
     // Raised from 2,600 when a single node began to use the cluster's delivery path. The number of allocations is the
     // same, but a push and its ack also carry slots and epochs, and the shard records the origin of each message.
-    assert_per_message_max(&stats, "allocated bytes", stats.allocs.bytes, 2_900.0);
+    assert_per_message_max(&stats, "allocated bytes", stats.allocs.bytes, 2_600.0);
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn messages_in_one_turn_share_one_sync() {
     assert_per_message_max(&stats, "syncs", stats.syncs, 0.0202);
     assert_per_message_max(&stats, "batches", stats.batches, 0.0202);
     assert_per_message_max(&stats, "loads", stats.loads, 0.0);
-    assert_per_message_max(&stats, "allocations", stats.allocs.allocations, 9.5);
+    assert_per_message_max(&stats, "allocations", stats.allocs.allocations, 6.5);
     assert_per_message_max(&stats, "allocated bytes", stats.allocs.bytes, 3_300.0);
     // One write for the SENDACK and one for the RECV. Nothing is retransmitted.
     assert_per_message_max(&stats, "socket writes", stats.writes, 2.0);
