@@ -262,12 +262,12 @@
 #limits.newChatsPerUser: 100
 
 # Maximum total size of client output buffers. Above it, the client with the largest buffer is disconnected. That client
-# syncs the missed messages later. Default: 256MiB. Reloadable.
+# syncs the missed messages later. Default: 256MiB, or down to 32MiB with less than 4GiB of memory. Reloadable.
 #limits.maxOutputBuffer: "256MiB"
 
 # Maximum memory for loaded channels, including those that another node leads. A channel takes about 4 KiB. Near the
 # limit, the least recently used channels are unloaded early. The minimum is 2MiB. Default: 1/8 of the memory, or 1/6 up
-# to 1GiB if that is more.
+# to 1GiB if that is more (1/8 below 768MiB).
 #limits.maxChannelMemory: "1GiB"
 
 # Maximum number of channels that the node loads or creates at a time for messages. Further messages wait for up to 6
@@ -294,11 +294,12 @@
 #storage.backgroundJobs: 4
 
 # Size of the block cache, which holds recently read parts of the database. The minimum is 32MiB. Default: 1/8 of the
-# memory, or 1/6 up to 256MiB if that is more.
+# memory, or 1/6 up to 256MiB if that is more (1/8 below 768MiB).
 #storage.blockCache: "1GiB"
 
-# Limit on the total size of the memtables, which hold recent writes. The minimum is 32MiB. A value above 256MiB has
-# little effect, because each column family also has a fixed flush size. Default: 1/6 of the memory, up to 256MiB.
+# Target for the total size of the memtables, which hold recent writes. While flushes are behind, they can grow to
+# several times this size. The minimum is 32MiB. A value above 256MiB has little effect. Default: 1/6 of the memory (1/8
+# below 768MiB), up to 256MiB.
 #storage.memtables: "256MiB"
 
 # ---- Storage and retention (docs/operations/retention.md) ----

@@ -261,7 +261,7 @@ settings! {
         /// Maximum memory for loaded channels, including those that another node leads. A channel takes about 4 KiB.
         /// Near the limit, the least recently used channels are unloaded early. The minimum is 2MiB.
         max_channel_memory: Option<u64> = "limits.maxChannelMemory", CHANNEL_MEMORY, example("1GiB"),
-            unset("1/8 of the memory, or 1/6 up to 1GiB if that is more and the memory is at least 768MiB");
+            unset("1/8 of the memory, or 1/6 up to 1GiB if that is more (1/8 below 768MiB)");
         /// Maximum number of channels that the node loads or creates at a time for messages. Further messages wait for
         /// up to 6 seconds, and are then rejected with RateLimit.
         max_activations: Option<u32> = "limits.maxActivations", NUMBER, unset("768, or 128 per shard if that is more"),
@@ -283,7 +283,7 @@ settings! {
             unset("one per 2 CPUs, from 2 to 16"), example("4");
         /// Size of the block cache, which holds recently read parts of the database. The minimum is 32MiB.
         storage_block_cache: Option<u64> = "storage.blockCache", STORAGE_MEMORY, example("1GiB"),
-            unset("1/8 of the memory, or 1/6 up to 256MiB if that is more and the memory is at least 768MiB");
+            unset("1/8 of the memory, or 1/6 up to 256MiB if that is more (1/8 below 768MiB)");
         /// Target for the total size of the memtables, which hold recent writes. While flushes are behind, they can
         /// grow to several times this size. The minimum is 32MiB. A value above 256MiB has little effect.
         storage_memtables: Option<u64> = "storage.memtables", STORAGE_MEMORY, example("256MiB"),
