@@ -64,6 +64,7 @@ pub(super) fn storage_metrics(storage: &Storage) -> Vec<Metric> {
         gauge("memtable_bytes", "Memory used by RocksDB memtables.", gauges.memtable_bytes),
         gauge("live_bytes", "Size of live SST and blob files.", gauges.live_bytes),
         gauge("compacting_bytes", "Size of the SST files that are being compacted.", gauges.compacting_bytes),
+        gauge("level0_files", "SST files in level 0. Reads become slower as this grows.", gauges.level0_files),
         gauge("writes_stopped", "Nonzero while writes are stalled until compaction catches up.", gauges.writes_stopped),
         latency_histogram("wukongim_storage_write_seconds", "Latency of a database write.", &stats.write),
         latency_histogram("wukongim_storage_sync_seconds", "Latency of a write-ahead log sync.", &stats.sync),

@@ -31,6 +31,7 @@ mod options;
 mod perf_context;
 mod permissions;
 mod precheck;
+mod priority;
 mod queue;
 mod rate_limiter;
 mod rocks;

@@ -11,9 +11,7 @@ use crate::queue::ROUND_BYTES_MAX;
 use crate::rate_limiter::limit_compaction_reads;
 use crate::self_check::{file_limit, free_space};
 use crate::sst_file_manager::SstFileManager;
-use rocksdb::{ColumnFamily, DB, DBRecoveryMode, Env, Options, Snapshot, WriteOptions};
-use rustix::process::{Pid, setpriority_process};
-use std::fs;
+use rocksdb::{ColumnFamily, DB, DBRecoveryMode, Options, Snapshot, WriteOptions};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use wukong_api::error::StoreFault;
@@ -53,6 +51,8 @@ pub struct RocksGauges {
     pub writes_stopped: u64,
     /// Total size of the input files of running compactions.
     pub compacting_bytes: u64,
+    /// Number of SST files in level 0, in all column families.
+    pub level0_files: u64,
 }
 
 /// The size of a written RocksDB batch.
@@ -95,7 +95,7 @@ impl Rocks {
         let db = open_with_fallback(Filters::On, |filters| {
             DB::open_cf_descriptors(&db, path, cf_descriptors(options, filters))
         })?;
-        lower_flush_priority();
+        crate::priority::lower_background_threads();
         let rocks = Self {
             db: Arc::new(db),
             snapshots: Mutex::default(),
@@ -299,6 +299,7 @@ impl Rocks {
                 + self.sum_property("rocksdb.live-blob-file-size"),
             writes_stopped: self.property(Family::Log, "rocksdb.is-write-stopped"),
             compacting_bytes: self.compactions.input_bytes(),
+            level0_files: self.sum_property("rocksdb.num-files-at-level0"),
         }
     }
 
@@ -311,37 +312,11 @@ impl Rocks {
     }
 }
 
-/// Lowers the CPU priority of RocksDB's flush threads to a level below the shard threads and above the compaction
-/// threads.
-///
-/// A flush uses a CPU for about 200 ms, which would delay messages at normal priority. The lowest priority is too low,
-/// because a flush must finish before the other memtables fill up. RocksDB can only set the lowest priority, so this
-/// function finds the threads by name and sets their priority itself.
-fn lower_flush_priority() {
-    // If a flush shares a CPU with a busy shard thread, this value gives the flush about 1/10 of that CPU. It needs
-    // about 1/16 to keep up with the shard's writes.
-    const NICE: i32 = 10;
-    let Ok(tasks) = fs::read_dir("/proc/self/task") else { return };
-    for task in tasks.flatten() {
-        let is_flush_thread =
-            fs::read_to_string(task.path().join("comm")).is_ok_and(|name| name.trim() == "rocksdb:high");
-        let pid = task.file_name().to_str().and_then(|id| id.parse().ok()).and_then(Pid::from_raw);
-        if is_flush_thread && pid.is_some() {
-            // The priority only affects performance, so a failure is ignored.
-            let _ = setpriority_process(pid, NICE);
-        }
-    }
-}
-
 fn db_options(options: &StorageOptions) -> Result<Options, rocksdb::Error> {
-    let mut env = Env::new()?;
-    // Compaction must not take CPU time from the shard threads. For flushes, see `lower_flush_priority`.
-    env.lower_thread_pool_cpu_priority();
     // RocksDB limits a write group to an eighth of this size beyond its first batch, and a round must fit into one
     // group. The `rocksdb` crate has no setter for this option.
     let group_size = format!("max_write_batch_group_size_bytes={}", 8 * ROUND_BYTES_MAX);
     let mut o = Options::default().get_options_from_string(group_size)?;
-    o.set_env(&env);
     o.create_if_missing(true);
     o.create_missing_column_families(true);
     // Fail to open if a record in the middle of the WAL is corrupt. RocksDB's default mode would stop the replay there

@@ -34,7 +34,7 @@ impl<'a> Tmpfs<'a> {
 
     /// Polls until `is_done` returns `true`, and asserts at each poll that the reserve is still free.
     ///
-    /// The timeout is long because compactions have the lowest CPU priority and are slow on a busy host.
+    /// The timeout is long because compactions have a low CPU priority and are slow on a busy host.
     fn assert_reserve_free_until(&self, description: &str, is_done: impl Fn() -> bool) {
         let deadline = Instant::now() + Duration::from_secs(300);
         while !is_done() {
