@@ -13,12 +13,21 @@ services:
       WK_TOKENAUTHON: "true"
       # The secret that your backend must send to the HTTP API, as `Authorization: Bearer SECRET`.
       WK_MANAGERTOKEN: ${MANAGER_TOKEN:?set MANAGER_TOKEN, for example to the output of openssl rand -hex 32}
+      # Attachments (docs/guide/files.md). Behind a TLS proxy, change the two public URLs before the first upload.
+      WK_CLIENTAPI_ADDR: 0.0.0.0:5400
+      WK_FILES_BUCKET: http://bucket:9000/chat
+      WK_FILES_PUBLICBUCKET: http://${EXTERNAL_IP}:9000/chat
+      WK_FILES_LINKBASE: http://${EXTERNAL_IP}:5400
+      AWS_ACCESS_KEY_ID: wukongim
+      AWS_SECRET_ACCESS_KEY: ${BUCKET_SECRET:?set BUCKET_SECRET, for example to the output of openssl rand -hex 20}
+    depends_on: [bucket]
     volumes:
       # Holds the data and the optional configuration file wk.yaml.
       - ./wukongim:/root/wukongim
     ports:
       - "5100:5100" # TCP clients
       - "5200:5200" # WebSocket clients
+      - "5400:5400" # Client API
       - "127.0.0.1:5001:5001" # HTTP API, for this host only. Other services in this file use http://wukongim:5001
     ulimits:
       nofile: 1048576
@@ -28,3 +37,17 @@ services:
       timeout: 5s
       retries: 3
     stop_grace_period: 30s
+
+  bucket:
+    image: quay.io/minio/minio:RELEASE.2025-09-07T16-13-09Z
+    restart: always
+    # MinIO treats each directory in its data directory as a bucket.
+    entrypoint: ["sh", "-c", "mkdir -p /data/chat && exec minio server /data"]
+    environment:
+      MINIO_ROOT_USER: wukongim
+      MINIO_ROOT_PASSWORD: ${BUCKET_SECRET}
+      MINIO_BROWSER: "off"
+    volumes:
+      - ./bucket:/data
+    ports:
+      - "9000:9000" # Uploads and downloads with signed URLs

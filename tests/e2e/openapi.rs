@@ -130,8 +130,8 @@ fn post_example(api: &Api, path: &str, operation: &Value) -> HttpResponse {
 
 #[test]
 fn server_matches_openapi_spec() {
-    let server =
-        Server::start(Options::default().arg("--search").arg("--read-receipts").env("WK_BENCH_APIENABLE", "true"));
+    let options = Options::default().with_fake_bucket().arg("--search").arg("--read-receipts");
+    let server = Server::start(options.env("WK_BENCH_APIENABLE", "true"));
     let api = server.api();
     let spec = dereferenced_spec(&api);
     let _ann = Connection::connect(&server.tcp(), &Login::new("ann")).expect("login failed");
@@ -216,7 +216,7 @@ fn extreme_values(schema: &Value) -> Vec<Value> {
 
 #[test]
 fn extreme_field_values_do_not_crash_server() {
-    let server = Server::start(Options::default().arg("--search"));
+    let server = Server::start(Options::default().with_fake_bucket().arg("--search"));
     let api = server.api();
     let (spec, mut checked) = (dereferenced_spec(&api), 0);
     let group = json!({"channel_id": "group1", "channel_type": 2, "subscribers": ["ann", "bob"]});

@@ -54,6 +54,7 @@ fn command(s: &Sampler<'_>) -> Command {
             generation, deletions: deletions(s), reported_ids, queued_ids, senders,
         })) },
         React { 0: Box::new(build!(s, SetReaction { channel, generation, seq, uid, emoji, now_ms })) },
+        Files { 0 },
         Sweep { 0: Box::new(build!(s, SweepRows {
             channel, generation, keys: vec![keys::reaction(SlotId(0), 6, 7, "u").slice(2..)], swept: seqs(),
         })) },

@@ -24,6 +24,7 @@ use wukong_api::store::versions::StoreVersions;
 use wukong_api::store::{Family, Record};
 use wukong_api::tables::config_entry::ConfigEntry;
 use wukong_api::tables::conversation_settings::ConversationSettingsRow;
+use wukong_api::tables::files::{FileRow, UploadQuota};
 use wukong_api::tables::logouts::{Logout, Logouts};
 use wukong_api::tables::reactions::{Reaction, ReactionCounts};
 use wukong_api::tables::receipts::{CountRange, ReadCounts, ReceiptRow};
@@ -173,6 +174,9 @@ fn add_meta_rows(suite: &mut Suite) {
         "receipt": keys::receipt(SLOT, &channel(), "u") => build!(s, ReceiptRow { read_seq, read_at_ms });
         "reaction": keys::reaction(SLOT, 6, 7, "u") => s.value::<Reaction>();
         "reaction-counts": keys::reaction_counts(SLOT, 6, 7) => s.value::<ReactionCounts>();
+        "file": keys::file(SLOT, "f") => s.value::<FileRow>();
+        "file-scan": keys::file_scan(SLOT, 6) => seqs();
+        "upload-quota": keys::upload_quota(SLOT, "u") => s.value::<UploadQuota>();
         "read-counts": keys::read_counts(SLOT, &channel())
             => ReadCounts { floor: 6, ranges: vec![build!(s, CountRange { to: 7, readers, final_notifications })] };
         "unacked-commands": keys::unacked_commands(SLOT, "u")

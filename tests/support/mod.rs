@@ -6,6 +6,7 @@ pub mod backup;
 pub mod browser;
 pub mod cluster;
 pub mod consistency;
+mod files;
 pub mod full_disk;
 pub mod hooks;
 pub mod json;

@@ -5,6 +5,7 @@
 
 mod calls;
 mod decode;
+mod files;
 mod types;
 mod user;
 mod user_types;

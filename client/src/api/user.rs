@@ -35,7 +35,7 @@ const TOKEN_OWNER: &str = "";
 ///
 /// If a method fails, [`ApiError::code`] names the cause. Every method is safe to retry with the same arguments.
 #[derive(Clone, Debug)]
-pub struct UserApi(Api);
+pub struct UserApi(pub(super) Api);
 
 impl UserApi {
     /// Creates a client for the client API at `addr`, which has the form that [`Api::new`] accepts. The token of

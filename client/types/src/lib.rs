@@ -10,6 +10,7 @@ pub mod channels;
 pub mod cluster;
 pub mod conversations;
 pub mod events;
+pub mod files;
 pub mod hooks;
 pub mod input;
 pub mod messages;

@@ -31,6 +31,7 @@ mod conversation_settings;
 mod conversations;
 mod deletion;
 mod events;
+mod files;
 pub mod hooks;
 mod messages;
 mod reactions;
@@ -50,6 +51,7 @@ pub use conversation_list::*;
 pub use conversation_settings::*;
 pub use conversations::*;
 pub use events::*;
+pub use files::*;
 pub use messages::*;
 pub use reactions::*;
 pub use receipts::*;
@@ -157,6 +159,10 @@ macro_rules! with_api_requests {
             ReadReactions(Box<ReadReactions>),
             CountUnread,
             SyncReadState(Box<SyncReadState>),
+            CreateFile(Box<CreateFile>),
+            CheckFile(Box<CheckFile>),
+            ScanFiles(Box<ScanFiles>),
+            RemoveFile(Box<RemoveFile>),
         }
     };
 }
@@ -303,6 +309,9 @@ define_responses! {
     Reactions(Box<ReactionPage>),
     UnreadTotal(UnreadTotal),
     ReadStateChanges(Box<ReadStateChanges>),
+    CreatedFile(CreatedFile),
+    FileState(Box<FileState>),
+    FileCandidates(Box<FileCandidates>),
 }
 
 fn page_size(page: &MessagePage) -> usize {

@@ -22,6 +22,7 @@ mod deletion;
 mod devices;
 mod direct_send;
 mod events;
+mod files;
 mod hook_rows;
 mod hooks;
 mod import;

@@ -2,9 +2,11 @@
 //!
 //! - [`metrics`]: the node's metrics in the Prometheus format.
 //! - [`monitor`]: metric history, health checks, message timelines and traces.
+//! - [`files`]: the bucket of attachments.
 //! - [`inspect`]: read-only database queries for operators, such as listing channels and users.
 //! - [`retention`]: message retention and data erasure.
 
+pub mod files;
 pub mod inspect;
 pub mod metrics;
 pub mod monitor;

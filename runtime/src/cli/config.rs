@@ -113,6 +113,7 @@ impl Settings {
             hint_commands: self.sends_hint_commands(),
             search: self.search,
             retention: RetentionOptions { interval: self.retention_interval, prune_delay: self.retention_prune_delay },
+            files: self.file_options()?,
             manager_uid: self.manager_uid.clone(),
             manager_token,
             accepted_manager_token: accepted_manager_token.map(str::to_owned),

@@ -10,6 +10,7 @@ mod cluster;
 mod completions;
 mod config;
 mod config_file;
+mod files;
 mod formats;
 mod hooks;
 mod huge_pages;

@@ -309,6 +309,29 @@ settings! {
         retention_prune_delay: Duration = "retention.pruneDelay", TIME, default("5m");
     }
 
+    "Attachments (docs/guide/files.md)" {
+        /// URL of the S3 bucket for attachments. The server reads AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and
+        /// AWS_REGION from its environment.
+        files_bucket: Option<String> = "files.bucket", API_URL, example("https://s3.example.com/chat"),
+            unset("attachments are disabled");
+        /// URL at which users reach the bucket.
+        files_public_bucket: Option<String> = "files.publicBucket", API_URL, example("https://files.example.com/chat"),
+            unset("files.bucket");
+        /// URL at which users reach the client API. The links in messages start with it, so it must stay valid.
+        files_link_base: Option<String> = "files.linkBase", API_URL, example("https://im.example.com/api"),
+            unset("external.clientApiUrl");
+        /// Maximum size of a file.
+        files_max_size: u64 = "files.maxSize", BYTES, default("25MiB");
+        /// Maximum total size of the uploads of one user in 24 hours.
+        files_daily_quota: u64 = "files.dailyQuota", BYTES, default("500MiB");
+        /// Time for which an upload URL is valid.
+        files_upload_timeout: Duration = "files.uploadTimeout", TIME, default("10m");
+        /// Age at which a file that no message or profile uses is deleted.
+        files_unused_timeout: Duration = "files.unusedTimeout", TIME, default("24h");
+        /// Interval between the sweeps that delete objects from the bucket.
+        files_sweep_interval: Duration = "files.sweepInterval", TIME, default("1h");
+    }
+
     "Messaging features" {
         /// Index all messages, so that your backend can search the messages of a user.
         search: bool = "search.on", BOOL, default(false);

@@ -47,6 +47,11 @@ impl Settings {
             ("access.checkContent", access.content.is_some().to_string()),
             ("access.clientCommands", format_set(access.content.iter().flat_map(|rules| &rules.commands))),
             ("access.clientContentTypes", format_set(access.content.iter().flat_map(|rules| &rules.content_types))),
+            ("files.bucket", self.files_bucket.is_some().to_string()),
+            ("files.maxSize", self.files_max_size.to_string()),
+            ("files.dailyQuota", self.files_daily_quota.to_string()),
+            ("files.uploadTimeout", format!("{}ms", self.files_upload_timeout.as_millis())),
+            ("files.unusedTimeout", format!("{}ms", self.files_unused_timeout.as_millis())),
             ("webhook.maxRetryAge", format!("{}ms", self.webhook_max_retry_age.as_millis())),
             ("webhook.skipCommands", self.webhook_skip_commands.to_string()),
             ("webhook.keepCommands", format_set(&self.webhook_keep_commands)),
@@ -99,7 +104,8 @@ mod tests {
         // The files, ports and addresses of one host.
         "dataDir rootDir ready.file addr wsAddr httpAddr external.ip external.tcpAddr external.wsAddr external.wssAddr \
          intranet.tcpAddr clientApi.addr wssAddr tls.tcpAddr tls.https wssConfig.certFile wssConfig.keyFile plugin.dir \
-         plugin.socketPath manager.on manager.addr external.managerAddr demo.on demo.addr external.clientApiUrl",
+         plugin.socketPath manager.on manager.addr external.managerAddr demo.on demo.addr external.clientApiUrl \
+         files.publicBucket files.linkBase",
         // The membership, which the topology, the bootstrap or the handshake checks.
         "cluster.nodeId cluster.initNodes cluster.nodes cluster.seed cluster.secret cluster.acceptedSecret \
          cluster.addr cluster.serverAddr cluster.zone cluster.replicas cluster.slotReplicaCount \
@@ -115,7 +121,7 @@ mod tests {
          limits.connectBurstPerAddress limits.unauthenticatedPerAddress limits.messagesPerUser limits.bytesPerUser \
          limits.newChatsPerUser limits.maxOutputBuffer limits.maxChannelMemory limits.maxActivations storage.readers \
          storage.writers storage.backgroundJobs storage.blockCache storage.memtables storage.reserve \
-         storage.compactionRate storage.scrubRate storage.scrubInterval retention.interval",
+         storage.compactionRate storage.scrubRate storage.scrubInterval retention.interval files.sweepInterval",
         // The transport and the encoding of calls and responses.
         "peerChannelId webhook.secret webhook.caFile webhook.msgNotifyEventPushInterval \
          webhook.msgNotifyEventCountPerPush webhook.timeout webhook.maxBackoff webhook.onlineDevices eventPoolSize \

@@ -105,6 +105,8 @@ pub struct NodeConfig {
     /// The interval between message retention passes, and the delay before deleted messages are pruned (removed from
     /// disk).
     pub retention: RetentionOptions,
+    /// The options of attachments. `None` disables them.
+    pub files: Option<wukong_services::files::FileOptions>,
     /// The uid for which `manager_token` is the login token.
     pub manager_uid: String,
     /// The secret that HTTP API requests must carry. `None` means that the API requires no authentication.

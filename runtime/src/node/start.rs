@@ -46,6 +46,7 @@ use wukong_net::shards::Shards;
 use wukong_net::tls::{Credentials, HttpPort, Tls};
 use wukong_proto::Text;
 use wukong_search::{Index, Search};
+use wukong_services::files::Files;
 use wukong_services::inspect::Inspector;
 use wukong_services::monitor::{Monitor, MonitorConfig};
 use wukong_services::retention::Retention;
@@ -361,6 +362,10 @@ pub(super) async fn start(
     api.plugins = Some(plugins.clone());
     api.inspector = Some(Inspector::new(storage.clone(), inboxes.clone()));
     api.manager_addr = console_addr;
+    api.files = config.files.clone().map(|options| Files::new(api.core.clone(), options));
+    if let Some(files) = &api.files {
+        hub.runtime().spawn(files.clone().sweep_periodically());
+    }
     api.cross_origin_policy = cross_origin_policy(&config);
     api.health_warnings = health_warnings;
     let (http_shutdown, shutdown) = watch::channel(false);

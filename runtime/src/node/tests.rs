@@ -48,6 +48,7 @@ fn config(dir: &Path, shards: u8) -> NodeConfig {
         read_receipts: false,
         hint_commands: false,
         search: false,
+        files: None,
         retention: wukong_services::retention::RetentionOptions {
             interval: Duration::from_secs(3_600),
             prune_delay: Duration::from_secs(300),

@@ -6,10 +6,11 @@ use wukong_tests::support::{Api, HttpResponse};
 
 /// The routes that take a uid, but that read and delete no messages on that user's behalf. They manage the user or the
 /// user's connections, or they are tools for operators.
-pub const UNRELATED_ROUTES: [&str; 20] = [
+pub const UNRELATED_ROUTES: [&str; 21] = [
     "POST /conversations/read/sync",
     "POST /conversation/unread",
     "POST /message/syncack",
+    "POST /file/upload",
     "POST /conversations/settings/sync",
     "POST /user/erase",
     "GET /user/devices",

@@ -174,6 +174,14 @@ async fn flood_route(bench: Arc<Bench>, api: Api, path: &'static str, mut body: 
     }
 }
 
+/// Opens a link that was never sent, so that the server searches a channel that the user floods.
+async fn flood_link(bench: Arc<Bench>, api: Api, path: String) -> anyhow::Result<()> {
+    loop {
+        let code = api.get(&path).await.err().and_then(|error| error.code());
+        bench.count_hostile("unsent link", code.as_deref() == Some("file_not_found"));
+    }
+}
+
 /// Returns the edit of a new message of `uid`.
 async fn prepare_edit(bench: &Bench, uid: &str) -> Value {
     let mut conn = bench.log_in(uid, 0).await.unwrap();
@@ -193,6 +201,12 @@ async fn run_round(bench: &Arc<Bench>, round: usize) {
     let mut tasks = JoinSet::new();
     for uid in (0..HOSTILE_USERS).map(|n| format!("eve{round}-{n}")) {
         let (api, edit) = (bench.api(&uid), prepare_edit(bench, &uid).await);
+        let upload = json!({"channel_id": "offline", "channel_type": 1, "size": 1});
+        let file: Value = serde_json::from_slice(&api.post("/file/upload", &upload).await.unwrap()).unwrap();
+        for _ in 0..16 {
+            tasks.spawn(flood_link(bench.clone(), api.clone(), format!("/file/{}", file["file_id"].as_str().unwrap())));
+        }
+        tasks.spawn(flood_route(bench.clone(), api.clone(), "/file/upload", upload));
         let requests = [
             ("/channel/messagesync", json!({"channel_id": "team", "channel_type": 2, "limit": 200})),
             ("/conversation/sync", json!({"msg_count": 20})),
@@ -256,7 +270,7 @@ fn block_on(future: impl Future<Output = ()>) {
 #[test]
 #[ignore = "slow: a benchmark of two minutes"]
 fn ten_hostile_users_make_no_other_request_fail() {
-    let options = Options::default().arg(jwt::FLAG).arg("--read-receipts");
+    let options = Options::default().with_fake_bucket().arg(jwt::FLAG).arg("--read-receipts");
     let server = Server::start(options.env("WK_CLIENTAPI_ADDR", "127.0.0.1:0").env("WK_SEARCH_ON", "true"));
     create_channels(&server);
     let bench = Arc::new(Bench { tcp: server.tcp(), client_api: client_addr(&server), results: Mutex::default() });

@@ -48,7 +48,7 @@ struct Scene {
 
 impl Scene {
     fn new() -> Self {
-        let server = Server::start(options().arg("--search"));
+        let server = Server::start(options().with_fake_bucket().arg("--search"));
         let post = |path, body| backend(&server, path, &in_team(body));
         post("/channel", json!({"subscribers": USERS[..6]}));
         let message_ids =
@@ -95,6 +95,7 @@ impl Scene {
             Row("/channel/receipts", in_team(json!({"message_seq": 1})), Returns("\"cat\"".into()), NO_ACCESS),
             Row("/message/react", in_team(json!({"message_id": id, "emoji": "wow"})), Effect::Reacts, NO_ACCESS),
             Row("/channel/reactions", reactions, Returns("wow".into()), NO_ACCESS),
+            Row("/file/upload", in_team(json!({"size": 1})), Returns("upload_url".into()), NO_ACCESS),
             Row("/message/update", first_edit(id), ChangesMessage, NO_ACCESS),
             Row("/message/recall", in_team(json!({"message_id": id})), ChangesMessage, NO_ACCESS),
             Row("/conversations/read", in_team(json!({"message_seq": 5})), ChangesConversation, OK),
@@ -219,7 +220,9 @@ fn every_route_serves_only_authorized_callers() {
     let documented = operations(&Api::new(&client_addr(&scene.server)).get("/openapi.json").json());
     // A renewal needs a connection, so `sessions.rs` tests its callers. `mobile.rs` tests those of `/route`.
     let paths = rows.iter().map(|row| row.0).chain(["/session/renew", "/route"]);
-    let tested: BTreeSet<_> = paths.map(|path| ("POST".to_owned(), path.to_owned())).collect();
+    let mut tested: BTreeSet<_> = paths.map(|path| ("POST".to_owned(), path.to_owned())).collect();
+    // A link needs no token. `files.rs` tests which links work.
+    tested.insert(("GET".to_owned(), "/file/{file_id}".to_owned()));
     assert_eq!(tested, documented, "every route of the client API needs a row");
     rows.iter().for_each(|row| scene.check(row));
 
@@ -239,7 +242,7 @@ fn port_serves_only_documented_routes_and_none_takes_a_uid() {
         let response = client.request(method, path, &[("Authorization", &authorization)], "");
         assert_eq!(outcome(&response), "404 not_found", "{method} {path}");
     }
-    for (_, path) in &own {
+    for (_, path) in own.iter().filter(|(method, _)| method == "POST") {
         let request = &document["paths"][path]["post"]["requestBody"]["content"]["application/json"];
         let schema = document.pointer(&request["schema"]["$ref"].as_str().unwrap()[1..]).unwrap();
         let text = format!("{request}{schema}");

@@ -1,6 +1,7 @@
 //! Tests the client API, which apps call with their user's own token (http-api 22).
 
 mod exposure;
+mod files;
 mod hostile_users;
 mod limits;
 mod matrix;

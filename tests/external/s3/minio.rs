@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use wukong_tests::support::backup::{BACKUP_TIMEOUT, ChildGuard, Repository, run};
 use wukong_tests::support::ports::Port;
 use wukong_tests::support::tls::{CertAuthority, certificate};
-use wukong_tests::support::{TempDir, wait_for};
+use wukong_tests::support::{Options, TempDir, wait_for};
 
 const ACCESS_KEY: &str = "test-key";
 const SECRET_KEY: &str = "test-secret";
@@ -67,6 +67,13 @@ impl Minio {
             ("AWS_ENDPOINT_URL", format!("{}://{addr}", self.scheme)),
         ];
         Repository { location: format!("s3://bucket/{prefix}"), env, ..Repository::local() }
+    }
+
+    /// Makes a server keep its attachments in the bucket. `link_base` is the URL of its client API.
+    pub fn file_options(&self, options: Options, link_base: &str) -> Options {
+        let options = options.env("AWS_ACCESS_KEY_ID", ACCESS_KEY).env("AWS_SECRET_ACCESS_KEY", SECRET_KEY);
+        let bucket = format!("{}://{}/bucket", self.scheme, self.addr());
+        options.env("AWS_REGION", REGION).env("WK_FILES_BUCKET", bucket).env("WK_FILES_LINKBASE", link_base)
     }
 
     /// Returns the number of objects whose keys start with `dir` and a slash.

@@ -1,6 +1,7 @@
 //! Tests backup and restore with an S3 repository on a real MinIO server (docs/operations/backup.md).
 
-mod minio;
+mod files;
+pub mod minio;
 
 use minio::Minio;
 use serde_json::json;

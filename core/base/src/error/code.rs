@@ -51,6 +51,12 @@ error_codes! {
     ChannelDisbanded = 409, "channel_disbanded", "the channel is disbanded; create it again with POST /channel";
     SendBanConflict = 409, "version_conflict", "expected_version differs from send_ban_version; read the ban again";
     TooManyReactions = 409, "too_many_reactions", "a message can have reactions of 1000 users, and 20 different ones";
+    FilesDisabled = 403, "files_disabled", "attachments are disabled; start every node with --files-bucket";
+    FileNotFound = 404, "file_not_found", "the file is deleted, or its uploader has not sent it to its channel";
+    FileQuotaExceeded = 403, "file_quota_exceeded",
+        "the user's uploads would exceed files.dailyQuota or 2000 files in 24 hours; try again tomorrow";
+    BucketUnavailable = 503, "bucket_unavailable",
+        "the file storage is unavailable; try again later. The server's log names the cause";
 }
 
 impl From<ErrorCode> for super::Refusal {

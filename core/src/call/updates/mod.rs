@@ -8,6 +8,7 @@ mod feed;
 
 pub(super) use feed::DeletionReport;
 
+use super::files::record_links;
 use super::{CallEnv, Execute, StepResult, live_generation, resolve_channel, respond};
 use crate::api::hooks::SendCheck;
 use crate::api::{AuthorRule, MessageChange, UpdateMessage, UpdatedMessage};
@@ -19,6 +20,7 @@ use crate::store::Record;
 use crate::store::access::Action;
 use crate::store::keys::table;
 use crate::store::updates::{EditId, Revision, UpdateRow};
+use crate::tables::files::{FileLink, FoundLinks};
 use crate::tables::updates::UpdateCommand;
 use crate::tables::{Command, Outcome};
 use alloc::boxed::Box;
@@ -190,7 +192,17 @@ impl UpdateCall {
         })
     }
 
+    /// Records the files in both payloads first. The search for a file would no longer see the old payload, and may
+    /// already have passed the message.
     fn propose(self, env: &mut CallEnv<'_>) -> StepResult {
+        let payloads = self.edit.iter().map(|(_, payload)| payload).chain([&self.record.payload]);
+        let links = payloads.flat_map(|payload| FileLink::find(self.slot, &self.record, payload)).collect();
+        let (channel, generation) = (self.channel.clone(), self.generation);
+        let found = FoundLinks { channel, generation, links, ..FoundLinks::default() };
+        record_links(env, found, move |env, ()| self.propose_update(env))
+    }
+
+    fn propose_update(self, env: &mut CallEnv<'_>) -> StepResult {
         let Self { ref channel, slot, generation, .. } = self;
         let command = UpdateCommand {
             channel: channel.clone(),

@@ -46,7 +46,7 @@ impl RowSubject {
             (Self::User(_), _) | (_, Owner::User) => 0..0,
             // These rows are removed with their messages. A scan could undo the recall of a newer message.
             (_, Owner::Message) if table.parts.first() == Some(&Kind::Generation) => 0..0,
-            (Self::Addressed(..), _) if !table.has_names => 0..0,
+            (Self::Addressed(..), _) if !table.has_names || table.owner == Owner::File => 0..0,
             (Self::Channel(key) | Self::Addressed(_, key), _) => only(&key.id),
         };
         ids.map(SlotId)
@@ -75,7 +75,7 @@ impl RowSubject {
             Self::User(uid) => {
                 [user, peer].contains(&Some(uid.clone())) || channel.is_some_and(|key| kind::names(&key, uid))
             }
-            Self::Channel(_) => true,
+            Self::Channel(erased) => table.owner != Owner::File || channel.as_ref() == Some(erased),
             Self::Addressed(sender, _) => user.as_ref() == Some(sender),
         };
         is_named && table.rules.is_some_and(|rules| rules.rest(key, row).as_ref() != Some(row))

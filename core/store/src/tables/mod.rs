@@ -15,6 +15,7 @@ pub mod config_entry;
 pub mod conversation_settings;
 pub mod conversations;
 pub mod events;
+pub mod files;
 pub mod hooks;
 pub mod key_part;
 pub mod levels;
@@ -112,6 +113,8 @@ commands! {
     ConversationSettings(conversation_settings::PatchSettings),
     /// Sets or clears a reaction.
     React(Box<reactions::SetReaction>),
+    /// Creates, links or revokes an attachment, or counts its upload.
+    Files(files::FileCommand),
     /// Removes rows of deleted messages.
     Sweep(Box<retention::SweepRows>),
     /// Stores the versions of a user's conversations.
@@ -343,6 +346,17 @@ tables! {
         /// The log indexes of each user's latest ban, token changes and logouts.
         REVOCATIONS = 0x71, "revocations", revocations(user: UidHash) -> revocations::Revocations, owner: User
             .kept("sessions from before the erasure must stay revoked");
+        /// The attachments, each in the slot of its channel or of the user whose avatar it is.
+        FILE = 0x7c, "files", file(id: TextTail) -> files::FileRow, owner: File
+            .names(files::add_names)
+            .reduced("the object must still be deleted", |_, row| Some(files::FileRow { info: None, ..row }))
+            .seqs(files::clamp_file)
+            .loss("Links to attachments may no longer work, and their objects stay in the bucket");
+        /// The newest messages of each channel log that have been searched for attachments.
+        FILE_SCAN = 0x7d, "logs with files", file_scan(generation: Generation) -> SeqSet, owner: Channel
+            .seqs(|row, clamp| clamp.set(row));
+        /// The recent uploads of each user.
+        UPLOAD_QUOTA = 0x7e, "upload quotas", upload_quota(uid: UidTail) -> files::UploadQuota, owner: User;
         /// The version of each setting group.
         SETTING_VERSION = 0x78, "setting groups", setting_version(group: TextTail) -> Counter, owner: System;
         /// The values of the setting groups, which hold the plugin settings and the console sign-outs.

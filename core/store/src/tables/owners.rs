@@ -24,6 +24,9 @@ pub enum Owner {
     /// A message. The keys start like those of a channel, and continue with the seq. A command that writes such a row
     /// must check that the message is not deleted.
     Message,
+    /// An attachment. Its link must not reveal names, so only the value names the user and the channel. The row is
+    /// erased with either of the two.
+    File,
     /// This store's replica of a channel log, which removes the rows when it prunes or purges the log.
     Replica,
     /// No part of the chat state.

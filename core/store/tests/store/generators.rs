@@ -22,6 +22,7 @@ use wukong_store::tables::config_entry::ConfigEntry;
 use wukong_store::tables::conversation_settings::{NotifyLevel, PatchSettings, SettingsPatch};
 use wukong_store::tables::conversations::{ChangeConversation, ConversationOp};
 use wukong_store::tables::events::{AppendEvent, EventCommand, EventTarget, LaneChange};
+use wukong_store::tables::files::{FileCommand, FileInfo, FileLink, FileMessage, FileRow, FoundLinks};
 use wukong_store::tables::hooks::{HookChange, HookCommand};
 use wukong_store::tables::levels::LevelCommand;
 use wukong_store::tables::lists::{ListCommand, ListEdit, ListOp};
@@ -94,6 +95,7 @@ pub fn command() -> impl Strategy<Value = Command> {
             list_commands,
             user_commands,
             read_state_commands,
+            file_commands,
             event_commands,
             hook_commands,
             other_commands,
@@ -143,6 +145,26 @@ fn read_state_commands(p: &Parts) -> Vec<Command> {
         Command::Stamps(StoreStamps { uid: uid(), expected: choice, stamps }),
         Command::Conversation(ChangeConversation { uid: uid(), channel: channel(), op, now_ms }),
     ]
+}
+
+fn file_commands(p: &Parts) -> Vec<Command> {
+    let ([generation, seq, bytes, now_ms], channel, id) = (p.numbers, p.channel.clone(), || p.uid.clone());
+    let info = FileInfo { channel: channel.clone(), uploader: id(), is_avatar: p.flags[0], ..Default::default() };
+    let links = vec![FileLink { id: id(), from_uid: id(), message: FileMessage { seq, ..Default::default() } }; 2];
+    let commands = [
+        FileCommand::Charge { uid: id(), bytes, bytes_max: seq, now_ms },
+        FileCommand::Create { id: id(), row: Box::new(FileRow { info: Some(info.clone()), ..Default::default() }) },
+        FileCommand::Link(Box::new(FoundLinks {
+            channel,
+            generation,
+            links,
+            wanted: Some(id()),
+            scanned: (seq, bytes),
+        })),
+        FileCommand::Revoke { id: id(), expected: Box::new(info) },
+        FileCommand::Remove { id: id() },
+    ];
+    commands.map(Command::Files).into()
 }
 
 fn list_commands(p: &Parts) -> Vec<Command> {

@@ -2,6 +2,7 @@
 
 mod delivery;
 mod feed;
+mod files;
 mod moderation;
 mod reactions;
 mod redaction;

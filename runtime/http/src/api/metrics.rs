@@ -13,6 +13,7 @@ use wukong_api::api::hooks::{FeedState, InterceptorState};
 use wukong_api::impairment::{HealthStatus, Impairment};
 use wukong_api::status::ClusterReport;
 use wukong_net::inbox::ShardMetrics;
+use wukong_services::files::Files;
 use wukong_services::metrics::{self, Metric, ShardTotals};
 use wukong_services::monitor::NodeMetrics;
 
@@ -78,6 +79,7 @@ pub(super) async fn render(api: &Api) -> Response {
     all.extend(api.cluster.iter().flat_map(|_| impairment_metrics(api.core.health())));
     all.extend(totals.clock_metrics());
     all.extend(metrics::process_metrics());
+    all.push(Files::metric(api.files.as_deref()));
     all.extend(http_metrics(api));
     all.push(api.counters.client.metric());
     all.extend(api.auth.metrics());

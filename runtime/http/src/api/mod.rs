@@ -50,6 +50,7 @@ use wukong_hooks::plugins::Plugins;
 use wukong_net::cluster::{Addresses, Cluster, SettingsStatus};
 use wukong_net::shards::ShardApi;
 use wukong_search::Search;
+use wukong_services::files::Files;
 use wukong_services::inspect::Inspector;
 use wukong_services::metrics::Metric;
 use wukong_services::monitor::Monitor;
@@ -95,6 +96,8 @@ pub struct Api {
     pub monitor: Option<Arc<Monitor>>,
     /// Serves the inspection routes. `None` in tests that run without a node.
     pub inspector: Option<Inspector>,
+    /// `None` if attachments are disabled.
+    pub files: Option<Arc<Files>>,
     /// The listen address of the console, or `None` if the console is not running.
     pub manager_addr: Option<SocketAddr>,
     actor: client::Actor,
@@ -242,6 +245,7 @@ impl Api {
             snapshots: None,
             monitor: None,
             inspector: None,
+            files: None,
             manager_addr: None,
             actor: client::Actor::Backend,
             allowed_reactions: Vec::new(),

@@ -162,6 +162,7 @@ pub const ALL: &[Oracle] = &[
     safety("history_floors", chat::floors::check, 50),
     safety("edits", chat::edits::check, 500),
     safety("update_feed", chat::update_feed::check, 200),
+    safety("files", chat::files::check, 20),
     safety("reactions", chat::reactions::check, 50),
     safety("receipts", chat::receipts::check, 50),
     safety("subscriptions", chat::subscriptions::check, 50),

@@ -22,6 +22,8 @@ lines! {
         room_type: u8 = LIVE,
         /// Number of messages that the group gets first, and that one call then deletes. The update feed lists 1,000.
         bulk: u32 = 0,
+        /// Whether messages of the group have attachments.
+        files: bool = false,
         /// Whether the workload also has a group that hides earlier messages from new members.
         floors: bool = false,
     }

@@ -8,6 +8,7 @@ mod access;
 mod conversation_settings;
 mod devices;
 mod disks;
+mod files;
 mod floors;
 mod followers;
 mod hooks;
@@ -19,6 +20,7 @@ use super::{Event, Phase, World};
 use crate::state_machine::SimStateMachine;
 use conversation_settings::SettingsDevices;
 use devices::ChatDevice;
+use files::Uploads;
 use floors::FloorsGroup;
 use followers::Follower;
 use requests::ChatChannel;
@@ -84,6 +86,7 @@ enum Stage {
 pub struct ChatWorkload {
     rng: Rng,
     reaction_rng: Rng,
+    uploads: Uploads,
     /// The number of slots.
     slots: u16,
     channels: Vec<ChatChannel>,
@@ -113,6 +116,7 @@ impl ChatWorkload {
         Self {
             rng,
             reaction_rng: Rng::fork(seed, "chat reactions", 0),
+            uploads: Uploads::new(seed),
             slots,
             channels,
             devices,
@@ -190,6 +194,7 @@ impl<M: SimStateMachine> World<M> {
         } else if self.chat.stage == Stage::EndingRestrictions {
             self.chat.stage = Stage::FinalReads;
             self.chat.start_final_reads();
+            self.chat.sweep_all_files();
         } else if now >= self.chat.busy_at + FINAL_DELAY {
             self.chat.stage = Stage::EndingRestrictions;
             self.chat.end_restrictions();
@@ -229,6 +234,9 @@ impl<M: SimStateMachine> World<M> {
                 if !is_idle {
                     chat.run_reaction_action(channel);
                 }
+                if !is_idle && channel == GROUP && self.scenario.chat.files {
+                    chat.run_file_action();
+                }
             }
         }
     }
@@ -266,6 +274,7 @@ impl<M: SimStateMachine> World<M> {
         } else if let Some(Attempt { job, .. }) = self.chat.attempts.remove(&index) {
             self.classify_chat_response(&job, response);
             self.chat.on_reaction_response(&job, response);
+            self.chat.on_file_response(&job, response);
             match job.follower {
                 Some(follower) => self.on_follower_response(follower, response),
                 None if job.channel == self.chat.shared_channels() => self.on_floors_response(&job, response),

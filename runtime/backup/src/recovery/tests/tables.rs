@@ -96,7 +96,7 @@ fn check_erasure(table: &Table, key: &Bytes, row: &Bytes) {
     let mut subjects = Vec::from_iter(names.user.map(RowSubject::User));
     match (table.owner, table.parts) {
         (Owner::User, [Kind::Uid | Kind::UidTail, ..]) => {}
-        (Owner::Channel | Owner::Member, [Kind::Channel | Kind::Generation, ..]) => {
+        (Owner::Channel | Owner::Member, [Kind::Channel | Kind::Generation, ..]) | (Owner::File, _) => {
             subjects.push(RowSubject::Channel(channel));
         }
         (Owner::Message, [Kind::Channel | Kind::Generation, Kind::Seq | Kind::MarkedSeq, ..]) => {

@@ -23,6 +23,7 @@ const BASIC: &str = "The uid and the token, as in a login. Write a colon in the 
 pub fn openapi_document() -> String {
     let mut document = openapi::document(&handlers().collect::<Vec<_>>());
     ROUTES.iter().for_each(|route| restrict(&mut document, route));
+    document["paths"]["/file/{file_id}"] = super::downloads::describe();
     document["info"]["title"] = "WuKongIM client API".into();
     document["info"]["description"] = DESCRIPTION.into();
     document["security"] = json!([{"jwt": []}, {"token": []}]);

@@ -48,6 +48,14 @@ pub const CREDENTIAL_LOOKUPS_MAX: usize = 256;
 pub const TOKEN_CHECKS_MAX: usize = 64;
 /// The maximum time for which a request waits at each of the three limits above, and at its address's throttle.
 pub const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The maximum number of links to files that the shards check at a time.
+pub const DOWNLOADS_MAX: usize = 64;
+/// The part of [`DOWNLOADS_MAX`] that one address can use.
+pub const ADDRESS_DOWNLOADS_MAX: usize = 4;
+/// The number of queues to which the addresses of downloads are hashed.
+pub const DOWNLOAD_QUEUES: usize = 1_024;
+/// The delays between the checks of a file that has no message yet. SDKs show an image while they are still sending it.
+pub const LINK_DELAYS_MS: [u64; 3] = [100, 300, 600];
 /// The maximum `limit` or `page_size` of a request.
 pub const PAGE_SIZE_MAX: u64 = 200;
 /// The maximum `limit` of a search.

@@ -1,12 +1,13 @@
 //! The client API: the routes that an app calls with its user's own token (http-api 22).
 //!
-//! The client API has no handlers of its own. It authenticates the user, builds a new request body from the user's uid
-//! and the fields that users may set, and passes that body to the handler of the HTTP API. The handlers run on a second
-//! [`Api`], so users do not share memory budgets with the backend.
+//! Except for downloads, the client API has no handlers of its own. It authenticates the user, builds a new request
+//! body from the user's uid and the fields that users may set, and passes that body to the handler of the HTTP API. The
+//! handlers run on a second [`Api`], so users do not share memory budgets with the backend.
 
 mod cors;
 mod credentials;
 mod document;
+mod downloads;
 pub mod limits;
 mod rate_limiter;
 mod routes;
@@ -28,6 +29,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use credentials::rate_limited;
+use downloads::DownloadLimiter;
 use futures_util::FutureExt as _;
 use http_body_util::BodyExt as _;
 use hyper::body::Body as _;
@@ -131,6 +133,7 @@ struct ClientApi {
     /// The limits by unverified credentials.
     verifications: RateLimiter,
     wrong_tokens: WrongTokens,
+    downloads: DownloadLimiter,
     /// Enforces [`limits::SHARD_CALLS_MAX`].
     shard_calls: Arc<Semaphore>,
 }
@@ -140,6 +143,7 @@ pub fn router(manager: Arc<Api>, options: &ClientApiOptions) -> Router {
     let (core, addresses) = (manager.core.clone(), manager.addresses.clone());
     let api = Arc::new(Api {
         settings: manager.settings.clone(),
+        files: manager.files.clone(),
         cluster: manager.cluster.clone(),
         search: manager.search.clone(),
         user_auth: manager.user_auth.clone(),
@@ -157,6 +161,7 @@ pub fn router(manager: Arc<Api>, options: &ClientApiOptions) -> Router {
         users: RateLimiter::new(options.requests_per_second),
         verifications: RateLimiter::new(options.requests_per_second),
         wrong_tokens: WrongTokens::new(options.requests_per_second),
+        downloads: DownloadLimiter::new(),
         shard_calls: Arc::new(Semaphore::new(limits::SHARD_CALLS_MAX)),
     });
     Router::new().fallback(move |request: Request| async move { client.handle(request).await })
@@ -193,7 +198,9 @@ impl ClientApi {
         add_restore_epoch(&self.api, &mut response);
         add_standard_headers(&mut response);
         self.manager.counters.client.count(response.status());
-        tracing::debug!(route = head.uri.path(), status = response.status().as_u16(), "client API request finished");
+        // The path of a link grants access to its file.
+        let route = if head.uri.path().starts_with(downloads::PREFIX) { downloads::PREFIX } else { head.uri.path() };
+        tracing::debug!(route, status = response.status().as_u16(), "client API request finished");
         response
     }
 
@@ -201,6 +208,7 @@ impl ClientApi {
         match (&head.method, ClientRoute::find(head.uri.path())) {
             (&Method::POST, Some(route)) => self.call(route, head, body).await,
             (&Method::OPTIONS, _) => Ok(response::empty(StatusCode::NO_CONTENT)),
+            (&Method::GET, None) if head.uri.path().starts_with(downloads::PREFIX) => self.download(head).await,
             (&Method::GET, _) if head.uri.path() == "/openapi.json" => {
                 Ok(response::json_text(self.api.openapi.get_or_init(|| openapi_document().into()).clone()))
             }

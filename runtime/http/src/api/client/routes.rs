@@ -67,6 +67,7 @@ pub(super) const ROUTES: &[ClientRoute] = &[
     ),
     route("/message/react", "login_uid", "channel_id channel_type message_id message_idstr emoji"),
     route("/channel/reactions", "login_uid", "channel_id channel_type cursor").with_counts(PAGED),
+    route("/file/upload", "login_uid", "channel_id channel_type avatar size content_type name"),
     route("/message/recall", "login_uid", "channel_id channel_type message_id message_idstr"),
     route(
         "/message/search",

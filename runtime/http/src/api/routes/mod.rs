@@ -18,6 +18,7 @@ mod conversations;
 mod dead_letters;
 mod docs;
 mod events;
+mod files;
 mod formats;
 mod hook_calls;
 mod hooks;
@@ -100,6 +101,7 @@ pub(super) fn select(with_search: bool, with_bench: bool) -> Vec<Route> {
         reads::routes(),
         updates::routes(),
         events::routes(),
+        files::routes(),
         import::routes(),
         search::routes(with_search),
         channels::routes(),

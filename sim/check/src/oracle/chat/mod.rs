@@ -6,6 +6,7 @@ pub mod access;
 pub mod attributes;
 pub mod conversation_settings;
 pub mod edits;
+pub mod files;
 pub mod floors;
 pub mod hints;
 pub mod reactions;

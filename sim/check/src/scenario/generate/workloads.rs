@@ -151,6 +151,7 @@ pub(super) fn chat(g: &mut Generator) {
     let (think, room_type) = (Nanos((g.length() / 400).max(40) * MS), g.pick(&g.s.unused_open_types()));
     g.s.chat = Chat { think, room_type, floors: g.rng.chance(750), ..Chat::default() };
     g.s.node.history_joined = g.rng.chance(750) && g.s.chat.floors && g.s.groups.is_empty();
+    g.s.chat.files = true;
 }
 
 /// Adds about 90 actions and 60 syncs of the device sync workload.

@@ -1,5 +1,6 @@
 //! Tests the chat oracles with small histories. Each step of a history follows the previous one.
 
+mod attachments;
 mod history_floors;
 mod settings;
 
