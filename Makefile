@@ -53,10 +53,12 @@ compilers:
 server:
 	@scripts/build.sh dev && ln -sfn "$(TARGET)/debug/wukongim" wukongim
 
-# Enables read receipts and reactions for the chat page, unless that could override the user's own configuration.
+# Enables the optional features of the chat page, unless that could override the user's own configuration.
 RUN_CONFIG = $(WK_CONFIG)$(wildcard wukongim.yaml)$(findstring --config,$(ARGS))
+RUN_FEATURES = profiles,groups,blocking,online
 RUN_REACTIONS = 👍,❤️,😂,😮,😢,🎉
 RUN_ENV = $(if $(WK_READRECEIPTS)$(RUN_CONFIG),,WK_READRECEIPTS=true) \
+  $(if $(WK_CLIENTAPI_FEATURES)$(RUN_CONFIG),,WK_CLIENTAPI_FEATURES=$(RUN_FEATURES)) \
   $(if $(WK_CLIENTAPI_REACTIONS)$(RUN_CONFIG),,WK_CLIENTAPI_REACTIONS=$(RUN_REACTIONS))
 
 run: server ## build a development server and run it: make run ARGS="--data-dir DIR"

@@ -45,6 +45,7 @@ cluster:
 readReceipts: true
 clientApi:
   addr: $(addr 5400 $n)
+  features: [profiles, groups, blocking, online]
   reactions: ["👍", "❤️", "😂", "😮", "😢", "🎉"]
 demo:
   addr: $(addr 5172 $n)

@@ -559,11 +559,12 @@ impl Shard {
         // ready need no broadcast, because other shards invalidate their caches when the leader announces its epoch.
         let should_broadcast = slots.authority_epoch(slot).is_some();
         match change {
-            AppliedChange::Channel { channel, record, delta, outbox_entry, obsolete_lists } => {
+            AppliedChange::Channel { channel, record, delta, outbox_entry, obsolete_lists, hook_tasks } => {
                 channels.on_member_delta(ctx, &channel, &record, &delta);
                 channels.on_record_changed(&channel, &record);
                 channels.reauthorize_subscribers(ctx, &channel, &record);
                 self.feeds.on_record_changed(&channel);
+                self.feeds.on_tasks_changed(ctx, slot, hook_tasks);
                 if channel.kind == channel_type::PERSON {
                     users.on_record_changed(&channel.id, record.flags);
                     if record.flags.ban {

@@ -27,11 +27,14 @@ pub enum HintTopic {
     ConversationSettings,
     /// Changes of reactions.
     Reactions,
+    /// Changes of the members, the profile or the rules of a group.
+    Groups,
 }
 
 impl HintTopic {
     /// All topics.
-    pub const ALL: [Self; 4] = [Self::MessageUpdates, Self::ReadReceipts, Self::ConversationSettings, Self::Reactions];
+    pub const ALL: [Self; 5] =
+        [Self::MessageUpdates, Self::ReadReceipts, Self::ConversationSettings, Self::Reactions, Self::Groups];
 
     /// Returns the prefix of the topic's `.enable` and `.ready` event types.
     #[must_use]
@@ -41,6 +44,7 @@ impl HintTopic {
             Self::ReadReceipts => "read_receipts",
             Self::ConversationSettings => "conversation_settings",
             Self::Reactions => "reactions",
+            Self::Groups => "groups",
         }
     }
 
@@ -126,6 +130,10 @@ pub enum Hint {
     },
     /// The recipient has deleted the whole conversation. Sent only as a command.
     ConversationDeleted,
+    /// The profile or the rules of a group have changed, or it was disbanded.
+    ChannelUpdated,
+    /// The members of a group or their roles have changed.
+    MembersChanged,
 }
 
 impl Hint {
@@ -140,6 +148,7 @@ impl Hint {
             | Self::UnreadChanged { .. }
             | Self::ConversationDeleted => HintTopic::ReadReceipts,
             Self::ConversationSettingsChanged => HintTopic::ConversationSettings,
+            Self::ChannelUpdated | Self::MembersChanged => HintTopic::Groups,
         }
     }
 
@@ -151,6 +160,8 @@ impl Hint {
             | Self::MessageRead { .. }
             | Self::ConversationSettingsChanged
             | Self::UnreadChanged { .. }
+            | Self::ChannelUpdated
+            | Self::MembersChanged
             | Self::ConversationDeleted => 0,
             Self::MessageUpdated { message_seq, .. }
             | Self::ReactionsChanged { message_seq }
@@ -172,6 +183,8 @@ impl Hint {
             Self::MessageUpdated { .. } | Self::StreamEnded { .. } | Self::MessageRead { .. } => "syncMessageExtra",
             Self::UnreadChanged { .. } => "unreadClear",
             Self::ConversationDeleted => "conversationDelete",
+            Self::ChannelUpdated => "channelUpdate",
+            Self::MembersChanged => "memberUpdate",
             Self::ConversationRead { .. } | Self::ConversationSettingsChanged | Self::ReactionsChanged { .. } => {
                 return None;
             }
@@ -222,6 +235,12 @@ impl Hint {
                     fields.number("unread", unread);
                 }
                 Self::ConversationDeleted => kind = "conversation_deleted",
+                Self::ChannelUpdated => kind = "channel_updated",
+                Self::MembersChanged => {
+                    kind = "members_changed";
+                    // Android apps read the group from this field.
+                    fields.text("group_no", channel_id);
+                }
                 Self::ConversationSettingsChanged => kind = "conversation_settings_changed",
                 Self::ReactionsChanged { message_seq } => {
                     kind = "reactions_changed";
@@ -270,6 +289,8 @@ impl Hint {
             }
             "unread_changed" => Self::UnreadChanged { unread: unread.number().ok()? },
             "conversation_deleted" => Self::ConversationDeleted,
+            "channel_updated" => Self::ChannelUpdated,
+            "members_changed" => Self::MembersChanged,
             "conversation_settings_changed" => Self::ConversationSettingsChanged,
             "reactions_changed" => Self::ReactionsChanged { message_seq: seq.number().ok()? },
             "conversation_read" => Self::ConversationRead { read_seq: read_seq? },

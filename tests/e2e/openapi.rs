@@ -107,6 +107,10 @@ fn post_example(api: &Api, path: &str, operation: &Value) -> HttpResponse {
         body["example"]["message_id"] = api.post("/message/send", &message).json()["data"]["message_idstr"].take();
         body["example"]["channel_id"] = message["channel_id"].clone();
     }
+    if path.starts_with("/group/") && body["example"]["channel_id"].is_string() {
+        let group = json!({"login_uid": "ann", "request_id": path, "uids": ["bob"]});
+        body["example"]["channel_id"] = api.post("/group/create", &group).json()["channel_id"].take();
+    }
     let required = string_list(&body["schema"]["required"]);
     for name in &required {
         assert!(body["example"].get(name).is_some(), "{path}: the example lacks {name}");

@@ -15,6 +15,7 @@ use wukong_api::tables::config_entry::ConfigEntry;
 use wukong_api::tables::conversation_settings::PatchSettings;
 use wukong_api::tables::conversations::{ChangeConversation, ConversationOp};
 use wukong_api::tables::events::{AppendEvent, EventCommand, EventTarget, LaneChange, LaneContent};
+use wukong_api::tables::groups::GroupCommand;
 use wukong_api::tables::hooks::{HookChange, HookCommand, StreamHookParams};
 use wukong_api::tables::levels::LevelCommand;
 use wukong_api::tables::lists::{ListCommand, ListEdit, ListOp};
@@ -72,6 +73,10 @@ fn command(s: &Sampler<'_>) -> Command {
         SendBan { 0: build!(s, SendBanCommand { channel, send_ban, expected_version, now_ms }) },
         Settings { 0 },
         Stamps { 0: build!(s, StoreStamps { uid, expected, stamps }) },
+        Profile { 0 },
+        Group { 0: Box::new(build!(s, GroupCommand {
+            actor, op, edit: list_edit(s), hooks: build!(s, UpdateHookParams { receivers, now_ms }),
+        })) },
     }}
 }
 
@@ -83,14 +88,18 @@ fn channel_command(s: &Sampler<'_>) -> ChannelCommand {
     }}
 }
 
+fn list_edit(s: &Sampler<'_>) -> ListEdit {
+    build! { s, ListEdit {
+        channel, list, generation, members_generation, membership_change, now_ms, uids, floor, count_max, successor,
+        op: variants!(s, ListOp { Add {}, Remove {}, Replaced {}, Set { staged_by, first, last } }),
+    }}
+}
+
 fn list_command(s: &Sampler<'_>) -> ListCommand {
     variants! { s, ListCommand {
         SetRecord { channel, flags, floor, now_ms },
         Disband { channel, now_ms },
-        Edit { 0: build!(s, ListEdit {
-            channel, list, generation, members_generation, membership_change, now_ms, uids, floor,
-            op: variants!(s, ListOp { Add {}, Remove {}, Replaced {}, Set { staged_by, first, last } }),
-        }) },
+        Edit { 0: list_edit(s) },
         System { uids, add },
         CompleteOutbox { indexes },
         PurgeObsolete { generation, obsolete: build!(s, ObsoleteList { channel, list }), uids, last },

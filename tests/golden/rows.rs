@@ -25,7 +25,9 @@ use wukong_api::store::{Family, Record};
 use wukong_api::tables::config_entry::ConfigEntry;
 use wukong_api::tables::conversation_settings::ConversationSettingsRow;
 use wukong_api::tables::files::{FileRow, UploadQuota};
+use wukong_api::tables::groups::GroupQuota;
 use wukong_api::tables::logouts::{Logout, Logouts};
+use wukong_api::tables::profiles::Profile;
 use wukong_api::tables::reactions::{Reaction, ReactionCounts};
 use wukong_api::tables::receipts::{CountRange, ReadCounts, ReceiptRow};
 use wukong_api::tables::revocations::{self, Revocation, Revocations};
@@ -171,6 +173,9 @@ fn add_meta_rows(suite: &mut Suite) {
             => build!(s, CmdMsgCursor { acked_seq, is_bound: None, behind });
         "conversation-settings": keys::conversation_settings(SLOT, "u", &channel())
             => s.value::<ConversationSettingsRow>();
+        "user-profile": keys::user_profile(SLOT, "u") => s.value::<Profile>();
+        "group-profile": keys::group_profile(SLOT, &channel()) => s.value::<Profile>();
+        "group-quota": keys::group_quota(SLOT, "u") => build!(s, GroupQuota { day, count });
         "receipt": keys::receipt(SLOT, &channel(), "u") => build!(s, ReceiptRow { read_seq, read_at_ms });
         "reaction": keys::reaction(SLOT, 6, 7, "u") => s.value::<Reaction>();
         "reaction-counts": keys::reaction_counts(SLOT, 6, 7) => s.value::<ReactionCounts>();

@@ -6,6 +6,7 @@
 mod calls;
 mod decode;
 mod files;
+mod groups;
 mod types;
 mod user;
 mod user_types;

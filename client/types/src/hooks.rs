@@ -78,6 +78,8 @@ pub enum DeadLetterSubject {
     Status { uid: String },
     /// A streamed message.
     Stream { channel_id: String, channel_type: u8, client_msg_no: String },
+    /// A change of a group's members.
+    Members { channel_id: String, channel_type: u8, version: u64 },
 }
 
 #[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]

@@ -11,6 +11,7 @@ pub mod cluster;
 pub mod conversations;
 pub mod events;
 pub mod files;
+pub mod groups;
 pub mod hooks;
 pub mod input;
 pub mod messages;

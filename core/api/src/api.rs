@@ -32,6 +32,7 @@ mod conversations;
 mod deletion;
 mod events;
 mod files;
+mod groups;
 pub mod hooks;
 mod messages;
 mod reactions;
@@ -52,6 +53,7 @@ pub use conversation_settings::*;
 pub use conversations::*;
 pub use events::*;
 pub use files::*;
+pub use groups::*;
 pub use messages::*;
 pub use reactions::*;
 pub use receipts::*;
@@ -163,6 +165,12 @@ macro_rules! with_api_requests {
             CheckFile(Box<CheckFile>),
             ScanFiles(Box<ScanFiles>),
             RemoveFile(Box<RemoveFile>),
+            SetUserProfile(Box<SetUserProfile>),
+            ReadProfile(Box<ReadProfile>),
+            CreateGroup(Box<CreateGroup>),
+            ChangeGroup(Box<ChangeGroup>),
+            ReadMembers(Box<ReadMembers>),
+            BlockUsers(Box<BlockUsers>),
         }
     };
 }
@@ -312,6 +320,9 @@ define_responses! {
     CreatedFile(CreatedFile),
     FileState(Box<FileState>),
     FileCandidates(Box<FileCandidates>),
+    Profile(Box<ProfileView>),
+    Group(Box<ChannelKey>),
+    Members(Box<MemberPage>),
 }
 
 fn page_size(page: &MessagePage) -> usize {

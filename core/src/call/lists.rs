@@ -1,5 +1,5 @@
-//! API calls that read and change channel records, member lists, deny lists, allow lists and system accounts (http-api
-//! 6, 8.4, semantics 6.8).
+//! API calls that change channel records, member lists, deny lists, allow lists and system accounts (http-api 6,
+//! 8.4, semantics 6.8).
 //!
 //! A channel's *record* ([`ChannelRecord`]) holds its flags and the current *generation* (version) of each of its
 //! lists. A call changes a list by proposing *commands*, which are entries in the slot's Raft log. To replace a list, a
@@ -10,14 +10,12 @@
 //! These rows may be in other slots, so they are updated through the slot's *outbox*, a stored queue of updates for
 //! other slots.
 
+use super::groups::GroupAction;
 use super::list_order::ListHold;
 use super::rows::Scan;
 use super::step::Pending;
 use super::{CallEnv, Execute, StepResult, check_outcome, limits, respond, send, wait};
-use crate::api::{
-    ChangeList, ChangeSystemUids, Disband, ListChange, ListEntry, ListPage, ReadChannel, ReadList, SendRequest,
-    SetChannel, SystemUids,
-};
+use crate::api::{ChangeList, ChangeSystemUids, Disband, ListChange, SendRequest, SetChannel, SystemUids};
 use crate::config::HistoryVisibility;
 use crate::error::Refusal;
 use crate::ids::{ChannelKey, SlotId, channel, channel_type, kind};
@@ -104,6 +102,12 @@ pub(super) struct ChangeListCall {
     then_send: Option<Box<SendRequest>>,
     /// When the call gives up on `then_send` if membership rows are still missing. `None` until that wait starts.
     rows_deadline: Option<Instant>,
+    /// The operation on a group that includes this change, if any.
+    group: Option<Box<GroupAction>>,
+    /// The value for [`ListEdit::count_max`].
+    count_max: u64,
+    /// Whether the call removes members from a group with an owner, and may have to retry with a successor.
+    may_remove_owner: bool,
 }
 
 impl Execute for ChangeList {
@@ -148,6 +152,9 @@ impl ChangeListCall {
             outbox_indexes: Vec::new(),
             then_send: None,
             rows_deadline: None,
+            group: None,
+            count_max: 0,
+            may_remove_owner: false,
         }
     }
 
@@ -155,6 +162,23 @@ impl ChangeListCall {
     pub fn with_send(channel: ChannelKey, uids: Vec<Text>, send: SendRequest) -> Result<Self, Refusal> {
         let then_send = Some(Box::new(send));
         Ok(Self { then_send, ..Self::new(channel, ListKind::Members, normalize_change(ListChange::Set(uids))?) })
+    }
+
+    /// Creates a call that makes a small, validated change with one command.
+    pub fn atomic(mut request: ChangeList, count_max: u64, group: Option<Box<GroupAction>>) -> Self {
+        let (ListChange::Add(uids) | ListChange::Remove(uids) | ListChange::Set(uids)) = &mut request.change;
+        uids.sort_unstable();
+        uids.dedup();
+        Self { group, count_max, ..Self::new(request.channel, request.list, request.change) }
+    }
+
+    fn batch_size(&self, env: &CallEnv<'_>) -> usize {
+        let is_atomic = self.group.is_some() || self.count_max > 0;
+        if is_atomic { limits::COMMAND_UIDS_MAX } else { env.ctx.config.page_sizes.command_uids as usize }
+    }
+
+    fn next_batch(&self, env: &CallEnv<'_>) -> &[Text] {
+        self.uids()[self.uid_offset..].chunks(self.batch_size(env)).next().unwrap_or_default()
     }
 
     fn uids(&self) -> &[Text] {
@@ -167,7 +191,10 @@ impl ChangeListCall {
     ///
     /// This excludes a command that starts a generation, because later changes must load that generation.
     fn has_proposed_final_edit(&self) -> bool {
-        !matches!(self.change, ListChange::Set(_)) && self.is_last_command && self.generation != 0
+        !matches!(self.change, ListChange::Set(_))
+            && self.is_last_command
+            && self.generation != 0
+            && !self.may_remove_owner
     }
 
     fn slot(&self, env: &CallEnv<'_>) -> SlotId {
@@ -232,7 +259,27 @@ impl ChangeListCall {
         if !matches!(self.change, ListChange::Set(_)) {
             self.generation = record.list(self.list).generation;
         }
-        self.propose_next_edit(env)
+        let removes_members = self.list == ListKind::Members && matches!(self.change, ListChange::Remove(_));
+        let roles = record.roles.as_ref().filter(|_| removes_members);
+        self.may_remove_owner = roles.is_some();
+        if roles.is_some_and(|roles| roles.holders.iter().all(|uid| self.next_batch(env).contains(uid))) {
+            return self.propose_with_successor(env);
+        }
+        self.propose_next_edit(env, None)
+    }
+
+    /// Proposes the next batch with the oldest remaining member as the new owner. Considers one page of members.
+    fn propose_with_successor(self, env: &mut CallEnv<'_>) -> StepResult {
+        let range = keys::list_range(self.slot(env), &self.channel, self.list, self.generation, "");
+        env.load(Scan::new(range, limits::LIST_PAGE_MAX)).holding_list(ListHold::UntilDeadline).then(
+            move |env, page| {
+                let mut members = page.decode::<_, ListEntryRow>(|key| keys::parse_list_entry(key, &self.channel))?;
+                members.retain(|(uid, _)| self.next_batch(env).binary_search(uid).is_err());
+                let oldest =
+                    members.iter().min_by_key(|(uid, row)| (self.uids().binary_search(uid).is_ok(), row.since_ms));
+                self.propose_next_edit(env, oldest.map(|(uid, _)| uid.detached()))
+            },
+        )
     }
 
     /// Returns the seq up to which messages are hidden from the users whom this change makes members (semantics 6.2.9).
@@ -250,9 +297,9 @@ impl ChangeListCall {
     }
 
     /// Proposes the command for the next batch of uids.
-    fn propose_next_edit(mut self, env: &mut CallEnv<'_>) -> StepResult {
+    fn propose_next_edit(mut self, env: &mut CallEnv<'_>, successor: Option<Text>) -> StepResult {
         let from = self.uid_offset;
-        let to = self.uids().len().min(from + env.ctx.config.page_sizes.command_uids as usize);
+        let to = from + self.next_batch(env).len();
         let last = to == self.uids().len();
         let op = match &self.change {
             ListChange::Add(_) => ListOp::Add,
@@ -270,12 +317,18 @@ impl ChangeListCall {
             generation: self.generation,
             members_generation: self.members_generation,
             floor: self.floor,
+            count_max: self.count_max,
+            successor,
             membership_change: self.membership_change,
             now_ms: env.ctx.now.wall.0,
             uids,
         };
         (self.uid_offset, self.is_last_command) = (to, last);
-        let result = env.propose(self.slot(env), Command::Lists(ListCommand::Edit(edit)));
+        let command = match &self.group {
+            Some(group) => group.command(env, edit),
+            None => Command::Lists(ListCommand::Edit(edit)),
+        };
+        let result = env.propose(self.slot(env), command);
         // If earlier batches are already applied, return `Timeout`, which means that the outcome is unknown. Any other
         // refusal would imply that nothing changed.
         let mut outcome = result.map_err(|refusal| if from > 0 { Refusal::Timeout } else { refusal })?.unchecked();
@@ -288,8 +341,8 @@ impl ChangeListCall {
     fn on_applied(mut self, env: &mut CallEnv<'_>, outcome: &Outcome) -> StepResult {
         match outcome {
             Outcome::Stale if !matches!(self.change, ListChange::Set(_)) => {
-                // The list was replaced concurrently. Reload the record and retry the last batch.
-                let page_size = env.ctx.config.page_sizes.command_uids as usize;
+                // The list was replaced, or the owner needs a successor. Reload the record and retry the last batch.
+                let page_size = self.batch_size(env);
                 self.uid_offset = self.uid_offset.saturating_sub(1) / page_size * page_size;
                 self.is_last_command = false;
                 return self.load_record(env);
@@ -299,10 +352,12 @@ impl ChangeListCall {
                 self.generation = *generation;
                 self.outbox_indexes.push(*index);
             }
+            // A repeated creation sends no hint, because its user may no longer be a member.
+            Outcome::Done if self.group.is_some() => return respond(self.channel),
             other => check_outcome(other)?,
         }
         if !self.is_last_command {
-            return self.propose_next_edit(env);
+            return self.propose_next_edit(env, None);
         }
         self.finish_after_outbox(env)
     }
@@ -320,6 +375,9 @@ impl ChangeListCall {
             if env.outbox.add_waiting_call(slot, index, env.call) {
                 return wait::OUTBOX.then(move |env, ()| self.finish_after_outbox(env));
             }
+        }
+        if let Some(group) = &self.group {
+            return group.finish(env, &self.channel, self.uids());
         }
         env.invalidate(slot, &record_invalidation(self.channel), ())
     }
@@ -348,41 +406,6 @@ impl ChangeListCall {
 fn refuse_for_outbox(env: &mut CallEnv<'_>) -> Refusal {
     env.ctx.counters.overload.queue_refusals += 1;
     Refusal::Reason(ReasonCode::RATE_LIMIT)
-}
-
-impl Execute for ReadList {
-    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
-        env.load(table::record::get(env.led_slot_of(&self.channel.id)?, &self.channel)).then(move |env, row| {
-            let generation = row.unwrap_or_default().list(self.list).generation;
-            read_list(env, self, generation)
-        })
-    }
-}
-
-/// Responds with a page of the list, whose generation was `generation` in the previous load.
-fn read_list(env: &mut CallEnv<'_>, request: ReadList, generation: u64) -> StepResult {
-    let slot = env.slot_of(&request.channel.id);
-    let range = keys::list_range(slot, &request.channel, request.list, generation, &request.after);
-    let scan = Scan::new(range, request.limit.clamp(1, limits::LIST_PAGE_MAX));
-    // Another call may replace the list, and a background task may then remove the old rows before this call loads
-    // them. The record in the same snapshot shows whether the rows belong to the current generation.
-    env.load((table::record::get(slot, &request.channel), scan)).then(move |env, (record, page)| {
-        let current = record.unwrap_or_default().list(request.list).generation;
-        if current != generation {
-            cover!(env.ctx, "list replaced during its read");
-            return read_list(env, request, current);
-        }
-        let rows = page.decode::<_, ListEntryRow>(|key| keys::parse_list_entry(key, &request.channel))?;
-        let entries = rows.into_iter().map(|(uid, row)| ListEntry { uid, since_ms: row.since_ms }).collect();
-        respond(ListPage { entries, more: page.next.is_some() })
-    })
-}
-
-impl Execute for ReadChannel {
-    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
-        let slot = env.led_slot_of(&self.channel.id)?;
-        env.load(table::record::get(slot, &self.channel)).then(|_, record| respond(record.map(Box::new)))
-    }
 }
 
 impl Execute for ChangeSystemUids {

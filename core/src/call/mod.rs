@@ -23,11 +23,13 @@ mod devices;
 mod direct_send;
 mod events;
 mod files;
+mod groups;
 mod hook_rows;
 mod hooks;
 mod import;
 pub mod limits;
 mod list_order;
+mod list_reads;
 mod lists;
 mod messages;
 mod page_orders;
@@ -278,6 +280,7 @@ fn check_outcome(outcome: &Outcome) -> Result<(), Refusal> {
         Outcome::Refused(reason) => Err(Refusal::Reason(*reason)),
         Outcome::Updated(result) => result.map(|_| ()).map_err(Refusal::Coded),
         Outcome::SendBan(result) => result.map(|_| ()).map_err(Refusal::Coded),
+        Outcome::Rejected(code) => Err(Refusal::Coded(*code)),
         Outcome::Stale => Err(Refusal::Busy),
         Outcome::Unknown => Err(Refusal::Timeout),
         Outcome::Corrupt => Err(CORRUPT),
@@ -323,6 +326,9 @@ impl Calls {
             ApiRequest::ChangeList(change) if self.list_order.add(call, &change) => {
                 let unblocked = wait::UNBLOCKED.holding_list(ListHold::UntilDeadline);
                 change.check().and_then(|()| unblocked.then(move |env, ()| change.start(env)))
+            }
+            request if groups::ordered_change(&request).is_some_and(|change| self.list_order.add(call, &change)) => {
+                wait::UNBLOCKED.holding_list(ListHold::UntilDeadline).then(move |env, ()| execute(env, request))
             }
             request => execute(env, request),
         };

@@ -47,6 +47,7 @@ pub(super) fn item_bytes(item: &HookItem) -> usize {
             }
             HookItem::Status { .. } => 0,
             HookItem::Stream(stream) => stream.bytes(),
+            HookItem::Members(change) => change.bytes(),
         }
 }
 

@@ -219,6 +219,8 @@ fn membership_edit(ctx: &Ctx, record: &ChannelRecord, obsolete: ObsoleteList, ui
     let members = record.list(ListKind::Members);
     ListEdit {
         floor: 0,
+        count_max: 0,
+        successor: None,
         list: obsolete.list,
         op: ListOp::Replaced,
         generation: members.generation,

@@ -55,9 +55,60 @@ pub enum TaskSubject {
     },
     /// The end of a lane, which is one stream of updates to a message. The task has exactly one position.
     Stream(Box<EndedStream>),
+    /// A change of a group's members. The task has exactly one position.
+    Members(Box<MemberChange>),
 }
 
-oneof!(TaskSubject { 1 Log { 1 channel, 2 generation, 3 offline }, 2 Status { 1 uid, 2 lines }, 3 Stream(1 stream) });
+oneof!(TaskSubject {
+    1 Log { 1 channel, 2 generation, 3 offline }, 2 Status { 1 uid, 2 lines }, 3 Stream(1 stream), 4 Members(1 change),
+});
+
+/// A change of a group's members or their roles, as reported to `Members` feeds.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemberChange {
+    /// The group.
+    pub channel: ChannelKey,
+    /// The user who made the change. Empty for the backend.
+    pub actor: Text,
+    /// The kind of the change.
+    pub action: MemberAction,
+    /// The affected users.
+    pub uids: Vec<Text>,
+    /// The version of the channel's record after the change.
+    pub version: u64,
+}
+
+message!(MemberChange { 1 channel, 2 actor, 3 action, 4 uids, 5 version });
+
+impl MemberChange {
+    /// Returns the approximate size of the uids in bytes.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.uids.iter().map(|uid| size_of::<Text>() + uid.len()).sum()
+    }
+}
+
+/// The kind of a [`MemberChange`]. Webhooks get the serialized name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MemberAction {
+    /// The group was created with the users.
+    Created,
+    /// The users were added.
+    Added,
+    /// The users have left or were removed.
+    Removed,
+    /// The group was disbanded.
+    Disbanded,
+    /// The user is no longer an admin.
+    MadeMember,
+    /// The user has become the owner.
+    MadeOwner,
+    /// The user has become an admin.
+    MadeAdmin,
+}
+
+enumeration!(MemberAction { 0 Created, 1 Added, 2 Removed, 3 Disbanded, 4 MadeMember, 5 MadeOwner, 6 MadeAdmin });
 
 /// A recipient of a message who is considered offline.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -188,8 +239,10 @@ impl HookTask {
             && self.pending_to < 1 << 63
             && match (self.feed.kind, &self.subject) {
                 (FeedKind::Status, TaskSubject::Status { lines, .. }) => lines.len() as u64 == self.remaining(),
-                (FeedKind::Stream, TaskSubject::Stream(_)) => self.remaining() == 1,
-                (FeedKind::Status | FeedKind::Stream, _) => false,
+                (FeedKind::Stream, TaskSubject::Stream(_)) | (FeedKind::Members, TaskSubject::Members(_)) => {
+                    self.remaining() == 1
+                }
+                (FeedKind::Status | FeedKind::Stream | FeedKind::Members, _) => false,
                 (_, subject) => matches!(subject, TaskSubject::Log { .. }),
             }
     }
@@ -210,16 +263,17 @@ impl HookTask {
             }
             TaskSubject::Status { uid, lines } => uid.len() + size_of::<StatusLine>() * lines.len(),
             TaskSubject::Stream(stream) => stream.bytes(),
+            TaskSubject::Members(change) => change.bytes(),
         }
     }
 
-    /// Returns the channel whose messages the task refers to, or `None` for online status events.
+    /// Returns the channel whose messages the task refers to, or `None` if it refers to no messages.
     #[must_use]
     pub fn channel(&self) -> Option<&ChannelKey> {
         match &self.subject {
             TaskSubject::Log { channel, .. } => Some(channel),
             TaskSubject::Stream(stream) => Some(&stream.channel),
-            TaskSubject::Status { .. } => None,
+            TaskSubject::Status { .. } | TaskSubject::Members(_) => None,
         }
     }
 

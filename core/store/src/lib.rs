@@ -27,6 +27,7 @@ pub mod record;
 pub mod redaction;
 pub mod replica;
 pub mod retention;
+pub mod roles;
 pub mod rows;
 pub mod tables;
 pub mod topology;

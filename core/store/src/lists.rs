@@ -11,7 +11,9 @@
 //! clear or replace a list, by switching to another generation. The entries of older generations are obsolete and are
 //! deleted in the background.
 
+use crate::roles::{GroupRoles, Role};
 use crate::rows::codec::{enumeration, message, row};
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::ChannelKey;
@@ -121,11 +123,29 @@ pub struct ChannelRecord {
     pub floors: ChannelFloors,
     /// The number of times that the flag `send_ban` has changed.
     pub send_ban_version: u64,
+    /// The owner and the admins. `None` if the channel has no owner.
+    pub roles: Option<Box<GroupRoles>>,
+    /// Whether only the owner and the admins may send.
+    pub is_announcement: bool,
 }
 
-row!(ChannelRecord { 1 flags, 2 version, 3 created_ms, 4 updated_ms, 5 lists, 6 floors, 7 send_ban_version });
+row!(ChannelRecord {
+    1 flags, 2 version, 3 created_ms, 4 updated_ms, 5 lists, 6 floors, 7 send_ban_version, 8 roles, 9 is_announcement,
+});
 
 impl ChannelRecord {
+    /// Returns the role of `uid`, assuming that this user is a member.
+    #[must_use]
+    pub fn role_of(&self, uid: &str) -> Role {
+        self.roles.as_ref().map_or(Role::Member, |roles| roles.role_of(uid))
+    }
+
+    /// Returns the uid of the owner, if the channel has one.
+    #[must_use]
+    pub fn owner(&self) -> Option<&Text> {
+        self.roles.as_ref()?.holders.first()
+    }
+
     /// Returns the metadata of the given list.
     #[must_use]
     pub const fn list(&self, list: ListKind) -> &ListHead {

@@ -21,7 +21,7 @@ use wukong_proto::{ReasonCode, Text};
 
 const SLOTS: u16 = 2;
 
-fn node_with_feed(kind: FeedKind) -> Node {
+pub fn node_with_feed(kind: FeedKind) -> Node {
     let hooks = HookConfig { feeds: vec![FeedConfig::new(Receiver::WEBHOOK, kind)], ..HookConfig::default() };
     Node::new(ShardConfig { hooks, slots: SLOTS, ..config(2) })
 }
@@ -36,7 +36,7 @@ fn item_payload(item: &HookItem) -> &[u8] {
     if let HookItem::Stored { record, .. } | HookItem::Offline { record, .. } = item { &record.payload } else { b"" }
 }
 
-fn accept_all(_: &[HookItem]) -> HookResult {
+pub fn accept_all(_: &[HookItem]) -> HookResult {
     HookResult::Accepted
 }
 
@@ -49,7 +49,7 @@ fn fail_bad_payloads(items: &[HookItem]) -> HookResult {
 }
 
 /// Completes hook calls with the results of `receiver` for `seconds` of simulated time. Returns the accepted items.
-fn run_receiver(n: &mut Node, seconds: u64, receiver: fn(&[HookItem]) -> HookResult) -> Vec<HookItem> {
+pub fn run_receiver(n: &mut Node, seconds: u64, receiver: fn(&[HookItem]) -> HookResult) -> Vec<HookItem> {
     let mut accepted = Vec::new();
     for _ in 0..seconds * 20 {
         while let Some((shard, id, call)) = n.hook_calls.pop_front() {

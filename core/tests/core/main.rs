@@ -16,6 +16,7 @@ mod erasure;
 mod events;
 mod feeds;
 mod flight;
+mod group_roles;
 mod groups;
 mod import;
 mod incremental_sync;

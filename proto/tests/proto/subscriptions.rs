@@ -64,6 +64,7 @@ fn hints_have_the_documented_fields() {
             "message_updated",
             json!({"message_id": "9223372036854775807", "message_seq": 3, "version": "2"}),
         ),
+        (Hint::ChannelUpdated, "channel_updated", json!({})),
         (Hint::ConversationSettingsChanged, "conversation_settings_changed", json!({})),
         (Hint::ReactionsChanged { message_seq: 3 }, "reactions_changed", json!({"message_seq": 3})),
         (Hint::ConversationRead { read_seq: 3 }, "conversation_read", json!({"read_seq": 3})),

@@ -6,6 +6,7 @@ use anyhow::{Context, bail};
 use wukong_api::config::{AccessRules, HistoryVisibility, UserLimits};
 use wukong_api::ids::access_rules::IMPLICIT_CHANNEL_TYPES;
 use wukong_api::ids::content_rules::ContentRules;
+use wukong_http::api::client::ClientFeature;
 
 pub(super) const CONTENT_TYPE: Format<i32> = Format("TYPE", |text| text.parse().context("expected an integer"));
 
@@ -53,6 +54,7 @@ impl Settings {
             rules.commands.clone_from(&self.client_commands);
         }
         let has_list = !self.client_commands.is_empty() || !self.client_content_types.is_empty();
-        self.check_content.unwrap_or(is_strict || has_list).then_some(rules)
+        let has_groups = self.client_api_features.contains(&ClientFeature::Groups);
+        self.check_content.unwrap_or(is_strict || has_list || has_groups).then_some(rules)
     }
 }

@@ -1,8 +1,14 @@
 //! Converts the settings of the client API, and rejects the combinations that would expose users' messages.
 
+use super::formats::Format;
 use super::settings::Settings;
-use anyhow::{Result, bail};
-use wukong_http::api::client::{ChangeWindows, ClientApiOptions};
+use anyhow::{Context, Result, bail};
+use wukong_http::api::client::{ChangeWindows, ClientApiOptions, ClientFeature};
+
+pub(super) const CLIENT_FEATURE: Format<ClientFeature> = Format("FEATURE", |text| {
+    let known = ClientFeature::ALL.into_iter().find(|feature| feature.name() == text);
+    known.context("expected profiles, groups, blocking or online")
+});
 
 impl Settings {
     /// Returns the value of `hintCommands`. The client API of the chat page does not turn it on, because that page is
@@ -31,6 +37,8 @@ impl Settings {
                 token_auth,
                 requests_per_second: self.client_api_requests_per_user,
                 reactions: self.client_api_reactions.clone(),
+                features: self.client_api_features.clone(),
+                jwt_profiles: self.client_api_jwt_profiles,
                 windows: ChangeWindows { edit: self.client_api_edit_window, recall: self.client_api_recall_window },
             })),
         }

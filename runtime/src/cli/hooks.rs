@@ -124,7 +124,9 @@ fn list(api: &Api, limit: u16, after: Option<DeadLetterId>) -> Result<String, Ap
     let page: Paged<DeadLetterSummary> = api.get_json(&format!("/hooks/dead_letters?limit={limit}&after={after}"))?;
     let rows = page.items.iter().map(|item| {
         let subject = match &item.subject {
-            DeadLetterSubject::Log { channel_id, .. } | DeadLetterSubject::Stream { channel_id, .. } => channel_id,
+            DeadLetterSubject::Log { channel_id, .. }
+            | DeadLetterSubject::Stream { channel_id, .. }
+            | DeadLetterSubject::Members { channel_id, .. } => channel_id,
             DeadLetterSubject::Status { uid } => uid,
         };
         json!([item.id, item.at, item.receiver, item.event, item.count, item.cause, subject, item.error])

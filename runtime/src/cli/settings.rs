@@ -12,6 +12,7 @@
 //! Settings that exist in upstream WuKongIM keep their upstream keys (webhooks-and-config 4).
 
 use super::access::{CONTENT_TYPE, HISTORY_VISIBILITY, IMPLICIT_CHANNEL_TYPE};
+use super::client_api::CLIENT_FEATURE;
 use super::formats::*;
 use super::peers::{
     PeerArg, SeedArg, parse_cluster_id, parse_peer, parse_peer_addr, parse_replicas, parse_seed, parse_zone,
@@ -32,6 +33,7 @@ use wukong_api::limits;
 use wukong_core::conn::limits::AUTH_TIMEOUT;
 use wukong_hooks::webhook::limits::BATCH_SIZE_MAX;
 use wukong_hooks::webhook::{Address, Secret};
+use wukong_http::api::client::ClientFeature;
 use wukong_http::jwt::RequiredClaim;
 use wukong_net::tls::HttpPort;
 use wukong_storage::ClusterId;
@@ -161,6 +163,11 @@ settings! {
         /// Reactions that users may set through the client API. Interceptors do not see reactions.
         client_api_reactions: Vec<String> = "clientApi.reactions", text("EMOJI"), example("+1,heart"),
             unset("users cannot react");
+        /// Optional features of the client API: profiles, groups, blocking and online (docs/guide/groups.md).
+        client_api_features: Vec<ClientFeature> = "clientApi.features", CLIENT_FEATURE, example("profiles,groups"),
+            unset("none");
+        /// Take a user's name and avatar from the JWT claims name and picture, so that users cannot choose them.
+        client_api_jwt_profiles: bool = "clientApi.jwtProfiles", BOOL, default(false);
         /// Maximum sustained requests per second from one user to this node, with a burst of five times as many. 0
         /// means unlimited.
         client_api_requests_per_user: u32 = "clientApi.requestsPerUser", NUMBER, default(20);
@@ -370,7 +377,7 @@ settings! {
         /// Reject the commands and system messages of clients, except those in access.clientCommands and
         /// access.clientContentTypes.
         check_content: Option<bool> = "access.checkContent", BOOL, example("true"),
-            unset("true with access.strict or one of the two lists");
+            unset("true with access.strict, groups in clientApi.features, or one of the two lists");
         /// Commands that clients may send, by the cmd field of the payload.
         client_commands: Vec<String> = "access.clientCommands", text("NAME"), example("typing"), unset("typing");
         /// Content types that clients may send even as system messages (1000 to 2000) or commands.

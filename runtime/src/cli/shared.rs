@@ -33,6 +33,8 @@ impl Settings {
             ("clientApi.editWindow", format!("{}ms", self.client_api_edit_window.as_millis())),
             ("clientApi.recallWindow", format!("{}ms", self.client_api_recall_window.as_millis())),
             ("clientApi.reactions", format_set(&self.client_api_reactions)),
+            ("clientApi.features", format_set(self.client_api_features.iter().map(|feature| feature.name()))),
+            ("clientApi.jwtProfiles", self.client_api_jwt_profiles.to_string()),
             ("retention.pruneDelay", format!("{}ms", self.retention_prune_delay.as_millis())),
             ("search.on", self.search.to_string()),
             ("whitelistOffOfPerson", self.whitelist_off_of_person.to_string()),

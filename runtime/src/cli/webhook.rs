@@ -78,14 +78,14 @@ impl Settings {
         }
     }
 
-    /// Returns `true` if the webhook receives events of `kind`. An empty `--webhook-focus-events` enables all events
-    /// except `msg.stream` and `msg.update`. `--webhook-stream-event` enables `msg.stream` regardless of that list.
+    /// Returns `true` if the webhook receives events of `kind`. An empty `--webhook-focus-events` enables upstream's
+    /// three events. `--webhook-stream-event` enables `msg.stream` regardless of that list.
     pub(super) fn is_event_enabled(&self, kind: FeedKind) -> bool {
         let focus = &self.webhook_focus_events;
         match kind {
             _ if focus.contains(&kind) => true,
             FeedKind::Stream => self.webhook_stream_event,
-            FeedKind::Updated => false,
+            FeedKind::Updated | FeedKind::Members => false,
             FeedKind::Stored | FeedKind::Offline | FeedKind::Status => focus.is_empty(),
         }
     }
@@ -115,7 +115,7 @@ impl Settings {
             }
             FeedKind::Offline | FeedKind::Stream => feed.concurrency = concurrency.unwrap_or(feed.concurrency),
             // These events keep the default of one call at a time.
-            FeedKind::Status | FeedKind::Updated => {}
+            FeedKind::Status | FeedKind::Updated | FeedKind::Members => {}
         }
         feed
     }

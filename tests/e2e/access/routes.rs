@@ -30,6 +30,24 @@ pub const UNRELATED_ROUTES: [&str; 21] = [
     "POST /user/update_plugin_no",
 ];
 
+/// The routes whose matrix is in `tests/e2e/client_api/groups.rs`. They read no messages.
+pub const GROUP_ROUTES: [&str; 14] = [
+    "POST /profile/get",
+    "POST /profile/set",
+    "POST /group/create",
+    "POST /group/add",
+    "POST /group/remove",
+    "POST /group/leave",
+    "POST /group/role",
+    "POST /group/disband",
+    "POST /group/members",
+    "POST /group/list",
+    "POST /user/block",
+    "POST /user/unblock",
+    "POST /user/blocked",
+    "POST /user/online",
+];
+
 /// The effect of a request, which determines its expected result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {

@@ -193,6 +193,25 @@ async fn prepare_edit(bench: &Bench, uid: &str) -> Value {
     edit
 }
 
+/// Creates, changes and reads groups, profiles and the deny list, with the longest lists that a request may have.
+async fn flood_groups(bench: Arc<Bench>, api: Api) -> anyhow::Result<()> {
+    loop {
+        let id = new_msg_no();
+        let uids = Vec::from_iter((0..100).map(|n| format!("{id}-{n}")));
+        let channels = Vec::from_iter(uids.iter().map(|uid| json!({"channel_id": uid, "channel_type": 1})));
+        let mut body = json!({"request_id": id, "uids": uids, "channels": channels, "member_uid": uids[0], "role": 2});
+        for (path, ..) in super::groups::ROUTES {
+            let response = api.post(path, &body).await;
+            bench.count_hostile("profiles, groups and blocking", response.is_ok());
+            if let ("/group/create", Ok(group)) = (path, response) {
+                body["channel_id"] = serde_json::from_slice::<Value>(&group)?["channel_id"].take();
+                body["channel_type"] = json!(2);
+            }
+            sleep(Duration::from_millis(100)).await;
+        }
+    }
+}
+
 /// Runs a phase without hostile users, and then an attack by ten new ones.
 async fn run_round(bench: &Arc<Bench>, round: usize) {
     bench.run_phase(Phase::Transition, 4).await;
@@ -217,6 +236,7 @@ async fn run_round(bench: &Arc<Bench>, round: usize) {
         for (path, body) in requests.into_iter().cycle().take(15).chain([("/message/update", edit)]) {
             tasks.spawn(flood_route(bench.clone(), api.clone(), path, body));
         }
+        tasks.spawn(flood_groups(bench.clone(), api.clone()));
         for device in 0..UserLimits::STRICT.conns_max() {
             tasks.spawn(flood_connection(bench.clone(), uid.clone(), device));
         }
@@ -270,7 +290,8 @@ fn block_on(future: impl Future<Output = ()>) {
 #[test]
 #[ignore = "slow: a benchmark of two minutes"]
 fn ten_hostile_users_make_no_other_request_fail() {
-    let options = Options::default().with_fake_bucket().arg(jwt::FLAG).arg("--read-receipts");
+    let options =
+        Options::default().with_fake_bucket().arg(jwt::FLAG).arg("--read-receipts").arg(super::groups::FEATURES);
     let server = Server::start(options.env("WK_CLIENTAPI_ADDR", "127.0.0.1:0").env("WK_SEARCH_ON", "true"));
     create_channels(&server);
     let bench = Arc::new(Bench { tcp: server.tcp(), client_api: client_addr(&server), results: Mutex::default() });

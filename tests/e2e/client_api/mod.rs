@@ -2,6 +2,7 @@
 
 mod exposure;
 mod files;
+mod groups;
 mod hostile_users;
 mod limits;
 mod matrix;

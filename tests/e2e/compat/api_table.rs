@@ -377,6 +377,12 @@ pub const OTHER_ROUTES: &[CompatEntry] = &[
         "send_ban::send_ban_has_versions_and_applies_to_live_connections",
     ),
     entry(
+        "6.12",
+        "`POST /profile/*`, `/group/*`, `/user/block`, `/user/unblock`, `/user/blocked` and `/user/online`",
+        Better(""),
+        "tests/e2e/client_api/groups.rs::each_route_serves_only_the_roles_that_it_allows",
+    ),
+    entry(
         "7.4",
         "`POST /conversation/syncMessages`",
         Missing("only upstream nodes call this route; this server has its own protocol between nodes"),

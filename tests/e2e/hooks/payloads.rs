@@ -287,3 +287,15 @@ fn payloads_contain_audience_of_message() {
     assert_eq!(pluck(&w.wait_for_items(NOTIFY, 1), "subscribers"), [json!(["cy"])]);
     assert_eq!(pluck(&w.wait_for_items(OFFLINE, 1), "to_uids"), [json!(["cy"])]);
 }
+
+#[test]
+fn member_changes_are_reported() {
+    let w = World::new(&format!("{HTTP} --webhook-focus-events=group.members"));
+    let group = w.server.api().post("/group/create", &json!({"login_uid": "ann", "request_id": "r", "uids": ["bob"]}));
+    let event = w.wait_for_items("group.members", 1).remove(0);
+    let expected = json!({
+        "channel_id": group.json()["channel_id"], "channel_type": 2, "operator_uid": "ann", "action": "created",
+        "uids": ["ann", "bob"], "version": event["version"].as_u64().unwrap(),
+    });
+    assert_eq!(event, expected);
+}

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use wukong_base::ids::{ChannelKey, ConnRef, DeadLetterId, Feed, Receiver, ShardId, SlotId};
 use wukong_proto::{Flags, ReasonCode, Setting, Text};
 use wukong_store::Record;
-use wukong_store::hooks::{DeadLetter, EndedStream, OfflineRecipient, StatusLine};
+use wukong_store::hooks::{DeadLetter, EndedStream, MemberChange, OfflineRecipient, StatusLine};
 
 /// One call to a receiver. The runtime completes it with one [`HookResult`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -80,6 +80,8 @@ pub enum HookItem {
     },
     /// A lane of a message ended. A lane is one stream of updates to the message, such as the text of a bot's reply.
     Stream(Box<EndedStream>),
+    /// The members of a group or their roles changed.
+    Members(Box<MemberChange>),
 }
 
 /// A message for an interceptor to check. It has passed the server's own checks but is not stored yet.

@@ -48,10 +48,10 @@ impl HookConfig {
         self.feeds_of(kind).next().is_some()
     }
 
-    /// Returns the receivers of an edit or recall in `channel`. `now_ms` is the time of the steady clock.
+    /// Returns the receivers of an event of `kind` in `channel`. `now_ms` is the time of the steady clock.
     #[must_use]
-    pub fn update_params(&self, channel: &ChannelKey, now_ms: u64) -> UpdateHookParams {
-        let feeds = self.feeds_of(FeedKind::Updated).filter(|config| config.accepts_channel(channel));
+    pub fn update_params(&self, kind: FeedKind, channel: &ChannelKey, now_ms: u64) -> UpdateHookParams {
+        let feeds = self.feeds_of(kind).filter(|config| config.accepts_channel(channel));
         UpdateHookParams { receivers: feeds.map(|config| config.feed.to).collect(), now_ms }
     }
 }
@@ -116,7 +116,7 @@ impl FeedConfig {
     #[must_use]
     pub fn new(to: Receiver, kind: FeedKind) -> Self {
         let (batch_size, concurrency) = match kind {
-            FeedKind::Stored | FeedKind::Status | FeedKind::Updated => (limits::HOOK_BATCH, 1),
+            FeedKind::Stored | FeedKind::Status | FeedKind::Updated | FeedKind::Members => (limits::HOOK_BATCH, 1),
             FeedKind::Offline | FeedKind::Stream => (1, limits::HOOK_CONCURRENCY),
         };
         let excluded = (kind == FeedKind::Offline).then_some(channel_type::AGENT);

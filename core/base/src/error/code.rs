@@ -57,6 +57,15 @@ error_codes! {
         "the user's uploads would exceed files.dailyQuota or 2000 files in 24 hours; try again tomorrow";
     BucketUnavailable = 503, "bucket_unavailable",
         "the file storage is unavailable; try again later. The server's log names the cause";
+    RoleRequired = 403, "role_required", "the user's role does not allow this; ask an admin or the owner of the group";
+    OwnerMustTransfer = 409, "owner_must_transfer", "the group needs an owner; first give role 1 to another member";
+    MemberNotFound = 404, "member_not_found", "a named user is not a member of the group; read its members again";
+    UserNotReachable = 403, "user_not_reachable",
+        "a named user accepts no messages from the caller; add the other users separately";
+    GroupFull = 409, "group_full", "users can extend a group to 500 members; remove a member first";
+    TooManyAdmins = 409, "too_many_admins", "a group can have 20 admins besides its owner; demote one first";
+    TooManyGroups = 409, "too_many_groups", "a user can create 20 groups per day; try again after midnight UTC";
+    TooManyBlocked = 409, "too_many_blocked", "a user can block 1000 users; unblock one first";
 }
 
 impl From<ErrorCode> for super::Refusal {

@@ -56,11 +56,13 @@ pub enum FeedKind {
     Stream,
     /// A message was edited or recalled. Used by `msg.update` and the search index.
     Updated,
+    /// The members of a group or their roles changed. Used by `group.members`.
+    Members,
 }
 
 impl FeedKind {
     /// All feed kinds, in declaration order.
-    pub const ALL: [Self; 5] = [Self::Stored, Self::Offline, Self::Status, Self::Stream, Self::Updated];
+    pub const ALL: [Self; 6] = [Self::Stored, Self::Offline, Self::Status, Self::Stream, Self::Updated, Self::Members];
 
     /// Returns the name of the webhook event, which is also the name shown to operators.
     #[must_use]
@@ -71,6 +73,7 @@ impl FeedKind {
             Self::Status => "user.onlinestatus",
             Self::Stream => "msg.stream",
             Self::Updated => "msg.update",
+            Self::Members => "group.members",
         }
     }
 }

@@ -14,7 +14,7 @@ use crate::api::hooks::SendCheck;
 use crate::api::{AuthorRule, MessageChange, UpdateMessage, UpdatedMessage};
 use crate::channel::hint_channel;
 use crate::error::{ErrorCode, Refusal};
-use crate::ids::{ChannelKey, SlotId, channel, kind};
+use crate::ids::{ChannelKey, FeedKind, SlotId, channel, kind};
 use crate::shard_msg::{Access, Invalidation, ReadKind, ReadResponse};
 use crate::store::Record;
 use crate::store::access::Action;
@@ -212,7 +212,7 @@ impl UpdateCall {
             now_ms: env.ctx.now.wall.0,
             edit: self.edit.clone(),
             by_backend: self.author_rule.is_none(),
-            hooks: env.ctx.config.hooks.update_params(channel, env.ctx.steady_ms()),
+            hooks: env.ctx.config.hooks.update_params(FeedKind::Updated, channel, env.ctx.steady_ms()),
         };
         env.propose(slot, Command::Update(Box::new(command)))?.then(move |env, outcome| {
             let Outcome::Updated(Ok(revision)) = outcome else { return Err(env.unexpected_result()) };

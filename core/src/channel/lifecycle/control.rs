@@ -156,6 +156,7 @@ impl Channels {
             | Outcome::Event(_)
             | Outcome::Updated(_)
             | Outcome::SendBan(_)
+            | Outcome::Rejected(_)
             | Outcome::ReadSeqs(_)
             | Outcome::PresenceWatermarks(_)
             | Outcome::Refused(_)

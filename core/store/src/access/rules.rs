@@ -3,6 +3,7 @@
 
 use super::{AccessError, AccessInput, Contact, ListEntries};
 use crate::lists::{ChannelFlags, ChannelRecord, ListKind};
+use crate::roles::Role;
 use wukong_base::ids::channel::CMD_SUFFIX;
 use wukong_base::ids::kind;
 use wukong_base::ids::kind::ChannelClass::{self, Agent, CustomerService, Group, Info, Person, Room, Temp, Visitors};
@@ -103,6 +104,8 @@ impl UserRules<'_> {
             };
             require(accepts_non_members || input.is_member()?, ReasonCode::SUBSCRIBER_NOT_EXIST)?;
             require(input.passes_allow_list()?, ReasonCode::NOT_IN_WHITELIST)?;
+            let is_silenced = input.record()?.is_some_and(|r| r.is_announcement && r.role_of(self.uid) == Role::Member);
+            require(!is_silenced, ReasonCode::NOT_ALLOW_SEND)?;
         }
         self.reach_counterpart()
     }

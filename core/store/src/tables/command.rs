@@ -158,6 +158,8 @@ pub enum Outcome {
     Updated(Result<Revision, ErrorCode>),
     /// A change of a send ban was processed. Holds the version of the send ban after the command.
     SendBan(Result<u64, ErrorCode>),
+    /// A rule with its own error code rejected the command. Nothing changed.
+    Rejected(ErrorCode),
 }
 
 /// The rows that a command reads, in the order of [`Command::read_keys`]. `None` means that the row does not exist.
@@ -181,6 +183,8 @@ pub enum AppliedChange {
         /// The member, deny or allow lists that became obsolete, each with its generation. The command either replaced
         /// such a list or abandoned it while it was still being built. The entries of these lists must be deleted.
         obsolete_lists: Vec<(u64, ObsoleteList)>,
+        /// The hook tasks that report the change.
+        hook_tasks: Vec<ChangedHookTask>,
     },
     /// A device of a user has a new token.
     Token {
@@ -340,6 +344,8 @@ mod tests {
             now_ms: 5,
             uids,
             floor: 0,
+            count_max: 0,
+            successor: None,
         }))
     }
 

@@ -27,6 +27,7 @@ use crate::rows::{CorruptRow, RowFormat};
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use wukong_base::error::ErrorCode;
 use wukong_base::ids::{ChannelKey, SlotId, channel_type, kind};
 use wukong_proto::Text;
 
@@ -117,10 +118,16 @@ pub struct ListEdit {
     pub uids: Vec<Text>,
     /// The [`ListEntryRow::floor`] of the users who become members.
     pub floor: u64,
+    /// The length beyond which [`ListOp::Add`] must not extend the list, or 0 for no limit.
+    pub count_max: u64,
+    /// The member who becomes the owner if [`ListOp::Remove`] removes the owner and all admins. If members remain and
+    /// this user is not among them, the outcome is [`Outcome::Stale`].
+    pub successor: Option<Text>,
 }
 
 message!(ListEdit {
     1 channel, 2 list, 3 op, 4 generation, 5 members_generation, 6 membership_change, 7 now_ms, 8 uids, 9 floor,
+    10 count_max, 11 successor,
 });
 
 /// The operation of a [`ListEdit`].
@@ -189,7 +196,7 @@ impl SlotCommand for ListCommand {
                     write_record(slot, channel, record, index, *now_ms, Vec::new())
                 }
             },
-            Self::Edit(e) => e.apply(slot, index, rows)?,
+            Self::Edit(e) => e.apply(slot, index, record()?.unwrap_or_default(), rows),
             Self::System { uids, add } => {
                 let row = add.then(|| ListEntryRow::default().to_bytes());
                 let written = uids.iter().map(|u| (keys::system(slot, u), row.clone())).collect();
@@ -233,6 +240,7 @@ pub(super) fn write_record(
         delta: delta.into(),
         outbox_entry: None,
         obsolete_lists: Vec::new(),
+        hook_tasks: Vec::new(),
     });
     ApplyResult { applied_change, ..ApplyResult::done(rows) }
 }
@@ -259,10 +267,15 @@ impl ListEdit {
         self.generation == 0 || matches!(self.op, ListOp::Set { first: true, .. })
     }
 
-    fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
+    pub(super) fn entry_key(&self, slot: SlotId, uid: &str) -> Bytes {
+        keys::list_entry(slot, &self.channel, self.list, self.generation, uid)
+    }
+
+    pub(super) fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         let edited = (!self.starts_generation()).then_some((self.list, self.generation));
         let members = self.needs_member_rows().then_some((ListKind::Members, self.members_generation));
         let mut keys = vec![keys::record(slot, &self.channel)];
+        keys.extend(self.successor.iter().map(|uid| self.entry_key(slot, uid)));
         for (list, generation) in edited.into_iter().chain(members) {
             keys.extend(self.uids.iter().map(|uid| keys::list_entry(slot, &self.channel, list, generation, uid)));
         }
@@ -271,7 +284,8 @@ impl ListEdit {
 
     /// Groups the rows of [`Self::read_keys`] by user.
     fn users<'a>(&'a self, rows: &'a ReadRows) -> impl Iterator<Item = UserEntries<'a>> {
-        let (edited, members) = rows[1..].split_at(if self.starts_generation() { 0 } else { self.uids.len() });
+        let entries = &rows[1 + usize::from(self.successor.is_some())..];
+        let (edited, members) = entries.split_at(if self.starts_generation() { 0 } else { self.uids.len() });
         self.uids.iter().enumerate().map(move |(i, uid)| UserEntries {
             uid,
             is_listed: edited.get(i).is_some_and(Option::is_some),
@@ -279,8 +293,31 @@ impl ListEdit {
         })
     }
 
-    fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
-        let mut record = decode::<ChannelRecord>(&rows[0])?.unwrap_or_default();
+    /// Returns whether all users of the edit are on the list.
+    pub(super) fn are_all_listed(&self, rows: &ReadRows) -> bool {
+        self.users(rows).all(|user| user.is_listed)
+    }
+
+    /// Takes the roles from the users who have left the member list of `record`. Returns `false` if the group needs
+    /// another [`Self::successor`].
+    fn update_roles(&self, record: &mut ChannelRecord, rows: &ReadRows) -> bool {
+        let Some(mut roles) = record.roles.take_if(|_| self.list == ListKind::Members) else { return true };
+        match self.op {
+            ListOp::Add | ListOp::Replaced => {}
+            ListOp::Set { first, last, .. } => roles.stage(&self.uids, first, last),
+            ListOp::Remove => roles.holders.retain(|holder| !self.uids.contains(holder)),
+        }
+        if self.op == ListOp::Remove && roles.holders.is_empty() && record.list(ListKind::Members).count > 0 {
+            let successor = self.successor.clone().filter(|uid| rows[1].is_some() && !self.uids.contains(uid));
+            let Some(successor) = successor else { return false };
+            roles.holders.push(successor);
+        }
+        record.roles = (!roles.holders.is_empty()).then_some(roles);
+        true
+    }
+
+    /// Applies the edit to `record`, which stands for the first of `rows`.
+    pub(super) fn apply(&self, slot: SlotId, index: u64, mut record: ChannelRecord, rows: &ReadRows) -> ApplyResult {
         let members = record.list(ListKind::Members);
         let uses_staged = self.list == ListKind::Members && self.op == ListOp::Replaced;
         let members_generation = if uses_staged { members.staged } else { members.generation };
@@ -294,7 +331,7 @@ impl ListEdit {
         };
         let depends_on_members = self.needs_member_rows() || uses_staged;
         if !precondition_holds || (depends_on_members && members_generation != self.members_generation) {
-            return Ok(ApplyResult::new(Outcome::Stale, Vec::new()));
+            return ApplyResult::new(Outcome::Stale, Vec::new());
         }
         let generation = if self.starts_generation() { index } else { self.generation };
         let add = self.op != ListOp::Remove;
@@ -308,6 +345,11 @@ impl ListEdit {
         }
         let n = changed.len() as u64;
         match self.op {
+            ListOp::Add if n > 0 && self.count_max > 0 && head.count.saturating_add(n) > self.count_max => {
+                let code =
+                    if self.list == ListKind::Members { ErrorCode::GroupFull } else { ErrorCode::TooManyBlocked };
+                return ApplyResult::new(Outcome::Rejected(code), Vec::new());
+            }
             ListOp::Add => (head.generation, head.count) = (generation, head.count.saturating_add(n)),
             ListOp::Remove => head.count = head.count.saturating_sub(n),
             // `Replaced` changes no list. It only writes the outbox entry below.
@@ -323,6 +365,9 @@ impl ListEdit {
                     (head.staged, head.staged_by, head.staged_count) = (0, 0, 0);
                 }
             }
+        }
+        if !self.update_roles(&mut record, rows) {
+            return ApplyResult::new(Outcome::Stale, Vec::new());
         }
         let membership_change = MembershipChange {
             newly_added: self.list == ListKind::Members && self.op == ListOp::Add,
@@ -353,7 +398,7 @@ impl ListEdit {
                 obsolete_generations.into_iter().map(|generation| (generation, obsolete.clone())).collect();
         }
         applied.outcome = Outcome::ListEdited { generation, index };
-        Ok(applied)
+        applied
     }
 
     /// Returns whether this edit must update the user's membership row (semantics 6.2.4, 6.2.5, 6.2.8).
@@ -397,6 +442,8 @@ mod tests {
             now_ms: 9,
             floor: 0,
             uids,
+            count_max: 0,
+            successor: None,
         }
     }
 

@@ -16,12 +16,14 @@ pub mod conversation_settings;
 pub mod conversations;
 pub mod events;
 pub mod files;
+pub mod groups;
 pub mod hooks;
 pub mod key_part;
 pub mod levels;
 pub mod lists;
 pub mod logouts;
 pub mod owners;
+pub mod profiles;
 pub mod reactions;
 pub mod receipts;
 mod registry;
@@ -119,6 +121,10 @@ commands! {
     Sweep(Box<retention::SweepRows>),
     /// Stores the versions of a user's conversations.
     Stamps(sync_stamps::StoreStamps),
+    /// Changes a user's profile.
+    Profile(Box<profiles::SetUserProfile>),
+    /// Creates or changes a group on behalf of a user.
+    Group(Box<groups::GroupCommand>),
 }
 
 const CREATED_ONCE: &str = "a fixed participant gets the row only with the channel's first message";
@@ -133,7 +139,7 @@ fn clamp_task<'a, 'b>(task: &mut HookTask, clamp: &'a mut SeqClamp<'b>) -> &'a m
     let clamp = match &task.subject {
         TaskSubject::Log { channel, .. } => clamp.of(channel).seq(&mut pending_to),
         TaskSubject::Stream(stream) => clamp.of(&stream.channel).require(stream.seq),
-        TaskSubject::Status { .. } => clamp,
+        TaskSubject::Status { .. } | TaskSubject::Members(_) => clamp,
     };
     match task.clone().slice(0, pending_to) {
         Some(rest) => *task = rest,
@@ -315,6 +321,14 @@ tables! {
             .feed(|row| &mut row.position)
             .counted(|_, _| &[Tally::ReadState])
             .loss("Conversations may no longer be muted or pinned");
+        /// The name and the avatar of each user.
+        USER_PROFILE = 0x3a, "user profiles", user_profile(uid: UidTail) -> profiles::Profile, owner: User
+            .loss("Users may have lost their names and avatars");
+        /// The name and the avatar of each group.
+        GROUP_PROFILE = 0x3b, "group profiles", group_profile(channel: Channel) -> profiles::Profile, owner: Channel
+            .loss("Groups may have lost their names and avatars");
+        /// The number of groups that each user has created on the day of the latest one.
+        GROUP_QUOTA = 0x3c, "group quotas", group_quota(uid: UidTail) -> groups::GroupQuota, owner: User;
         /// The highest deleted seq of each sender, which still counts as read. A deleted prefix of a log needs no rows.
         DELETED_SENDER = 0x67, "senders of deleted messages",
             deleted_sender(generation: Generation, uid: UidTail) -> Counter, owner: Member

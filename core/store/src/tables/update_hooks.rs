@@ -1,4 +1,4 @@
-//! The hook tasks for an edited or recalled message (docs/guide/hooks.md).
+//! The hook tasks for an edited or recalled message, or a changed group (docs/guide/hooks.md).
 
 use super::command::WrittenRow;
 use super::hooks::ChangedHookTask;
@@ -9,7 +9,7 @@ use crate::rows::codec::message;
 use alloc::vec::Vec;
 use wukong_base::ids::{ChannelKey, Feed, FeedKind, Receiver, SlotId};
 
-/// The part of a command that enqueues hook tasks when the command changes a message. The default enqueues none.
+/// The part of a command that enqueues hook tasks when the command takes effect. The default enqueues none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UpdateHookParams {
     /// The hook receivers to notify. Each gets one task.
@@ -34,9 +34,21 @@ impl UpdateHookParams {
         if !(1..1 << 63).contains(&seq) {
             return Vec::new();
         }
+        let subject = TaskSubject::Log { channel: channel.clone(), generation, offline: Vec::new() };
+        self.enqueue((slot, index), FeedKind::Updated, &subject, seq, written)
+    }
+
+    /// Like [`Self::apply`], for the item of any `subject` at the position `seq`, which must not be 0.
+    pub(super) fn enqueue(
+        &self,
+        (slot, index): (SlotId, u64),
+        kind: FeedKind,
+        subject: &TaskSubject,
+        seq: u64,
+        written: &mut Vec<WrittenRow>,
+    ) -> Vec<ChangedHookTask> {
         let add = |(part, to): (u16, &Receiver)| {
-            let feed = Feed { to: *to, kind: FeedKind::Updated };
-            let subject = TaskSubject::Log { channel: channel.clone(), generation, offline: Vec::new() };
+            let (feed, subject) = (Feed { to: *to, kind }, subject.clone());
             let task = HookTask { feed, delivered_to: seq - 1, pending_to: seq, since_ms: self.now_ms, subject };
             let key = numbered_task(slot, feed, index, part);
             written.push((key.clone(), Some(task.to_bytes())));

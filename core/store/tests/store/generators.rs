@@ -15,6 +15,7 @@ use wukong_store::levels::NodeLevels;
 use wukong_store::lists::{ChannelFlags, ListKind, MembershipChange, ObsoleteList};
 use wukong_store::presence::LoginSeq;
 use wukong_store::retention::{Deletions, RetentionRule};
+use wukong_store::roles::Role;
 use wukong_store::rows::Device;
 use wukong_store::tables::Command;
 use wukong_store::tables::channel::ChannelCommand;
@@ -23,10 +24,12 @@ use wukong_store::tables::conversation_settings::{NotifyLevel, PatchSettings, Se
 use wukong_store::tables::conversations::{ChangeConversation, ConversationOp};
 use wukong_store::tables::events::{AppendEvent, EventCommand, EventTarget, LaneChange};
 use wukong_store::tables::files::{FileCommand, FileInfo, FileLink, FileMessage, FileRow, FoundLinks};
+use wukong_store::tables::groups::{GroupCommand, GroupOp, GroupPatch};
 use wukong_store::tables::hooks::{HookChange, HookCommand};
 use wukong_store::tables::levels::LevelCommand;
 use wukong_store::tables::lists::{ListCommand, ListEdit, ListOp};
 use wukong_store::tables::logouts::{Logout, RecordLogout};
+use wukong_store::tables::profiles::{ProfilePatch, SetUserProfile};
 use wukong_store::tables::reactions::SetReaction;
 use wukong_store::tables::receipts::{AdvanceReceipt, ReceiptRow};
 use wukong_store::tables::retention::{RetentionCommand, SweepRows};
@@ -34,6 +37,7 @@ use wukong_store::tables::send_ban::SendBanCommand;
 use wukong_store::tables::settings::ChangeSettings;
 use wukong_store::tables::singletons::UpdatePresenceWatermarks;
 use wukong_store::tables::sync_stamps::StoreStamps;
+use wukong_store::tables::update_hooks::UpdateHookParams;
 use wukong_store::tables::updates::{DeleteCommand, UpdateCommand};
 use wukong_store::tables::user::UserCommand;
 use wukong_store::topology::{SlotTarget, Topology};
@@ -181,6 +185,8 @@ fn list_commands(p: &Parts) -> Vec<Command> {
         now_ms,
         uids: uids(),
         floor: 0,
+        count_max: staged_by,
+        successor: ban.then(|| p.uid.clone()),
     };
     let edits = [ListOp::Add, ListOp::Remove, ListOp::Replaced, ListOp::Set { staged_by, first, last }].map(edit);
     let flags = ChannelFlags { large: first, ban, disband: last, send_ban, ..ChannelFlags::default() };
@@ -196,7 +202,20 @@ fn list_commands(p: &Parts) -> Vec<Command> {
             last,
         },
     ];
-    edits.into_iter().map(ListCommand::Edit).chain(others).map(Command::Lists).collect()
+    let groups = group_commands(p, &edits[usize::from(first)]);
+    edits.into_iter().map(ListCommand::Edit).chain(others).map(Command::Lists).chain(groups).collect()
+}
+
+fn group_commands(p: &Parts, edit: &ListEdit) -> Vec<Command> {
+    let profile = ProfilePatch { name: Some(p.text.clone()), ..ProfilePatch::default() };
+    let patch = || GroupPatch { profile: profile.clone(), is_announcement: Some(p.flags[1]), history: None };
+    let ops = [GroupOp::Create(patch()), GroupOp::Update(patch()), GroupOp::SetRole(Role::Owner), GroupOp::Remove];
+    let commands = ops.map(|op| {
+        let hooks = UpdateHookParams { receivers: vec![p.feed.to], now_ms: 1 };
+        Command::Group(Box::new(GroupCommand { actor: p.text.clone(), op, edit: edit.clone(), hooks }))
+    });
+    let own = Command::Profile(Box::new(SetUserProfile { uid: p.uid.clone(), patch: profile }));
+    commands.into_iter().chain([own]).collect()
 }
 
 fn user_commands(p: &Parts) -> Vec<Command> {

@@ -32,6 +32,7 @@ const TABLES: [(&str, &[u8], &str, &[&str]); 7] = [
             "member",
             "member, on the deny list",
             "member, not on the allow list",
+            "member, `post: admins`",
             "member, channel banned",
             "member, disbanded",
             "other user",
@@ -95,7 +96,7 @@ fn is_allowed(channel: &ChannelKey, case: &str, action: Action, strict: bool) ->
     let (mut flags, mut entries) = (ChannelFlags::default(), ListEntries::default());
     for fact in case.split(", ") {
         match fact {
-            "other user" => {}
+            "other user" | "`post: admins`" => {}
             "named" => uid = "ann",
             "visitor" => uid = "kim___vstr",
             "member" => entries.member_floor = Some(0),
@@ -112,7 +113,9 @@ fn is_allowed(channel: &ChannelKey, case: &str, action: Action, strict: bool) ->
         }
     }
     let lists = [1, 1, allowed_count].map(|count| ListHead { count, ..ListHead::default() });
-    let (record, rules) = (ChannelRecord { flags, lists, ..ChannelRecord::default() }, AccessRules::new(strict));
+    let is_announcement = case.contains("`post: admins`");
+    let (record, rules) =
+        (ChannelRecord { flags, lists, is_announcement, ..ChannelRecord::default() }, AccessRules::new(strict));
     let input = AccessInput {
         record: Some(is_created.then_some(&record)),
         entries: Some(entries),

@@ -32,6 +32,8 @@ fn list_edits(list: ListKind) -> [Command; 2] {
             now_ms: 1,
             uids: vec!["u".into()],
             floor: 0,
+            count_max: 0,
+            successor: None,
         }))
     })
 }

@@ -150,7 +150,8 @@ fn channel_record(r: &mut RowReader) -> RowResult<Bytes> {
     }
     let (floors, send_ban_version) =
         r.optional(|r| Ok((ChannelFloors { all_users: r.u64()?, has_member_floors: r.flag()? }, r.u64()?)))?;
-    Ok(ChannelRecord { flags, version, created_ms, updated_ms, lists, floors, send_ban_version }.to_bytes())
+    Ok(ChannelRecord { flags, version, created_ms, updated_ms, lists, floors, send_ban_version, ..<_>::default() }
+        .to_bytes())
 }
 
 fn outbox_entry(r: &mut RowReader) -> RowResult<Bytes> {

@@ -11,7 +11,7 @@ use std::io::{self, Write};
 use wukong_api::api::hooks::HookItem;
 use wukong_api::ids::{ChannelKey, channel, channel_type, kind};
 use wukong_api::store::Record;
-use wukong_api::store::hooks::{EndedStream, OfflineRecipient, StatusLine};
+use wukong_api::store::hooks::{EndedStream, MemberChange, OfflineRecipient, StatusLine};
 use wukong_net::shards::connection_id;
 use wukong_proto::Text;
 use wukong_proto::events::parse_text;
@@ -96,6 +96,19 @@ fn write_stored(out: &mut Vec<u8>, channel: &ChannelKey, record: &Record) -> io:
     Ok(())
 }
 
+/// Appends one item of a `group.members` body.
+fn write_member_change(out: &mut Vec<u8>, change: &MemberChange) -> io::Result<()> {
+    let item = serde_json::json!({
+        "channel_id": change.channel.id.as_str(),
+        "channel_type": change.channel.kind,
+        "operator_uid": change.actor.as_str(),
+        "action": change.action,
+        "uids": Vec::from_iter(change.uids.iter().map(Text::as_str)),
+        "version": change.version,
+    });
+    Ok(serde_json::to_writer(out, &item)?)
+}
+
 impl BodyOptions {
     /// Encodes the body of one call as a JSON array. If the only item is an offline message or the end of a stream, the
     /// body is that item's object, without the array.
@@ -108,7 +121,7 @@ impl BodyOptions {
                 // Base64 makes the payload one third larger.
                 ITEM_OVERHEAD_BYTES + record.size() * 4 / 3
             }
-            HookItem::Status { .. } | HookItem::Stream(_) => ITEM_OVERHEAD_BYTES,
+            HookItem::Status { .. } | HookItem::Members(_) | HookItem::Stream(_) => ITEM_OVERHEAD_BYTES,
         };
         let mut out = Vec::with_capacity(items.iter().map(size).sum());
         if let [item @ (HookItem::Offline { .. } | HookItem::Stream(_))] = items {
@@ -146,6 +159,7 @@ impl BodyOptions {
                 Body::Status(format!("{uid}-{device_flag}-{online}-{conn}-{device_online_count}-{total_online_count}"))
             }
             HookItem::Stream(ended) => Body::Stream(stream_end(ended)),
+            HookItem::Members(change) => return write_member_change(out, change),
         };
         Ok(serde_json::to_writer(out, &body)?)
     }

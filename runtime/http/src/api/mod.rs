@@ -103,6 +103,8 @@ pub struct Api {
     actor: client::Actor,
     /// The reactions that users may set. Only the client API checks them.
     allowed_reactions: Vec<String>,
+    /// The optional features that the caller may use. The backend has all of them.
+    client_features: Vec<client::ClientFeature>,
     body_budget: BodyBudget,
     response_budget: ResponseBudget,
     /// The OpenAPI document as JSON text. It is built on the first request for it.
@@ -249,6 +251,7 @@ impl Api {
             manager_addr: None,
             actor: client::Actor::Backend,
             allowed_reactions: Vec::new(),
+            client_features: client::ClientFeature::ALL.into(),
             body_budget,
             response_budget: ResponseBudget::default(),
             openapi: OnceLock::new(),

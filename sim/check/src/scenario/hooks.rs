@@ -48,7 +48,8 @@ words! {
         "offline" = FeedKind::Offline,
         "status" = FeedKind::Status,
         "stream" = FeedKind::Stream,
-        "updated" = FeedKind::Updated;
+        "updated" = FeedKind::Updated,
+        "members" = FeedKind::Members;
 }
 
 lines! {

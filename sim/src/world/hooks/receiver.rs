@@ -172,6 +172,7 @@ impl<M: SimStateMachine> World<M> {
                     ("poison", record.message_id as u64)
                 }
                 HookItem::Status { line, .. } => ("poison", line.conn.id.0 << 1 | u64::from(line.online)),
+                HookItem::Members(change) => ("poison", change.version),
                 HookItem::Stream(ended) => (ended.client_msg_no.as_str(), ended.event_key.len() as u64),
             };
             Rng::fork(self.scenario.seed, label, number).chance(share)

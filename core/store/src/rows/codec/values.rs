@@ -110,7 +110,7 @@ encode_as!(NodeId: u16, |id| id.0, |n| Some(Self(n)));
 encode_as!(Receiver: u16, |receiver| receiver.0, |n| Some(Self(n)));
 encode_as!(ShardAddr: u64, |addr| addr.0, |n| Some(Self(n)));
 encode_as!(StoreId: u128, |id| id.0, |n| Some(Self(n)));
-enumeration!(FeedKind { 0 Stored, 1 Offline, 2 Status, 3 Stream, 4 Updated });
+enumeration!(FeedKind { 0 Stored, 1 Offline, 2 Status, 3 Stream, 4 Updated, 5 Members });
 enumeration!(HistoryVisibility { 0 All, 1 Joined });
 message!(ChannelKey { 1 id, 2 kind });
 message!(ConnRef { 1 shard, 2 id });

@@ -9,7 +9,7 @@ use crate::auth::{AuthError, Source};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, header};
 use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::OwnedSemaphorePermit;
@@ -96,6 +96,14 @@ impl ClientApi {
         let (client, credentials) = (Arc::clone(self), Credentials::parse(&head.headers)?);
         let source = self.manager.caller(&head.extensions, &head.headers).source;
         run_to_completion(async move { client.verify(credentials, source).await.map(drop) }).await
+    }
+
+    /// Returns the claims of the request's token, or `None` if that is not a valid JWT of `uid`.
+    pub(super) async fn jwt_claims(&self, head: &Parts, uid: &str) -> Option<serde_json::Value> {
+        let token = Credentials::parse(&head.headers).ok()?.token;
+        // The request may have been authenticated by a stored token that only has the form of a JWT.
+        self.manager.user_auth.jwt.as_ref()?.verify(&token, Some(uid)).await.ok()??;
+        serde_json::from_slice(&URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?).ok()
     }
 
     /// Waits for a permit if `address` sends many wrong tokens. Bearer tokens and correctly signed JWTs need none.

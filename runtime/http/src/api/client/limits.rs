@@ -25,6 +25,8 @@ pub const USER_QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
 pub const SMALL_BODY_BYTES: usize = 64 * 1024;
 /// The size of a response in bytes that costs as much as one request.
 pub const RESPONSE_BYTES_PER_REQUEST: usize = 64 * 1024;
+/// The number of named users or groups that cost as much as one request.
+pub const ITEMS_PER_REQUEST: usize = 10;
 /// The time that costs as much as one request, for a route that reads all conversations of the user.
 pub const SCAN_TIME_PER_REQUEST: Duration = Duration::from_millis(5);
 /// The maximum part of [`BURST`] that the duration of one request can use up. The duration includes stalls of the

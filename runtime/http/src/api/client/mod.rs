@@ -34,7 +34,7 @@ use futures_util::FutureExt as _;
 use http_body_util::BodyExt as _;
 use hyper::body::Body as _;
 use rate_limiter::{InFlight, RateLimiter};
-use routes::ClientRoute;
+use routes::{ClientRoute, ListLength};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
@@ -60,8 +60,41 @@ pub struct ClientApiOptions {
     pub requests_per_second: u32,
     /// The reactions that users may set.
     pub reactions: Vec<String>,
+    /// The optional features that users may use.
+    pub features: Vec<ClientFeature>,
+    /// Whether a user's name and avatar come from the JWT instead of the request.
+    pub jwt_profiles: bool,
     /// The time limits for changes of messages.
     pub windows: ChangeWindows,
+}
+
+/// A set of routes that users may call only if the operator has enabled it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClientFeature {
+    /// Reading and changing profiles.
+    Profiles,
+    /// Creating, managing and listing groups.
+    Groups,
+    /// Managing one's own deny list.
+    Blocking,
+    /// Learning whether other users are connected.
+    Online,
+}
+
+impl ClientFeature {
+    /// All features.
+    pub const ALL: [Self; 4] = [Self::Profiles, Self::Groups, Self::Blocking, Self::Online];
+
+    /// Returns the name in the setting `clientApi.features`.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Profiles => "profiles",
+            Self::Groups => "groups",
+            Self::Blocking => "blocking",
+            Self::Online => "online",
+        }
+    }
 }
 
 /// The times after sending for which users may change their own messages.
@@ -128,6 +161,7 @@ struct ClientApi {
     /// The handlers of the client routes, and no others.
     handlers: Router,
     token_auth: bool,
+    jwt_profiles: bool,
     /// The limits by verified uid.
     users: RateLimiter,
     /// The limits by unverified credentials.
@@ -149,6 +183,7 @@ pub fn router(manager: Arc<Api>, options: &ClientApiOptions) -> Router {
         user_auth: manager.user_auth.clone(),
         actor: Actor::User(options.windows),
         allowed_reactions: options.reactions.clone(),
+        client_features: options.features.clone(),
         body_budget: BodyBudget::with_sizes(limits::BODY_BYTES_MAX, limits::BODIES_BYTES_MAX),
         response_budget: ResponseBudget::for_client_api(),
         ..Api::new(core, Authenticator::default(), manager.node_id, addresses, Box::new(Vec::new))
@@ -158,6 +193,7 @@ pub fn router(manager: Arc<Api>, options: &ClientApiOptions) -> Router {
         manager,
         api,
         token_auth: options.token_auth,
+        jwt_profiles: options.jwt_profiles,
         users: RateLimiter::new(options.requests_per_second),
         verifications: RateLimiter::new(options.requests_per_second),
         wrong_tokens: WrongTokens::new(options.requests_per_second),
@@ -247,10 +283,12 @@ impl ClientApi {
         if has_waited {
             self.authenticate_again(head).await?;
         }
+        let uses_claims = self.jwt_profiles && route.path == "/profile/set";
+        let claims = if uses_claims { Some(self.jwt_claims(head, &uid).await.unwrap_or_default()) } else { None };
         let (client, shard_call) = (Arc::clone(self), self.acquire_shard_call().await?);
         run_to_completion(async move {
             let _permit = shard_call;
-            let request = route.authorize(&client.api, &uid, body).await?;
+            let request = route.authorize(&client.api, &uid, body, claims).await?;
             let response = client.run_and_charge(route, request, &in_flight).await;
             // The body holds the permits, so a user who reads slowly cannot occupy the memory of all users.
             let hold_permit = move |error: axum::Error| {
@@ -265,11 +303,13 @@ impl ClientApi {
     /// Runs the handler, and charges its cost to the user.
     async fn run_and_charge(&self, route: &ClientRoute, request: Request, in_flight: &InFlight) -> Response {
         let started_at = Instant::now();
+        let list_cost =
+            request.extensions().get::<ListLength>().map_or(0, |length| length.0 / limits::ITEMS_PER_REQUEST);
         let response = run_handler(&mut self.handlers.clone(), request).await;
         let scan_time = if route.scans_conversations() { started_at.elapsed() } else { Duration::ZERO };
         let bytes =
             response.extensions().get().map_or(response.body().size_hint().lower() as usize, |ReservedBytes(n)| *n);
-        let cost = (bytes / limits::RESPONSE_BYTES_PER_REQUEST) as u32 + self.users.scan_cost(scan_time);
+        let cost = (list_cost + bytes / limits::RESPONSE_BYTES_PER_REQUEST) as u32 + self.users.scan_cost(scan_time);
         self.users.add_cost(in_flight, cost, Instant::now());
         response
     }

@@ -3,6 +3,7 @@
 //! Only the listed fields reach a handler. A field that a handler gains later is therefore not available to users
 //! until it is listed here.
 
+use super::ClientFeature::{self, Blocking, Groups, Online, Profiles};
 use super::error;
 use super::limits::{PAGE_SIZE_MAX, REACTIONS_IN_ERROR_MAX, RECENT_MESSAGES_MAX, SEARCH_PAGE_SIZE_MAX};
 use crate::api::input::{AnyJson, Body};
@@ -12,7 +13,7 @@ use crate::api::{Api, HttpError};
 use axum::extract::{FromRequest, Request};
 use axum::http::StatusCode;
 use bytes::Bytes;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use wukong_api::api::ReadChannel;
@@ -29,10 +30,16 @@ pub(super) struct ClientRoute {
     fields: &'static str,
     /// The integer fields that the user may set, each with the maximum to which a larger value is reduced.
     pub counts: &'static [(&'static str, u64)],
+    /// The feature that must be enabled, if any.
+    feature: Option<ClientFeature>,
 }
 
+/// The number of users and groups that a request names. Each needs work in its own slot.
+#[derive(Clone, Copy)]
+pub(super) struct ListLength(pub usize);
+
 const fn route(path: &'static str, user_field: &'static str, fields: &'static str) -> ClientRoute {
-    ClientRoute { path, user_field, fields, counts: &[] }
+    ClientRoute { path, user_field, fields, counts: &[], feature: None }
 }
 
 const PAGED: &[(&str, u64)] = &[("limit", PAGE_SIZE_MAX)];
@@ -75,6 +82,20 @@ pub(super) const ROUTES: &[ClientRoute] = &[
         "channel_id channel_type keyword payload payload_types content_type from_uid topic start_time end_time page",
     )
     .with_counts(&[("limit", SEARCH_PAGE_SIZE_MAX)]),
+    route("/profile/get", "login_uid", "channels").needs(Profiles),
+    route("/profile/set", "login_uid", "channel_id channel_type name avatar extra post history").needs(Profiles),
+    route("/group/create", "login_uid", "request_id uids name avatar extra post history").needs(Groups),
+    route("/group/add", "login_uid", "channel_id channel_type uids").needs(Groups),
+    route("/group/remove", "login_uid", "channel_id channel_type uids").needs(Groups),
+    route("/group/leave", "login_uid", "channel_id channel_type").needs(Groups),
+    route("/group/role", "login_uid", "channel_id channel_type member_uid role").needs(Groups),
+    route("/group/disband", "login_uid", "channel_id channel_type").needs(Groups),
+    route("/group/members", "login_uid", "channel_id channel_type cursor limit").needs(Groups),
+    route("/group/list", "login_uid", "cursor limit").needs(Groups),
+    route("/user/block", "login_uid", "uids").needs(Blocking),
+    route("/user/unblock", "login_uid", "uids").needs(Blocking),
+    route("/user/blocked", "login_uid", "").needs(Blocking),
+    route("/user/online", "login_uid", "uids").needs(Online),
     route("/message/sync", "uid", "device_id").with_counts(PAGED),
     route("/message/syncack", "uid", "device_id last_message_seq"),
     route("/route", "uid", ""),
@@ -108,6 +129,16 @@ impl Fields {
         self.0.insert(name.to_owned(), value.into().to_string());
     }
 
+    /// Replaces the name and the avatar with those in the `claims` of a JWT.
+    fn take_profile_from(&mut self, claims: &Value) {
+        for (field, claim) in [("name", "name"), ("avatar", "picture")] {
+            self.0.remove(field);
+            if let Some(text) = claims[claim].as_str() {
+                self.set(field, text);
+            }
+        }
+    }
+
     fn into_json(self) -> String {
         let fields: Vec<_> = self.0.into_iter().map(|(name, text)| format!("{}:{text}", Value::from(name))).collect();
         format!("{{{}}}", fields.join(","))
@@ -119,6 +150,10 @@ impl ClientRoute {
         Self { counts, ..self }
     }
 
+    const fn needs(self, feature: ClientFeature) -> Self {
+        Self { feature: Some(feature), ..self }
+    }
+
     /// Returns the route with exactly this path.
     pub fn find(path: &str) -> Option<&'static Self> {
         ROUTES.iter().find(|route| route.path == path)
@@ -126,7 +161,8 @@ impl ClientRoute {
 
     /// Returns `true` if the work of the route grows with the number of the user's conversations.
     pub fn scans_conversations(&self) -> bool {
-        self.path.starts_with("/conversation/") || matches!(self.path, "/message/search" | "/message/sync")
+        self.path.starts_with("/conversation/")
+            || matches!(self.path, "/message/search" | "/message/sync" | "/group/list")
     }
 
     /// Returns the names of all fields that the user may set.
@@ -139,11 +175,22 @@ impl ClientRoute {
         self.field_names().any(|allowed| allowed == name)
     }
 
-    /// Builds the handler's request from the `body` that the user `uid` has sent.
+    /// Builds the handler's request from the `body` that the user `uid` has sent. With `claims`, the user's own name
+    /// and avatar come from there.
     ///
     /// # Errors
     /// Fails if the body is invalid, or if it names another user or a channel that is closed to users.
-    pub async fn authorize(&self, api: &Api, uid: &str, body: Bytes) -> Result<Request, HttpError> {
+    pub async fn authorize(
+        &self,
+        api: &Api,
+        uid: &str,
+        body: Bytes,
+        claims: Option<Value>,
+    ) -> Result<Request, HttpError> {
+        if let Some(feature) = self.feature.filter(|feature| !api.client_features.contains(feature)) {
+            let msg = format!("{} is disabled; add {} to the setting clientApi.features", self.path, feature.name());
+            return Err(error(StatusCode::FORBIDDEN, "feature_disabled", &msg));
+        }
         let mut fields = Fields::parse(body).await?;
         // Ignoring the field would be safe too, but the request would then act as another user than the app intends.
         for name in ["uid", "login_uid"] {
@@ -169,8 +216,12 @@ impl ClientRoute {
         if !channel_id.is_empty() {
             let channel_type = fields.get("channel_type", "an integer from 1 to 255")?;
             check_channel(api, uid, &channel_id, channel_type).await?;
+        } else if let Some(claims) = &claims {
+            fields.take_profile_from(claims);
         }
-        Request::post(self.path).body(fields.into_json().into()).map_err(HttpError::new)
+        let length = |name: &str| fields.get::<Vec<IgnoredAny>>(name, "an array").map_or(0, |list| list.len());
+        let named = ListLength(if self.feature.is_some() { length("uids") + length("channels") } else { 0 });
+        Request::post(self.path).extension(named).body(fields.into_json().into()).map_err(HttpError::new)
     }
 }
 

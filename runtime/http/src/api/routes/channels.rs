@@ -35,12 +35,7 @@ pub(super) fn routes() -> Vec<Route> {
 /// Returns the channel and its flags. Fails if the channel has no type.
 pub(super) fn split_settings(settings: ChannelSettings) -> Result<(ChannelParam, ChannelFlags), HttpError> {
     let ChannelSettings { large, ban, disband, allow_stranger, whitelist_only, allow_comments, .. } = settings;
-    let history = match settings.history.as_str() {
-        "" => None,
-        "all" => Some(HistoryVisibility::All),
-        "joined" => Some(HistoryVisibility::Joined),
-        other => return Err(HttpError::new(format!("history must be \"all\" or \"joined\", not \"{other:.40}\""))),
-    };
+    let history = parse_history(&settings.history)?;
     let (keep_send_ban, send_ban) = (settings.send_ban.is_none(), settings.send_ban == Some(true));
     let flags = ChannelFlags {
         large,
@@ -54,6 +49,16 @@ pub(super) fn split_settings(settings: ChannelSettings) -> Result<(ChannelParam,
         history,
     };
     Ok((settings.channel.require_type()?, flags))
+}
+
+/// Parses the field `history`. Returns `None` if it is empty.
+pub(super) fn parse_history(text: &str) -> Result<Option<HistoryVisibility>, HttpError> {
+    match text {
+        "" => Ok(None),
+        "all" => Ok(Some(HistoryVisibility::All)),
+        "joined" => Ok(Some(HistoryVisibility::Joined)),
+        other => Err(HttpError::new(format!("history must be \"all\" or \"joined\", not \"{other:.40}\""))),
+    }
 }
 
 /// Applies a change to a channel's member list, deny list or allow list.

@@ -87,6 +87,11 @@ fn summarize(api: &Api, id: DeadLetterId, dead_letter: &DeadLetter) -> DeadLette
                 last_seq: task.pending_to,
             },
             TaskSubject::Status { uid, .. } => DeadLetterSubject::Status { uid: uid.to_string() },
+            TaskSubject::Members(change) => DeadLetterSubject::Members {
+                channel_id: change.channel.id.to_string(),
+                channel_type: change.channel.kind,
+                version: change.version,
+            },
             TaskSubject::Stream(stream) => DeadLetterSubject::Stream {
                 channel_id: stream.channel.id.to_string(),
                 channel_type: stream.channel.kind,

@@ -20,6 +20,7 @@ mod docs;
 mod events;
 mod files;
 mod formats;
+mod groups;
 mod hook_calls;
 mod hooks;
 mod import;
@@ -28,6 +29,7 @@ mod lookups;
 mod node;
 mod plugins;
 pub(super) mod probes;
+mod profiles;
 mod reactions;
 mod reads;
 mod receipts;
@@ -107,6 +109,8 @@ pub(super) fn select(with_search: bool, with_bench: bool) -> Vec<Route> {
         channels::routes(),
         lookups::routes(),
         send_ban::routes(),
+        groups::routes(),
+        profiles::routes(),
         conversations::routes(),
         conversation_list::routes(),
         conversation_settings::routes(),

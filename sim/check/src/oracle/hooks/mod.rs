@@ -62,6 +62,7 @@ fn item_facts<'a>(h: &History, item: &'a HookItem) -> Vec<Fact<'a>> {
         HookItem::Stored { record, .. } => vec![Fact::Stored(record.message_id)],
         HookItem::Offline { record, to, .. } => offline_facts(h, record.message_id, to.iter()),
         HookItem::Status { line, .. } => vec![Fact::Status(line.conn.id.0 as ConnIx, line.online)],
+        HookItem::Members(_) => Vec::new(),
         HookItem::Stream(ended) => vec![Fact::StreamEnded(ended.message_id, &ended.event_key)],
     }
 }
@@ -71,6 +72,7 @@ fn key_of(item: &HookItem) -> &Text {
     match item {
         HookItem::Stored { channel, .. } | HookItem::Offline { channel, .. } => &channel.id,
         HookItem::Status { uid, .. } => uid,
+        HookItem::Members(change) => &change.channel.id,
         HookItem::Stream(ended) => &ended.channel.id,
     }
 }
@@ -99,6 +101,7 @@ fn task_facts<'a>(h: &History, logs: &Logs, task: &'a HookTask) -> Vec<Fact<'a>>
         TaskSubject::Status { lines, .. } => {
             lines.iter().map(|line| Fact::Status(line.conn.id.0 as ConnIx, line.online)).collect()
         }
+        TaskSubject::Members(_) => Vec::new(),
         TaskSubject::Stream(ended) => vec![Fact::StreamEnded(ended.message_id, &ended.event_key)],
     }
 }

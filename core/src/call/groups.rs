@@ -1,0 +1,198 @@
+//! API calls for profiles, groups with roles, and blocking (http-api 6.12). The slot command checks the roles.
+
+use super::list_order::ListHold;
+use super::list_reads::read_page;
+use super::lists::ChangeListCall;
+use super::step::Step;
+use super::{CORRUPT, CallEnv, Execute, StepResult, respond, wait};
+use crate::api::{
+    ApiRequest, ApiResponse, BlockUsers, ChangeGroup, ChangeList, CreateGroup, GroupOp, ListChange, MemberPage,
+    ProfileView, ReadList, ReadMembers, ReadProfile, SetUserProfile,
+};
+use crate::channel::{hint_channel, hint_users};
+use crate::error::{ErrorCode, Refusal};
+use crate::ids::{ChannelKey, FeedKind, channel, channel_type};
+use crate::shard_msg::{ContactMetadata, Invalidation, ReadKind};
+use crate::store::access::{Action, Contact};
+use crate::store::lists::ListKind;
+use crate::tables::groups::{GroupCommand, group_key};
+use crate::tables::lists::ListEdit;
+use crate::tables::{Command, table};
+use alloc::boxed::Box;
+use wukong_proto::Text;
+use wukong_proto::hints::Hint;
+
+/// The number of members up to which users can extend a group.
+const MEMBERS_MAX: u64 = 500;
+
+/// The part of a [`ChangeGroup`] that accompanies its list change.
+#[derive(Clone, Debug)]
+pub(super) struct GroupAction {
+    actor: Text,
+    op: GroupOp,
+}
+
+impl GroupAction {
+    pub fn command(&self, env: &CallEnv<'_>, edit: ListEdit) -> Command {
+        let hooks = env.ctx.config.hooks.update_params(FeedKind::Members, &edit.channel, env.ctx.steady_ms());
+        Command::Group(Box::new(GroupCommand { actor: self.actor.clone(), op: self.op.clone(), edit, hooks }))
+    }
+
+    /// Sends the hints, and ends the call once no former leader uses the previous record.
+    pub fn finish(&self, env: &mut CallEnv<'_>, channel: &ChannelKey, uids: &[Text]) -> StepResult {
+        let slot = env.slot_of(&channel.id);
+        let hint = if uids.is_empty() { Hint::ChannelUpdated } else { Hint::MembersChanged };
+        if env.slots.leads(slot) {
+            hint_channel(env.ctx, channel, &[], &hint);
+        }
+        if self.op == GroupOp::Remove {
+            hint_users(env.ctx, channel, uids, &hint);
+        }
+        let is_new = matches!(self.op, GroupOp::Create(_));
+        let response = if is_new { ApiResponse::from(channel.clone()) } else { ApiResponse::Done };
+        env.invalidate(slot, &Invalidation::FormerLeader, response)
+    }
+}
+
+/// Returns the list change of a request that must stay in order with the other changes of that list.
+pub(super) fn ordered_change(request: &ApiRequest) -> Option<ChangeList> {
+    match request {
+        ApiRequest::ChangeGroup(request) => Some(member_change(request)),
+        ApiRequest::BlockUsers(request) => Some(deny_list_change(request)),
+        _ => None,
+    }
+}
+
+/// An operation that keeps the members either adds a user who must be a member already, or removes no user.
+fn member_change(ChangeGroup { channel, op, uids, .. }: &ChangeGroup) -> ChangeList {
+    let change = match op {
+        GroupOp::Create(_) | GroupOp::Add | GroupOp::SetRole(_) => ListChange::Add(uids.clone()),
+        GroupOp::Remove | GroupOp::Update(_) | GroupOp::Disband => ListChange::Remove(uids.clone()),
+    };
+    ChangeList { channel: channel.clone(), list: ListKind::Members, change }
+}
+
+fn deny_list_change(BlockUsers { uid, uids }: &BlockUsers) -> ChangeList {
+    ChangeList { channel: channel::person_key(uid), list: ListKind::Denied, change: ListChange::Add(uids.clone()) }
+}
+
+impl Execute for BlockUsers {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
+        ChangeListCall::atomic(deny_list_change(&self), Self::BLOCKED_MAX.into(), None).start(env)
+    }
+}
+
+impl Execute for CreateGroup {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
+        let Self { owner, request_id, mut uids, patch } = self;
+        let channel = group_key(&owner, &request_id, env.ctx.config.slots);
+        uids.push(owner.clone());
+        ChangeGroup { actor: owner, channel, op: GroupOp::Create(patch), uids }.start(env)
+    }
+}
+
+impl Execute for ChangeGroup {
+    /// An invitation or a new name reaches other users like a message, so the send ban and their lists apply.
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
+        let mut pending = 0;
+        if !self.actor.is_empty() && matches!(self.op, GroupOp::Create(_) | GroupOp::Add | GroupOp::Update(_)) {
+            for uid in self.uids.iter().filter(|uid| **uid != self.actor).chain([&self.actor]) {
+                if !env.ctx.is_system_uid(uid) {
+                    env.check_contact(uid, &self.actor, *uid == self.actor);
+                    pending += 1;
+                }
+            }
+        }
+        change_after_lookups(env, self, pending)
+    }
+}
+
+fn change_after_lookups(env: &mut CallEnv<'_>, request: ChangeGroup, pending: usize) -> StepResult {
+    if pending == 0 {
+        let (change, count_max) = (member_change(&request), if request.actor.is_empty() { 0 } else { MEMBERS_MAX });
+        let action = GroupAction { actor: request.actor, op: request.op };
+        return ChangeListCall::atomic(change, count_max, Some(Box::new(action))).start(env);
+    }
+    wait::CONTACT.holding_list(ListHold::UntilDeadline).then(move |env, (_, found)| {
+        let is_reachable = accepts_messages(env, found)?;
+        match found.ban_reason() {
+            Some(reason) if found.is_ban_check => Err(Refusal::Reason(reason)),
+            _ if !found.is_ban_check && !is_reachable => Err(ErrorCode::UserNotReachable.into()),
+            _ => change_after_lookups(env, request, pending - 1),
+        }
+    })
+}
+
+/// Returns whether the recipient of a contact check accepts direct messages from its sender.
+fn accepts_messages(env: &CallEnv<'_>, found: ContactMetadata) -> Result<bool, Refusal> {
+    match found.contact() {
+        _ if found.unreadable => Err(CORRUPT),
+        _ if found.retry_later => Err(Refusal::Busy),
+        Contact::SystemAccount | Contact::Allowed => Ok(true),
+        Contact::Unlisted => Ok(!env.ctx.config.person_whitelist),
+        Contact::NotAllowed | Contact::Denied => Ok(false),
+    }
+}
+
+/// Runs `next` if `viewer` is a member of the group, or the backend.
+fn require_member(env: &mut CallEnv<'_>, viewer: Text, channel: ChannelKey, next: impl Step<()>) -> StepResult {
+    if viewer.is_empty() {
+        return next(env, ());
+    }
+    env.read(env.job_for(Action::KeepConversation, 0, channel, &viewer, ReadKind::END)).then(move |env, read| {
+        if read.is_outsider() {
+            return Err(ErrorCode::ChannelNotAccessible.into());
+        }
+        next(env, ())
+    })
+}
+
+impl Execute for ReadMembers {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
+        let Self { viewer, channel, after, limit } = self;
+        require_member(env, viewer, channel.clone(), move |env, ()| {
+            let request = ReadList { channel, list: ListKind::Members, after, limit };
+            read_page(env, request, |record, list| respond(MemberPage { record, list }))
+        })
+    }
+}
+
+impl Execute for SetUserProfile {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
+        env.propose(env.slot_of(&self.uid), Command::Profile(Box::new(self)))?.then_respond(())
+    }
+}
+
+impl Execute for ReadProfile {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
+        let Self { viewer, channel } = self;
+        if channel.kind != channel_type::PERSON {
+            return require_member(env, viewer, channel.clone(), move |env, ()| read_group_profile(env, &channel));
+        }
+        if viewer.is_empty() || viewer == channel.id || env.ctx.is_system_uid(&channel.id) {
+            return read_user_profile(env, &channel.id, true);
+        }
+        env.check_contact(&channel.id, &viewer, false);
+        wait::CONTACT.then(move |env, (_, found)| {
+            let shows_status = accepts_messages(env, found)?;
+            read_user_profile(env, &channel.id, shows_status)
+        })
+    }
+}
+
+fn read_user_profile(env: &mut CallEnv<'_>, uid: &str, is_reachable: bool) -> StepResult {
+    let slot = env.led_slot_of(uid)?;
+    env.load(table::user_profile::get(slot, uid))
+        .while_leading(slot)
+        .then(move |_, row| respond(ProfileView { profile: row.unwrap_or_default(), record: None, is_reachable }))
+}
+
+fn read_group_profile(env: &mut CallEnv<'_>, channel: &ChannelKey) -> StepResult {
+    let slot = env.led_slot_of(&channel.id)?;
+    let rows = env.load((table::group_profile::get(slot, channel), table::record::get(slot, channel)));
+    rows.while_leading(slot).then(|env, (profile, record)| {
+        let mut record = record.ok_or(ErrorCode::ChannelNotFound)?;
+        record.flags.history = record.flags.history.or(Some(env.ctx.config.access.history));
+        respond(ProfileView { profile: profile.unwrap_or_default(), record: Some(record), is_reachable: true })
+    })
+}

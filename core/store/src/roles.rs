@@ -1,0 +1,78 @@
+//! The owner and the admins of a group (docs/guide/groups.md).
+//!
+//! The roles are part of the channel's record, so a transfer of ownership is one write, and a SEND needs no other row.
+//! Every edit of the member list takes the roles from those who leave it.
+
+use crate::rows::codec::{enumeration, message};
+use alloc::vec::Vec;
+use serde::{Deserialize, Serialize};
+use wukong_base::error::ErrorCode;
+use wukong_proto::Text;
+
+/// Maximum number of admins of a group, not counting its owner.
+pub const ADMINS_MAX: usize = 20;
+
+/// The role of a group member. The numbers are those of the SDKs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Role {
+    /// May only leave.
+    Member = 0,
+    /// May do what an admin may, and also remove admins, change roles and disband the group.
+    Owner = 1,
+    /// May add and remove ordinary members, and change the group's profile and rules.
+    Admin = 2,
+}
+
+enumeration!(Role { 0 Member, 1 Owner, 2 Admin });
+
+/// The members who have a role other than [`Role::Member`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupRoles {
+    /// The owner, and then the admins in the order of their promotion.
+    pub holders: Vec<Text>,
+    /// The holders who are also on the staged member list.
+    pub staged: Vec<Text>,
+}
+
+message!(GroupRoles { 1 holders, 2 staged });
+
+impl GroupRoles {
+    /// Returns the role of `uid`, assuming that this user is a member.
+    #[must_use]
+    pub fn role_of(&self, uid: &str) -> Role {
+        match self.holders.iter().position(|holder| *holder == uid) {
+            None => Role::Member,
+            Some(0) => Role::Owner,
+            Some(_) => Role::Admin,
+        }
+    }
+
+    /// Gives `role` to a member. A previous owner becomes the oldest admin. After an error, `self` must be discarded.
+    pub(crate) fn assign(&mut self, uid: &Text, role: Role) -> Result<(), ErrorCode> {
+        if self.role_of(uid) == role {
+            return Ok(());
+        }
+        if role != Role::Owner && self.holders.first().is_none_or(|owner| owner == uid) {
+            return Err(ErrorCode::OwnerMustTransfer);
+        }
+        self.holders.retain(|holder| holder != uid);
+        match role {
+            Role::Member => {}
+            Role::Owner => self.holders.insert(0, uid.clone()),
+            Role::Admin => self.holders.push(uid.clone()),
+        }
+        if self.holders.len() > 1 + ADMINS_MAX { Err(ErrorCode::TooManyAdmins) } else { Ok(()) }
+    }
+
+    /// Follows one batch of a replacement of the member list.
+    pub(crate) fn stage(&mut self, uids: &[Text], is_first: bool, is_last: bool) {
+        if is_first {
+            self.staged.clear();
+        }
+        self.staged.extend(self.holders.iter().filter(|holder| uids.contains(holder)).cloned());
+        if is_last {
+            let staying = core::mem::take(&mut self.staged);
+            self.holders.retain(|holder| staying.contains(holder));
+        }
+    }
+}

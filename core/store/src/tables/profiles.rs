@@ -1,0 +1,75 @@
+//! The names and avatars of users and groups (http-api 6.12).
+
+use super::attributes::SetAttribute;
+use super::command::{ApplyResult, ReadRows};
+use crate::keys::{self, table};
+use crate::rows::CorruptRow;
+use crate::rows::codec::{message, row};
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use wukong_base::ids::SlotId;
+use wukong_proto::Text;
+
+/// The profile of a user or a group. A field that is not set is empty.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Profile {
+    /// The display name.
+    pub name: Text,
+    /// The URL of the picture.
+    pub avatar: Text,
+    /// Any text that the app defines.
+    pub extra: Text,
+}
+
+row!(Profile { 1 name, 2 avatar, 3 extra });
+
+/// New values for some fields of a [`Profile`]. `None` keeps the stored value.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProfilePatch {
+    /// The new [`Profile::name`].
+    pub name: Option<Text>,
+    /// The new [`Profile::avatar`].
+    pub avatar: Option<Text>,
+    /// The new [`Profile::extra`].
+    pub extra: Option<Text>,
+}
+
+message!(ProfilePatch { 1 name, 2 avatar, 3 extra });
+
+impl ProfilePatch {
+    pub(super) fn applied_to(&self, old: Profile) -> Profile {
+        let Self { name, avatar, extra } = self.clone();
+        Profile {
+            name: name.unwrap_or(old.name),
+            avatar: avatar.unwrap_or(old.avatar),
+            extra: extra.unwrap_or(old.extra),
+        }
+    }
+}
+
+/// Changes a user's profile (type 140). This is also the API request.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetUserProfile {
+    /// The user.
+    pub uid: Text,
+    /// The fields to change.
+    pub patch: ProfilePatch,
+}
+
+message!(SetUserProfile { 1 uid, 2 patch });
+
+impl SetAttribute for Box<SetUserProfile> {
+    type Table = table::user_profile::Rows;
+    const TYPE: u16 = 140;
+
+    fn key(&self, slot: SlotId) -> Bytes {
+        keys::user_profile(slot, &self.uid)
+    }
+
+    fn change(&self, _: (SlotId, u64), row: &mut Profile, _: &ReadRows) -> Result<ApplyResult, CorruptRow> {
+        *row = self.patch.applied_to(core::mem::take(row));
+        Ok(ApplyResult::done(Vec::new()))
+    }
+}

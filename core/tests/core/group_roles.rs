@@ -1,0 +1,308 @@
+//! Tests groups that users manage, profiles and blocking.
+
+use crate::feeds::{accept_all, node_with_feed, run_receiver};
+use crate::receipts::{change_members, erase, key, message, node, row_count};
+use crate::support::{Node, SECOND, config};
+use bytes::BytesMut;
+use wukong_core::api::GroupOp::{Add, Disband, Remove, SetRole, Update};
+use wukong_core::api::Role::{Admin, Member, Owner};
+use wukong_core::api::hooks::HookItem;
+use wukong_core::api::retention::RowSubject;
+use wukong_core::api::{
+    ApiRequest, ApiResponse, Authorize, BlockUsers, ChangeGroup, ChannelLocator, CreateGroup, GroupOp, GroupPatch,
+    ListChange, ProfilePatch, ReadMembers, ReadProfile, SendRequest, SetChannel, SetUserProfile,
+};
+use wukong_core::error::ErrorCode::{self, ChannelNotAccessible, MemberNotFound, OwnerMustTransfer, RoleRequired};
+use wukong_core::error::Refusal;
+use wukong_core::ids::{ChannelKey, FeedKind};
+use wukong_core::store::access::Action;
+use wukong_core::store::hooks::MemberAction;
+use wukong_core::store::keys::table;
+use wukong_core::store::lists::ChannelFlags;
+use wukong_proto::hints::{Hint, HintTopic};
+use wukong_proto::{Frame, ReasonCode, Text};
+
+/// The members of a new [`Team`], each followed by the number of the role.
+const INITIAL: &str = "ann1 bob2 cat0 dan0";
+
+fn uids(names: &str) -> Vec<Text> {
+    names.split_whitespace().map(Text::from).collect()
+}
+
+fn numbered(range: std::ops::Range<usize>) -> String {
+    Vec::from_iter(range.map(|i| format!("u{i}"))).join(" ")
+}
+
+fn refused(code: ErrorCode) -> ApiResponse {
+    ApiResponse::Refused(code.into())
+}
+
+fn create(owner: &str, request_id: &str, members: &str) -> CreateGroup {
+    CreateGroup { owner: owner.into(), request_id: request_id.into(), uids: uids(members), patch: <_>::default() }
+}
+
+struct Team {
+    n: Node,
+    key: ChannelKey,
+}
+
+impl Team {
+    /// Starts a node on which the backend's list changes need several commands.
+    fn new() -> Self {
+        let mut config = config(2);
+        config.page_sizes.command_uids = 2;
+        Self::on(Node::new(config))
+    }
+
+    fn on(mut n: Node) -> Self {
+        let mut team = Self { key: n.request(create("ann", "team", "bob cat dan")), n };
+        team.apply("ann", SetRole(Admin), "bob");
+        team.n.advance(SECOND);
+        team
+    }
+
+    fn change(&self, actor: &str, op: GroupOp, names: &str) -> ApiRequest {
+        ChangeGroup { actor: actor.into(), channel: self.key.clone(), op, uids: uids(names) }.into()
+    }
+
+    fn call(&mut self, actor: &str, op: GroupOp, names: &str) -> ApiResponse {
+        let request = self.change(actor, op, names);
+        self.n.call(request)
+    }
+
+    #[track_caller]
+    fn apply(&mut self, actor: &str, op: GroupOp, names: &str) {
+        assert_eq!(self.call(actor, op, names), ApiResponse::Done);
+    }
+
+    /// Starts the changes while the disk stalls, and returns their responses in any order.
+    fn race(&mut self, changes: [(&str, GroupOp, &str); 2]) -> Vec<ApiResponse> {
+        for (actor, op, names) in changes {
+            let (shard, request) = (self.n.shard_for_key(&self.key.id), self.change(actor, op, names));
+            assert_eq!(self.n.call_on_shard(shard, request), None);
+        }
+        self.n.hold_loads = false;
+        self.n.release_writes();
+        std::mem::take(&mut self.n.responses)
+    }
+
+    fn edit_list(&mut self, change: fn(Vec<Text>) -> ListChange, names: &[&str]) -> String {
+        change_members(&mut self.n, (self.key.id.as_str(), 2), change, names);
+        self.members()
+    }
+
+    fn members(&mut self) -> String {
+        let read = ReadMembers { viewer: Text::EMPTY, channel: self.key.clone(), after: Text::EMPTY, limit: 1_000 };
+        let page = self.n.request(read);
+        let entries = page.list.entries.iter().map(|e| format!("{}{}", e.uid, page.record.role_of(&e.uid) as u8));
+        Vec::from_iter(entries).join(" ")
+    }
+
+    fn send(&mut self, uid: &str) -> ReasonCode {
+        self.n.request(SendRequest { check: true, ..message(uid, (self.key.id.as_str(), 2)) }).reason
+    }
+}
+
+#[test]
+fn each_operation_needs_its_role() {
+    let mut t = Team::new();
+    t.apply("ann", SetRole(Admin), "dan");
+    for (actor, op, names, code) in [
+        ("eve", Add, "eve", ChannelNotAccessible),
+        ("eve", Remove, "eve", ChannelNotAccessible),
+        ("cat", Add, "eve", RoleRequired),
+        ("cat", Remove, "cat bob", RoleRequired),
+        ("cat", Update(GroupPatch::default()), "", RoleRequired),
+        ("bob", Remove, "ann", RoleRequired),
+        ("bob", Remove, "cat dan", RoleRequired),
+        ("bob", SetRole(Owner), "bob", RoleRequired),
+        ("bob", Disband, "", RoleRequired),
+        ("bob", Remove, "cat eve", MemberNotFound),
+        ("ann", SetRole(Owner), "eve", MemberNotFound),
+        ("ann", Remove, "ann", OwnerMustTransfer),
+        ("ann", Remove, "ann cat", OwnerMustTransfer),
+        ("", SetRole(Member), "ann", OwnerMustTransfer),
+    ] {
+        assert_eq!(t.call(actor, op.clone(), names), refused(code), "{actor}: {op:?} {names}");
+    }
+    assert_eq!(t.members(), "ann1 bob2 cat0 dan2");
+    t.apply("dan", Remove, "dan");
+    t.apply("bob", Add, "dan");
+    t.apply("ann", SetRole(Owner), "cat");
+    t.n = t.n.crash_and_restart();
+    assert_eq!(t.members(), "ann2 bob2 cat1 dan0");
+    t.apply("cat", Disband, "");
+    assert_eq!(t.call("cat", Add, "eve"), refused(ErrorCode::ChannelDisbanded));
+    assert_eq!(t.send("cat"), ReasonCode::DISBAND);
+    t.apply("cat", Remove, "cat");
+}
+
+#[test]
+fn role_is_checked_in_log_order() {
+    let mut t = Team::new();
+    for changes in [
+        [("ann", SetRole(Member), "bob"), ("bob", Remove, "dan")],
+        [("ann", SetRole(Owner), "cat"), ("ann", SetRole(Owner), "dan")],
+    ] {
+        t.n.hold_writes = true;
+        assert!(t.race(changes).contains(&refused(RoleRequired)));
+    }
+    assert_eq!(t.members(), "ann2 bob0 cat1 dan0");
+}
+
+#[test]
+fn slow_addition_precedes_later_removal() {
+    let mut t = Team::new();
+    t.n.hold_loads = true;
+    assert_eq!(t.race([("bob", Add, "eve"), ("ann", Remove, "eve")]), [ApiResponse::Done, ApiResponse::Done]);
+    assert_eq!(t.members(), INITIAL);
+}
+
+#[test]
+fn removed_owner_is_followed_by_oldest_admin_or_member() {
+    let mut t = Team::new();
+    t.apply("ann", Add, "abe zoe");
+    t.apply("ann", SetRole(Admin), "zoe");
+    assert_eq!(t.edit_list(ListChange::Remove, &["ann"]), "abe0 bob1 cat0 dan0 zoe2");
+    assert_eq!(t.edit_list(ListChange::Remove, &["bob", "cat", "zoe"]), "abe0 dan1");
+    assert_eq!(t.edit_list(ListChange::Remove, &["abe", "dan"]), "");
+    assert_eq!(t.edit_list(ListChange::Add, &["dan"]), "dan0");
+}
+
+#[test]
+fn successor_who_has_just_left_is_replaced() {
+    let mut t = Team::new();
+    t.apply("bob", Remove, "bob");
+    t.n.hold_writes = true;
+    assert_eq!(t.race([("cat", Remove, "cat"), ("", Remove, "ann")]), [ApiResponse::Done, ApiResponse::Done]);
+    assert_eq!(t.members(), "dan1");
+}
+
+#[test]
+fn replaced_list_keeps_only_the_roles_of_those_who_stay() {
+    let mut t = Team::new();
+    assert_eq!(t.edit_list(ListChange::Set, &["abe", "ann", "bob"]), "abe0 ann1 bob2");
+    assert_eq!(t.edit_list(ListChange::Set, &["bob", "cat", "dan"]), "bob1 cat0 dan0");
+    assert_eq!(t.edit_list(ListChange::Set, &["ann", "cat"]), "ann0 cat0");
+    assert_eq!(t.call("ann", Remove, "ann"), refused(RoleRequired));
+    t.apply("", SetRole(Owner), "cat");
+    t.apply("ann", Remove, "ann");
+}
+
+#[test]
+fn only_admins_send_to_an_announcement_group() {
+    let mut t = Team::new();
+    assert_eq!(t.send("cat"), ReasonCode::SUCCESS);
+    t.apply("bob", Update(GroupPatch { is_announcement: Some(true), ..GroupPatch::default() }), "");
+    t.n.request(SetChannel { channel: t.key.clone(), flags: ChannelFlags::default() });
+    assert_eq!(["bob", "cat"].map(|uid| t.send(uid)), [ReasonCode::SUCCESS, ReasonCode::NOT_ALLOW_SEND]);
+    t.apply("ann", SetRole(Member), "bob");
+    assert_eq!(["ann", "bob"].map(|uid| t.send(uid)), [ReasonCode::SUCCESS, ReasonCode::NOT_ALLOW_SEND]);
+}
+
+#[test]
+fn outsider_reads_nothing_and_joins_without_history() {
+    let mut t = Team::new();
+    t.send("ann");
+    let members = ReadMembers { viewer: "eve".into(), channel: t.key.clone(), after: Text::EMPTY, limit: 1 };
+    assert_eq!(t.n.call(members), refused(ChannelNotAccessible));
+    assert_eq!(t.n.call(ReadProfile { viewer: "eve".into(), channel: t.key.clone() }), refused(ChannelNotAccessible));
+    t.apply("bob", Add, "eve");
+    let locator = ChannelLocator { login_uid: "eve".into(), channel_id: t.key.id.clone(), channel_type: 2 };
+    assert_eq!(t.n.request(Authorize { locator, action: Action::Read }).0, 1);
+}
+
+#[test]
+fn repeated_creation_changes_nothing_and_uses_no_quota() {
+    let mut t = Team::new();
+    for i in 1..20 {
+        assert_eq!(t.n.request(create("ann", "team", "eve")), t.key);
+        assert_ne!(t.n.request(create("ann", &i.to_string(), "")), t.key);
+    }
+    assert_eq!(t.n.call(create("ann", "more", "")), refused(ErrorCode::TooManyGroups));
+    assert_ne!(t.n.request(create("bob", "team", "")), t.key);
+    assert_eq!(t.members(), INITIAL);
+    t.n.now.wall.0 += 86_400_000;
+    t.n.request(create("ann", "more", ""));
+}
+
+#[test]
+fn request_beyond_a_limit_changes_nothing() {
+    let mut t = Team::new();
+    (0..4).for_each(|i| t.apply("ann", Add, &numbered(100 * i..100 * i + 100)));
+    assert_eq!(t.call("ann", Add, &numbered(500..597)), refused(ErrorCode::GroupFull));
+    t.apply("ann", Add, &numbered(400..496));
+    t.apply("", Add, "eve");
+    (0..19).for_each(|i| t.apply("ann", SetRole(Admin), &format!("u{i}")));
+    assert_eq!(t.call("ann", SetRole(Admin), "eve"), refused(ErrorCode::TooManyAdmins));
+    let block = |i: usize| BlockUsers { uid: "ann".into(), uids: uids(&numbered(100 * i..100 * i + 100)) };
+    (0..10).chain([0]).for_each(|i| t.n.request(block(i)));
+    assert_eq!(t.n.call(block(10)), refused(ErrorCode::TooManyBlocked));
+}
+
+#[test]
+fn blocks_and_bans_prevent_invitations() {
+    let mut t = Team::new();
+    t.n.request(BlockUsers { uid: "eve".into(), uids: uids("bob") });
+    assert_eq!(t.call("bob", Add, "eve fay"), refused(ErrorCode::UserNotReachable));
+    assert_eq!(t.n.call(create("bob", "own", "eve")), refused(ErrorCode::UserNotReachable));
+    let views = ["ann", "bob"].map(|uid| t.n.request(ReadProfile { viewer: uid.into(), channel: key(("eve", 1)) }));
+    assert_eq!(views.map(|view| view.is_reachable), [true, false]);
+    t.n.request(SetChannel { channel: key(("bob", 1)), flags: ChannelFlags { send_ban: true, ..<_>::default() } });
+    assert_eq!(t.call("bob", Add, "fay"), ApiResponse::Refused(Refusal::Reason(ReasonCode::SEND_BAN)));
+    t.n.request(SetChannel { channel: t.key.clone(), flags: ChannelFlags { ban: true, ..<_>::default() } });
+    assert_eq!(t.call("ann", Add, "fay"), ApiResponse::Refused(Refusal::Reason(ReasonCode::BAN)));
+    assert_eq!(t.members(), INITIAL);
+}
+
+#[test]
+fn profile_is_merged_durable_and_erased() {
+    let mut n = node();
+    let set = |name: Option<&str>, avatar: Option<&str>| {
+        let patch = ProfilePatch { name: name.map(Text::from), avatar: avatar.map(Text::from), extra: None };
+        SetUserProfile { uid: "ann".into(), patch }
+    };
+    n.request(set(Some("Ann"), Some("old")));
+    n.request(set(None, Some("")));
+    assert!(matches!(n.call(set(Some("x".repeat(129).as_str()), None)), ApiResponse::Refused(Refusal::Invalid(_))));
+    let mut n = n.crash_and_restart();
+    let profile = n.request(ReadProfile { viewer: "bob".into(), channel: key(("ann", 1)) }).profile;
+    assert_eq!((profile.name.as_str(), profile.avatar.as_str()), ("Ann", ""));
+    erase(&mut n, &RowSubject::User("ann".into()));
+    n.advance(SECOND);
+    assert_eq!(row_count(&n, table::USER_PROFILE), 0);
+}
+
+#[test]
+fn hints_reach_members_and_the_removed_user() {
+    let (mut t, mut opt_in) = (Team::new(), BytesMut::new());
+    wukong_proto::encode(&Frame::Event(HintTopic::Groups.enable_event(true)), 5, &mut opt_in).unwrap();
+    for (conn, uid) in [(1, "cat"), (2, "dan"), (3, "eve")] {
+        t.n.log_in(0, conn, uid);
+        t.n.send_bytes(conn, &opt_in);
+    }
+    t.apply("bob", Remove, "dan");
+    t.apply("bob", Update(GroupPatch::default()), "");
+    t.n.advance(SECOND);
+    for (conn, count) in [(1, 2), (2, 1), (3, 0)] {
+        let parse = |frame| if let Frame::Event(event) = frame { Hint::parse(&event) } else { None };
+        let hints = Vec::from_iter(t.n.take_frames(conn).into_iter().filter_map(parse).map(|(.., hint)| hint));
+        assert_eq!(hints, [Hint::MembersChanged, Hint::ChannelUpdated][..count]);
+    }
+}
+
+#[test]
+fn webhook_reports_each_effective_change_despite_a_crash() {
+    let mut t = Team::on(node_with_feed(FeedKind::Members));
+    t.n = t.n.crash_and_restart();
+    let mut items = run_receiver(&mut t.n, 3, accept_all);
+    (0..2).for_each(|_| t.apply("bob", Add, "cat eve"));
+    items.extend(run_receiver(&mut t.n, 3, accept_all));
+    let events = Vec::from_iter(items.into_iter().map(|item| match item {
+        HookItem::Members(change) => (change.action, change.uids),
+        other => panic!("unexpected item: {other:?}"),
+    }));
+    let expected =
+        [(MemberAction::Created, "ann bob cat dan"), (MemberAction::MadeAdmin, "bob"), (MemberAction::Added, "eve")];
+    assert_eq!(events, expected.map(|(action, names)| (action, uids(names))));
+}
