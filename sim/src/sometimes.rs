@@ -514,6 +514,7 @@ const REQUIRED: &[&str] = &[
     "removed chat member refused",
     "update by blocked author rejected",
     "conversation settings synced",
+    "group has a new owner",
     "sync removed a conversation",
     "device kept an omitted conversation",
     "read limited by history floor",

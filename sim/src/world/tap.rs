@@ -254,6 +254,7 @@ impl<M: SimStateMachine> World<M> {
             self.check_corruption_avoided(&response);
         }
         if self.try_take_chat_response(call, &response)
+            || self.try_take_role_response(call, &response)
             || self.try_take_device_sync_response(call, &response)
             || self.try_take_jwt_response(call, &response)
             || self.try_take_change_response(call, &response)

@@ -88,6 +88,8 @@ pub struct FinalCache {
 pub struct ChatHistory {
     /// All attempts of API calls, in the order in which they started.
     pub calls: Vec<ChatCall>,
+    /// The calls about the group with roles and its users, which are not in `calls`.
+    pub role_calls: Vec<ChatCall>,
     /// The SUB, SUBACK, EVENT and decrypted RECV frames of both directions, with the time at which each was written.
     pub frames: Vec<(u64, ConnIx, Frame)>,
     /// The RECV and EVENT frames of the [`JOINERS`], which are not in `frames`.

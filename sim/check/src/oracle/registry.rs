@@ -167,6 +167,7 @@ pub const ALL: &[Oracle] = &[
     safety("receipts", chat::receipts::check, 50),
     safety("subscriptions", chat::subscriptions::check, 50),
     safety("conversation_settings", chat::conversation_settings::check, 20),
+    safety("group_owner", chat::group_owner::check, 30),
     safety("hints", chat::hints::check, 100),
     safety("device_sync", device_sync::check, 100),
     liveness("device_sync_repeats", device_sync::check_repeats, 10, 5),

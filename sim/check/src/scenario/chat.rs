@@ -26,6 +26,8 @@ lines! {
         files: bool = false,
         /// Whether the workload also has a group that hides earlier messages from new members.
         floors: bool = false,
+        /// Whether the workload also has a group whose members manage it.
+        roles: bool = false,
     }
 }
 

@@ -15,6 +15,7 @@ mod hooks;
 mod reactions;
 mod redaction;
 mod requests;
+mod roles;
 
 use super::{Event, Phase, World};
 use crate::state_machine::SimStateMachine;
@@ -87,6 +88,7 @@ pub struct ChatWorkload {
     rng: Rng,
     reaction_rng: Rng,
     uploads: Uploads,
+    role_rng: Rng,
     /// The number of slots.
     slots: u16,
     channels: Vec<ChatChannel>,
@@ -117,6 +119,7 @@ impl ChatWorkload {
             rng,
             reaction_rng: Rng::fork(seed, "chat reactions", 0),
             uploads: Uploads::new(seed),
+            role_rng: Rng::fork(seed, "group roles", 0),
             slots,
             channels,
             devices,
@@ -203,6 +206,7 @@ impl<M: SimStateMachine> World<M> {
         if is_active && !self.is_workload_paused() {
             self.chat.run_settings_action();
             self.run_random_chat_action();
+            self.run_role_action();
             self.chat.run_floors_action(self.scenario.run.recovery);
         }
         for (index, attempt) in std::mem::take(&mut self.chat.attempts) {

@@ -8,6 +8,7 @@ pub mod conversation_settings;
 pub mod edits;
 pub mod files;
 pub mod floors;
+pub mod group_owner;
 pub mod hints;
 pub mod reactions;
 pub mod recalls;

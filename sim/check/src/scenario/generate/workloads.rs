@@ -149,7 +149,7 @@ pub(super) fn registers(g: &mut Generator) {
 /// Adds about 400 actions of the chat workload.
 pub(super) fn chat(g: &mut Generator) {
     let (think, room_type) = (Nanos((g.length() / 400).max(40) * MS), g.pick(&g.s.unused_open_types()));
-    g.s.chat = Chat { think, room_type, floors: g.rng.chance(750), ..Chat::default() };
+    g.s.chat = Chat { think, room_type, floors: g.rng.chance(750), roles: true, ..Chat::default() };
     g.s.node.history_joined = g.rng.chance(750) && g.s.chat.floors && g.s.groups.is_empty();
     g.s.chat.files = true;
 }

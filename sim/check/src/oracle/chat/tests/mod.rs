@@ -2,6 +2,7 @@
 
 mod attachments;
 mod history_floors;
+mod owners;
 mod settings;
 
 use super::*;
