@@ -59,6 +59,7 @@ RUN_FEATURES = profiles,groups,blocking,online
 RUN_REACTIONS = 👍,❤️,😂,😮,😢,🎉
 RUN_ENV = $(if $(WK_READRECEIPTS)$(RUN_CONFIG),,WK_READRECEIPTS=true) \
   $(if $(WK_CLIENTAPI_FEATURES)$(RUN_CONFIG),,WK_CLIENTAPI_FEATURES=$(RUN_FEATURES)) \
+  $(if $(WK_NOTIFICATIONS_WEBPUSHCONTACT)$(RUN_CONFIG),,WK_NOTIFICATIONS_WEBPUSHCONTACT=mailto:admin@example.com) \
   $(if $(WK_CLIENTAPI_REACTIONS)$(RUN_CONFIG),,WK_CLIENTAPI_REACTIONS=$(RUN_REACTIONS))
 
 run: server ## build a development server and run it: make run ARGS="--data-dir DIR"
@@ -126,7 +127,7 @@ deny: ## check the licenses, bans, sources and advisories of third-party crates
 test: $(if $(ARGS),setup,server) ## run the tests that need no other software: make test ARGS="-p wukong-core --lib"
 	@scripts/test.sh $(ARGS)
 
-SMOKE_TESTS := sdk::wukongimjssdk_1_3_5:: sdk::editing:: plugins:: strace:: openssl:: terminal::
+SMOKE_TESTS := sdk::wukongimjssdk_1_3_5:: sdk::editing:: sdk::web_push::web_push_testing plugins:: strace:: openssl:: terminal::
 # A browser is CPU-bound. With several per CPU, rendering one page can exceed a test's timeout.
 BROWSER_TESTS = $(CARGO_TEST) --test external -- --ignored --test-threads $$(nproc) browser::
 

@@ -139,6 +139,7 @@ external)
     "$root/scripts/debian.sh" nginx usr/sbin/nginx >/dev/null
     "$root/scripts/debian.sh" libnginx-mod-stream usr/lib/nginx/modules/ngx_stream_module.so >/dev/null
     "$root/scripts/conda.sh" caddy caddy >/dev/null
+    "$root/scripts/conda.sh" ntfy=2.21.0 ntfy >/dev/null
     for program in helm kubectl etcd kube-apiserver; do "$root/scripts/kubernetes.sh" "$program" >/dev/null; done
     ;;
 esac

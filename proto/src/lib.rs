@@ -27,6 +27,7 @@ pub mod frame;
 pub mod hello;
 pub mod hints;
 pub mod jsonrpc;
+pub mod mentions;
 pub mod peer;
 pub mod text;
 

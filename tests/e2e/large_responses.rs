@@ -15,7 +15,7 @@ const MIB: usize = 1 << 20;
 const CLIENTS: usize = 8;
 
 /// Returns a field of the server's `/proc/PID/status` in MiB: `VmRSS:` for current memory use, `VmHWM:` for the peak.
-fn memory_mib(server: &Server, field: &str) -> usize {
+pub fn memory_mib(server: &Server, field: &str) -> usize {
     let status = std::fs::read_to_string(format!("/proc/{}/status", server.pid())).expect("the server is not running");
     let line = status.lines().find_map(|line| line.strip_prefix(field)).expect("missing field in /proc/PID/status");
     line.trim().trim_end_matches(" kB").trim().parse::<usize>().expect("expected a number") / 1024

@@ -135,6 +135,7 @@ fn post_example(api: &Api, path: &str, operation: &Value) -> HttpResponse {
 #[test]
 fn server_matches_openapi_spec() {
     let options = Options::default().with_fake_bucket().arg("--search").arg("--read-receipts");
+    let options = options.arg("--gorush-url=http://127.0.0.1:1/api/push");
     let server = Server::start(options.env("WK_BENCH_APIENABLE", "true"));
     let api = server.api();
     let spec = dereferenced_spec(&api);

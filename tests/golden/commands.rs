@@ -20,6 +20,7 @@ use wukong_api::tables::hooks::{HookChange, HookCommand, StreamHookParams};
 use wukong_api::tables::levels::LevelCommand;
 use wukong_api::tables::lists::{ListCommand, ListEdit, ListOp};
 use wukong_api::tables::logouts::{Logout, RecordLogout};
+use wukong_api::tables::notifications::{QueueCommand, TargetCommand};
 use wukong_api::tables::reactions::SetReaction;
 use wukong_api::tables::receipts::{AdvanceReceipt, ReceiptRow};
 use wukong_api::tables::retention::{RetentionCommand, SweepRows};
@@ -77,6 +78,12 @@ fn command(s: &Sampler<'_>) -> Command {
         Group { 0: Box::new(build!(s, GroupCommand {
             actor, op, edit: list_edit(s), hooks: build!(s, UpdateHookParams { receivers, now_ms }),
         })) },
+        Targets { 0: variants!(s, TargetCommand {
+            Add { uid, registration }, Remove { user, device_id, id }, Claim { id, user, expires_ms, expired },
+        }) },
+        Notifications { 0: variants!(s, QueueCommand {
+            Add { conversations, due_ms }, Finish { attempt, next_ms, retry_ms },
+        }) },
     }}
 }
 

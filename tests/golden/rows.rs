@@ -26,7 +26,8 @@ use wukong_api::tables::config_entry::ConfigEntry;
 use wukong_api::tables::conversation_settings::ConversationSettingsRow;
 use wukong_api::tables::files::{FileRow, UploadQuota};
 use wukong_api::tables::groups::GroupQuota;
-use wukong_api::tables::logouts::{Logout, Logouts};
+use wukong_api::tables::logouts::{Logout, Logouts, hash};
+use wukong_api::tables::notifications::{DueNotification, NotificationState, TargetUsers, UserTargets};
 use wukong_api::tables::profiles::Profile;
 use wukong_api::tables::reactions::{Reaction, ReactionCounts};
 use wukong_api::tables::receipts::{CountRange, ReadCounts, ReceiptRow};
@@ -215,6 +216,11 @@ fn add_meta_rows(suite: &mut Suite) {
         "setting-version": keys::setting_version(SLOT, "group") => build!(s, Counter { value });
         "setting": keys::setting(SLOT, "group", b"key") => SettingRow(s.value());
         "message-update": keys::message_update(SLOT, 6, 7) => s.value::<UpdateRow>();
+        "user-targets": keys::user_targets(SLOT, hash("u"))
+            => build!(s, UserTargets { uid: "u".into(), registrations });
+        "target-users": keys::target_users(SLOT, [6; 16]) => s.value::<TargetUsers>();
+        "notification-state": keys::notification_state(SLOT, "u", &channel()) => s.value::<NotificationState>();
+        "notification-queue": s.value::<DueNotification>().key(SLOT) => s.value::<DueNotification>();
         "deleted-sender": keys::deleted_sender(SLOT, 6, "u") => build!(s, Counter { value });
         "updated-to": keys::updated_to(SLOT, 6) => build!(s, Counter { value });
         "recent-deletions": keys::recent_deletions(SLOT, 6) => s.value::<RecentDeletions>();

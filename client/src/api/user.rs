@@ -7,6 +7,9 @@ use wukong_types::conversations::{
 };
 use wukong_types::input::{Base64, List, MessageIdParam};
 use wukong_types::messages;
+use wukong_types::notifications::{
+    Mention, MentionsResponse, NotificationConfig, RegisterDeviceRequest, UnregisterDeviceRequest,
+};
 use wukong_types::reactions::{ReactRequest, ReactionsRequest, ReactionsResponse};
 use wukong_types::search::SearchFilter;
 use wukong_types::updates::{MessageTarget, MessageUpdatesRequest, UpdateMessageRequest, UpdateMessageResponse};
@@ -97,6 +100,27 @@ impl UserApi {
     pub async fn conversation_settings(&self, cursor: &str) -> Result<ConversationSettingsResponse, ApiError> {
         let body = SyncConversationSettingsRequest { cursor: cursor.into(), ..Default::default() };
         self.0.post_json("/conversations/settings/sync", &body).await
+    }
+
+    /// Returns the platforms on which the server sends push notifications.
+    pub async fn notification_config(&self) -> Result<NotificationConfig, ApiError> {
+        self.0.post_json("/notifications/config", &serde_json::Map::new()).await
+    }
+
+    /// Registers a device for push notifications. Call it after each login, and leave `uid` empty.
+    pub async fn register_device(&self, device: &RegisterDeviceRequest) -> Result<(), ApiError> {
+        self.0.post_expect_ok("/notifications/register", device).await
+    }
+
+    /// Stops the push notifications of a device.
+    pub async fn unregister_device(&self, device_id: &str) -> Result<(), ApiError> {
+        let body = UnregisterDeviceRequest { uid: TOKEN_OWNER.into(), device_id: device_id.into() };
+        self.0.post_expect_ok("/notifications/unregister", &body).await
+    }
+
+    /// Returns the conversations whose newest mention of the user is unread.
+    pub async fn mentions(&self) -> Result<Vec<Mention>, ApiError> {
+        Ok(self.0.post_json::<MentionsResponse>("/conversations/mentions", &serde_json::Map::new()).await?.mentions)
     }
 
     /// Marks the messages up to `seq` as read. The read position never moves back.

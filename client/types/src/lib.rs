@@ -15,6 +15,7 @@ pub mod groups;
 pub mod hooks;
 pub mod input;
 pub mod messages;
+pub mod notifications;
 pub mod reactions;
 pub mod search;
 pub mod updates;

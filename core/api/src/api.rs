@@ -35,6 +35,7 @@ mod files;
 mod groups;
 pub mod hooks;
 mod messages;
+pub mod notifications;
 mod reactions;
 mod receipts;
 pub mod retention;
@@ -71,6 +72,10 @@ use alloc::vec::Vec;
 use auth::{Authenticate, RenewSession};
 use hooks::{
     DropDeadLetter, ListChannels, ListDeadLetters, ReadDeadLetter, ReadHookState, ReplayChannel, RetryDeadLetter,
+};
+use notifications::{
+    FinishNotification, ListDueNotifications, ListMentions, PrepareNotification, QueueNotifications,
+    ReadNotifiedMembers, RegisterTarget, UnregisterTarget,
 };
 use retention::{
     Deletion, EraseRows, FindUserLists, ReadAppliedIndex, ReadClock, ReadLocalStatus, ReadLogStates, ReadRules,
@@ -171,6 +176,14 @@ macro_rules! with_api_requests {
             ChangeGroup(Box<ChangeGroup>),
             ReadMembers(Box<ReadMembers>),
             BlockUsers(Box<BlockUsers>),
+            RegisterTarget(Box<RegisterTarget>),
+            UnregisterTarget(Box<UnregisterTarget>),
+            ListMentions(Box<ListMentions>),
+            ReadNotifiedMembers(Box<ReadNotifiedMembers>),
+            QueueNotifications(Box<QueueNotifications>),
+            ListDueNotifications(Box<ListDueNotifications>),
+            PrepareNotification(Box<PrepareNotification>),
+            FinishNotification(Box<FinishNotification>),
         }
     };
 }
@@ -323,6 +336,9 @@ define_responses! {
     Profile(Box<ProfileView>),
     Group(Box<ChannelKey>),
     Members(Box<MemberPage>),
+    NotifiedMembers(Box<notifications::NotifiedMembers>),
+    DueNotifications(Vec<notifications::DueNotification>),
+    PreparedNotification(Box<notifications::PreparedNotification>),
 }
 
 fn page_size(page: &MessagePage) -> usize {

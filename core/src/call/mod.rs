@@ -32,6 +32,7 @@ mod list_order;
 mod list_reads;
 mod lists;
 mod messages;
+mod notifications;
 mod page_orders;
 mod placeholders;
 mod reactions;

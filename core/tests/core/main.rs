@@ -31,6 +31,7 @@ mod logins;
 mod many_conversations;
 mod new_channels;
 mod noisy_neighbor;
+mod notifications;
 mod pools;
 mod receipts;
 mod resend_hashes;

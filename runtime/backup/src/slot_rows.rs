@@ -86,7 +86,7 @@ pub fn scan_slot(
 fn is_search_index_row(row: &Row) -> bool {
     // The key starts with the slot (2 bytes), the table (1 byte) and the id of the hook receiver (2 bytes).
     let [_, _, table::HOOK_TASK | table::FEED_CURSOR, high, low, ..] = row.key[..] else { return false };
-    (Receiver::SEARCH..Receiver::FIRST_PLUGIN).contains(&Receiver(u16::from_be_bytes([high, low])))
+    Receiver(u16::from_be_bytes([high, low])).is_search()
 }
 
 /// Visits these rows of each channel: the head row (the summary of the log), the dirty flag (set if the head row may be

@@ -54,6 +54,8 @@ pub enum ConfigSource {
     DataSource,
     /// The built-in search: the feeds that send messages to the search indexes.
     Search,
+    /// The feed of push notifications.
+    Notifications,
 }
 
 /// The display name of a receiver, and the [`HookCaller`] that calls the receiver.
@@ -69,7 +71,7 @@ pub struct Hub {
     /// The runtime of the `hooks` thread.
     runtime: Handle,
     /// The runtime of the low-priority `webhooks` thread.
-    webhook_runtime: Handle,
+    pub(crate) webhook_runtime: Handle,
     stop: watch::Sender<bool>,
     log: Arc<ReceiverLog>,
     history: CallHistory,
@@ -191,7 +193,7 @@ impl Hub {
 
 impl HookSink for Hub {
     fn call(self: Arc<Self>, shard: ShardId, id: HookId, call: Box<HookCall>) {
-        let is_webhook = matches!(call.to, Receiver::WEBHOOK | Receiver::AGENT_WEBHOOK);
+        let is_webhook = matches!(call.to, Receiver::WEBHOOK | Receiver::AGENT_WEBHOOK | Receiver::NOTIFICATIONS);
         let runtime = if is_webhook { &self.webhook_runtime } else { &self.runtime };
         runtime.spawn(self.clone().execute(shard, id, call));
     }
@@ -249,6 +251,7 @@ pub fn default_name(receiver: Receiver) -> String {
         Receiver::BEFORE_SEND => "beforeSend".to_owned(),
         Receiver::TOKEN_CHECK => "tokenCheck".to_owned(),
         Receiver::SEARCH => "search".to_owned(),
+        Receiver::NOTIFICATIONS => "notifications".to_owned(),
         Receiver(number) => format!("receiver {number}"),
     }
 }

@@ -10,6 +10,7 @@ mod hub;
 mod limits;
 mod log;
 pub mod message;
+pub mod notifications;
 pub mod plugins;
 pub mod webhook;
 

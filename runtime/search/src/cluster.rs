@@ -28,7 +28,7 @@ use wukong_net::cluster::Cluster;
 use wukong_net::rpc::{Base64Bytes, Rpc, RpcClass};
 use wukong_util::sync::lock;
 
-const _: () = assert!(Receiver::SEARCH.0 as usize + BOOTSTRAP_NODES_MAX <= Receiver::FIRST_PLUGIN.0 as usize);
+const _: () = assert!(Receiver::SEARCH.0 as usize + BOOTSTRAP_NODES_MAX <= Receiver::NOTIFICATIONS.0 as usize);
 
 /// Node RPCs between the search indexes of a cluster.
 #[derive(Debug, Serialize, Deserialize)]

@@ -93,6 +93,7 @@ impl Settings {
             http_threads: self.http_threads.unwrap_or(sizing.http_threads),
             peer_threads: self.peer_threads.unwrap_or(sizing.peer_threads),
             webhooks: self.webhooks(node_id, shards),
+            notifications: self.notifications(),
             tcp: self.tcp_addr,
             websocket: self.ws_addr,
             http: self.http_addr.unwrap_or((http_ip, HTTP_PORT).into()),

@@ -50,6 +50,13 @@ pub const LISTEN: Format<SocketAddr> = Format("HOST:PORT", parse_address);
 pub const LISTEN_WSS: Format<SocketAddr> = Format("HOST:PORT", |text| parse_address(text.trim_start_matches("wss://")));
 pub const API_URL: Format<String> = Format("URL", parse_api_url);
 pub const HTTP_URL: Format<Address> = Format("URL", |text| Ok(Address::http(text)?));
+pub const CONTACT_URL: Format<String> = Format("URL", |text| {
+    ensure!(
+        text.starts_with("mailto:") || text.starts_with("https://"),
+        "expected a URL like mailto:admin@example.com"
+    );
+    Ok(text.to_owned())
+});
 pub const GRPC_ADDR: Format<Address> = Format("HOST:PORT", |text| Ok(Address::grpc(text)?));
 pub const OTLP_URL: Format<Address> = Format("URL", |text| {
     Address::http(text).ok().context("expected an OTLP/HTTP URL, such as http://collector:4318/v1/traces")

@@ -31,6 +31,7 @@ use wukong_api::ids::FeedKind;
 use wukong_api::ids::channel::MANAGER_UID;
 use wukong_api::limits;
 use wukong_core::conn::limits::AUTH_TIMEOUT;
+use wukong_hooks::notifications::WebPushHost;
 use wukong_hooks::webhook::limits::BATCH_SIZE_MAX;
 use wukong_hooks::webhook::{Address, Secret};
 use wukong_http::api::client::ClientFeature;
@@ -223,8 +224,8 @@ settings! {
         /// Revision number of the settings that all nodes must share, such as tokenAuthOn. The cluster stores these
         /// settings. To change them, restart one node at a time with the new values and a higher revision.
         settings_revision: u64 = "cluster.settingsRevision", Format("N", parse::<u64>), default(0);
-        /// Hooks that this settings revision removes: a webhook event, agent.webhook, beforeSend, tokenCheck or
-        /// datasource. A node that lacks one of the cluster's hooks starts only if the hook is listed here.
+        /// Hooks that this settings revision removes: a webhook event, agent.webhook, beforeSend, tokenCheck,
+        /// datasource or notifications. A node that lacks one of the cluster's hooks starts only if it is listed here.
         removed_hooks: Vec<String> = "cluster.removedHooks", text("NAME"), example("msg.offline");
         /// Highest feature level that this node supports. With the level of an older version, new data stays usable by
         /// that version, and `wukongim cluster upgrade` goes no further. Also applies to a standalone node.
@@ -494,6 +495,23 @@ settings! {
             example("http://127.0.0.1:8080/datasource");
         /// Interval between fetches of the system accounts.
         datasource_interval: Duration = "datasource.interval", TIME, default("1m");
+    }
+
+    "Push notifications (docs/guide/notifications.md)" {
+        /// Enables Web Push. Push services use this mailto: or https: URL to contact you.
+        web_push_contact: Option<String> = "notifications.webPushContact", CONTACT_URL,
+            example("mailto:admin@example.com");
+        /// Web Push services that devices may use. A host name must resolve to a public address. An origin, such as
+        /// `http://ntfy:8080`, may be internal, and lets every user send requests to any path there.
+        web_push_hosts: Vec<WebPushHost> = "notifications.webPushHosts", Format("HOST", parse::<WebPushHost>),
+            default("fcm.googleapis.com,*.push.services.mozilla.com,*.push.apple.com,*.notify.windows.com");
+        /// Enables APNs, FCM and Huawei through the gorush server at this URL.
+        gorush_url: Option<Address> = "notifications.gorushUrl", HTTP_URL, secret_url(),
+            example("http://127.0.0.1:8088/api/push");
+        /// Bundle ID of your iOS app, which APNs requires.
+        gorush_ios_topic: Option<String> = "notifications.iosTopic", text("ID"), example("com.example.chat");
+        /// Time in which reading a message on any device prevents its notification.
+        notification_delay: Duration = "notifications.delay", TIME, default("5s");
     }
 
     "Plugins (docs/guide/plugins.md)" {

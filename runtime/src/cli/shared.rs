@@ -78,6 +78,7 @@ impl Settings {
             ("beforeSend", self.before_send_http_addr.is_some() || self.before_send_grpc_addr.is_some()),
             ("tokenCheck", self.checks_tokens()),
             ("datasource", self.datasource_addr.is_some()),
+            ("notifications", self.notifications().is_enabled()),
         ];
         events.into_iter().chain(receivers).map(|(name, is_set)| {
             let state = match is_set {
@@ -99,7 +100,7 @@ mod tests {
     const INDIRECT: &str = "managerToken loginJwt.secret loginJwt.publicKey loginJwt.jwksUrl cluster.removedHooks \
         webhook.httpAddr webhook.grpcAddr webhook.focusEvents webhook.streamEvent \
         agent.webhook.httpAddr beforeSend.httpAddr beforeSend.grpcAddr tokenCheck.httpAddr tokenCheck.grpcAddr \
-        datasource.addr";
+        datasource.addr notifications.webPushContact notifications.gorushUrl";
 
     /// The settings that may differ between nodes, grouped by the reason.
     const PER_NODE: [&str; 7] = [
@@ -128,7 +129,7 @@ mod tests {
         "peerChannelId webhook.secret webhook.caFile webhook.msgNotifyEventPushInterval \
          webhook.msgNotifyEventCountPerPush webhook.timeout webhook.maxBackoff webhook.onlineDevices eventPoolSize \
          channel.subscriberCompressOfCount beforeSend.v3Format beforeSend.timeout tokenCheck.timeout \
-         datasource.interval plugin.timeout",
+         datasource.interval plugin.timeout notifications.webPushHosts notifications.iosTopic notifications.delay",
         // Diagnostics.
         "log log.format logger.level timeline.size history.interval trace.follow trace.sample trace.endpoint \
          trace.serviceName record",

@@ -4,6 +4,7 @@
 use super::settings::Settings;
 use wukong_api::config::{ChannelTypes, FeedConfig, Interceptor};
 use wukong_api::ids::{FeedKind, NodeId, Receiver, channel_type};
+use wukong_hooks::notifications::NotificationSettings;
 use wukong_hooks::webhook::limits::NOTIFY_CONCURRENCY;
 use wukong_hooks::webhook::{self, Address, BodyOptions, Role};
 
@@ -11,6 +12,17 @@ impl Settings {
     /// Returns `true` if the backend verifies login tokens.
     pub fn checks_tokens(&self) -> bool {
         self.token_check_grpc_addr.is_some() || self.token_check_http_addr.is_some()
+    }
+
+    /// Returns the settings of push notifications.
+    pub fn notifications(&self) -> NotificationSettings {
+        NotificationSettings {
+            web_push_contact: self.web_push_contact.clone(),
+            web_push_hosts: self.web_push_hosts.clone(),
+            gorush_url: self.gorush_url.clone(),
+            ios_topic: self.gorush_ios_topic.clone(),
+            delay: self.notification_delay,
+        }
     }
 
     /// Returns a warning for each setting of the backend calls that has no effect.

@@ -3,6 +3,7 @@
 use crate::logging;
 use std::sync::LazyLock;
 use std::time::Instant;
+use wukong_hooks::notifications::{Notifier, PushServiceStatus};
 use wukong_net::peers::Peers;
 use wukong_services::metrics::{Metric, Value};
 use wukong_storage::{LatencyHistogram, Storage};
@@ -76,6 +77,16 @@ pub(super) fn peer_metrics(peers: &Peers) -> Vec<Metric> {
     let links = peers.status().into_iter().map(|peer| ([peer.node.to_string()], u64::from(peer.up.is_some())));
     let up = Metric::gauge("wukongim_peer_link_up", "1 while the link to the given node is up.");
     peers.stats().iter().map(Metric::from).chain([up.with_series(["node"], links)]).collect()
+}
+
+/// Returns the counter of the requests to all push services.
+pub(super) fn notifications_metric(notifier: Option<&Notifier>) -> Metric {
+    let mut total = PushServiceStatus::default();
+    notifier.into_iter().flat_map(Notifier::status).for_each(|service| total.merge(service));
+    let rows = [("sent", total.sent), ("failed", total.failed), ("expired", total.expired)];
+    let help = "Requests to push services: sent, failed, or expired (the service no longer knows the device).";
+    Metric::counter("wukongim_notifications", help)
+        .with_series(["result"], rows.map(|(name, n)| ([name.to_owned()], n)))
 }
 
 /// Returns the counter of dropped log lines.

@@ -76,6 +76,8 @@ pub struct NodeConfig {
     pub peer_threads: u8,
     /// The settings of the webhooks and of all other calls to backends.
     pub webhooks: wukong_hooks::webhook::Settings,
+    /// The settings of push notifications.
+    pub notifications: wukong_hooks::notifications::NotificationSettings,
     /// The listen address for TCP clients. Port 0 selects a free port.
     pub tcp: SocketAddr,
     /// The listen address for WebSocket clients. Port 0 selects a free port.

@@ -29,6 +29,7 @@ use wukong_backup::BackupSnapshots;
 use wukong_core::Shard;
 use wukong_flight::Header;
 use wukong_hooks::Hub;
+use wukong_hooks::notifications::Notifier;
 use wukong_hooks::plugins::{NodeContext, PluginRecords, Plugins};
 use wukong_hooks::webhook;
 use wukong_http::api as http;
@@ -67,11 +68,12 @@ pub(super) async fn start(
     let files_limit =
         file_limit().saturating_sub(if config.search { wukong_search::limits::FILE_DESCRIPTORS } else { 0 });
     let file_budget = FileBudget::new(files_limit, config.shards, peer_count).map_err(StartError::Files)?;
+    let hook_files = config.webhooks.file_descriptors() + config.notifications.file_descriptors();
     let extra_peer_threads = config.peers.as_ref().map_or(0, |_| config.peer_threads.saturating_sub(1));
     let file_budget = file_budget
         .with_io_threads(config.http_threads.saturating_sub(1).saturating_add(extra_peer_threads))
         .with_storage_threads(config.storage.reader_threads, config.storage.background_jobs)
-        .with_hooks(config.webhooks.file_descriptors())
+        .with_hooks(hook_files)
         .with_plugins(config.plugins.file_descriptors(&config.data_dir));
     let timeouts = config.timeouts;
     let tls = Tls::start(&config.tls, timeouts.tls_reload).map_err(StartError::Tls)?;
@@ -207,7 +209,12 @@ pub(super) async fn start(
     let retention =
         Retention::new(shards_handle.clone(), SLOTS, config.shards, Arc::downgrade(&storage), search.clone());
     hub.runtime().spawn(retention.clone().run_periodically(config.retention.interval));
-    webhook::start(&hub, &config.webhooks, file_budget.hooks, config.shards).map_err(StartError::Webhooks)?;
+    let notifier_files = file_budget.hooks * config.notifications.file_descriptors() / hook_files.max(1);
+    webhook::start(&hub, &config.webhooks, file_budget.hooks - notifier_files, config.shards)
+        .map_err(StartError::Webhooks)?;
+    let notifier =
+        Notifier::start(&hub, shards_handle.clone(), &config.notifications, &config.webhooks, notifier_files)
+            .map_err(StartError::Webhooks)?;
     jwt.start(&hub, &config.data_dir);
     let (data_dir, node_id) = (config.data_dir.clone(), u64::from(config.node_id.0));
     let scheme = config.tls.scheme(HttpPort::Api);
@@ -328,6 +335,7 @@ pub(super) async fn start(
 
     let addresses = advertise::client_addresses(&config.external, listen_addrs);
     let extra_metrics = {
+        let notifier = notifier.clone();
         let (storage, peers, jwt) = (storage.clone(), peers(), jwt.clone());
         Box::new(move || {
             let mut metrics = metrics::storage_metrics(&storage);
@@ -335,6 +343,7 @@ pub(super) async fn start(
             metrics.extend(jwt.metrics());
             metrics.push(metrics::dropped_log_lines_metric());
             metrics.push(metrics::restore_epoch_metric(restore_history.epoch));
+            metrics.push(metrics::notifications_metric(notifier.as_deref()));
             metrics
         })
     };
@@ -360,6 +369,7 @@ pub(super) async fn start(
     api.monitor = Some(Arc::new(monitor));
     api.hooks = hook_context(hub.clone(), &config);
     api.plugins = Some(plugins.clone());
+    api.notifier = notifier;
     api.inspector = Some(Inspector::new(storage.clone(), inboxes.clone()));
     api.manager_addr = console_addr;
     api.files = config.files.clone().map(|options| Files::new(api.core.clone(), options));

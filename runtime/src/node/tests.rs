@@ -35,6 +35,7 @@ fn config(dir: &Path, shards: u8) -> NodeConfig {
         peer_threads: 2,
         shared_settings: Default::default(),
         webhooks: Default::default(),
+        notifications: Default::default(),
         tcp: any_port,
         websocket: any_port,
         http: any_port,

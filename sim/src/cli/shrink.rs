@@ -88,7 +88,7 @@ impl Shrinker {
     /// kept.
     fn shrink_values(&mut self) -> bool {
         let mut shrunk = false;
-        let edits: [fn(&mut Scenario); 21] = [
+        let edits: [fn(&mut Scenario); 22] = [
             |s| s.run.events /= 2,
             |s| s.run.length.0 = s.run.length.0 * 2 / 3,
             |s| s.node.shards = (s.node.shards / 2).max(1),
@@ -98,6 +98,7 @@ impl Shrinker {
             |s| s.chat = <_>::default(),
             |s| s.chat.floors = false,
             |s| s.device_sync = <_>::default(),
+            |s| s.notifications = <_>::default(),
             |s| s.node.strict = false,
             |s| s.node.page_size.0 = None,
             |s| s.time.chunk = 0,

@@ -42,7 +42,7 @@ impl<M: SimStateMachine> World<M> {
             let mut s = Scenario { retention: <_>::default(), registers: <_>::default(), ..scenario.without_hooks() };
             s.faults.retain(|fault| fault.fields.on == ProtocolPhase::None && !fault.kind.is_operator_action());
             (s.changes, s.node.initial) = (Vec::new(), 0);
-            (s.node.upgrade_until, s.chat, s.device_sync) = <_>::default();
+            (s.node.upgrade_until, s.chat, s.device_sync, s.notifications) = <_>::default();
             s
         } else {
             scenario
@@ -97,6 +97,7 @@ impl<M: SimStateMachine> World<M> {
             registers: super::registers::RegisterWorkload::new(&scenario),
             chat: super::chat::ChatWorkload::new(scenario.seed, scenario.node.slots),
             device_sync: super::device_sync::DeviceSyncWorkload::new(scenario.seed),
+            notifications: super::notifications::NotificationWorkload::new(scenario.seed),
             jwt: super::jwt::JwtWorkload::new(scenario.seed),
             history: History { hooks: wukong_check::history::hooks::HookHistory::new(&scenario), ..History::default() },
             coverage: crate::sometimes::Coverage::default(),
@@ -167,6 +168,7 @@ impl<M: SimStateMachine> World<M> {
         self.start_registers();
         self.start_chat();
         self.start_device_sync();
+        self.start_notifications();
         if self.has_upgrade() {
             self.schedule(2 * SEC, Event::UpgradeTick);
         }

@@ -35,6 +35,7 @@ pub mod launch;
 mod membership;
 pub mod net;
 pub mod node_links;
+mod notifications;
 pub mod process;
 mod quorums;
 pub mod recovery;
@@ -212,6 +213,8 @@ pub enum Event {
     ChatAction,
     /// The device sync workload runs its next step.
     DeviceSyncStep,
+    /// Runs the next step of the notification workload.
+    NotificationStep,
     /// The register workload, which tests for stale reads, acts on one register.
     RegisterAction {
         /// Index of the register.
@@ -444,6 +447,7 @@ pub struct World<M> {
     jwt: jwt::JwtWorkload,
     chat: chat::ChatWorkload,
     device_sync: device_sync::DeviceSyncWorkload,
+    notifications: notifications::NotificationWorkload,
     /// The record of the run that the oracles check afterward.
     pub history: History,
     /// Counters for the situations that the run has reached.
@@ -539,6 +543,7 @@ impl<M: SimStateMachine> World<M> {
             Event::RetentionAction => self.on_retention_action(),
             Event::ChatAction => self.on_chat_action(),
             Event::DeviceSyncStep => self.on_device_sync_step(),
+            Event::NotificationStep => self.on_notification_step(),
             Event::JwtAction => self.on_jwt_action(),
             Event::RegisterAction { index, action } => self.on_register_action(index, action),
             Event::CheckQuorums { slot } => self.check_quorums(slot),

@@ -239,6 +239,7 @@ impl<M: SimStateMachine> World<M> {
         let waiting = self.devices.iter().filter(is_waiting).count();
         let pending_calls = self.retried_calls.iter().filter(|d| !d.done).count()
             + self.chat.pending_calls()
+            + self.notifications.pending_calls()
             + self.device_sync.pending_calls();
         let shards = self.nodes.iter().flat_map(|node| &node.process.shards);
         let catching_up: usize = shards.map(|s| s.machine.catching_up()).sum();

@@ -256,6 +256,7 @@ impl<M: SimStateMachine> World<M> {
         if self.try_take_chat_response(call, &response)
             || self.try_take_role_response(call, &response)
             || self.try_take_device_sync_response(call, &response)
+            || self.try_take_notification_response(call, &response)
             || self.try_take_jwt_response(call, &response)
             || self.try_take_change_response(call, &response)
             || self.try_take_register_response(call, &response)

@@ -6,7 +6,10 @@ use wukong_tests::support::{Api, HttpResponse};
 
 /// The routes that take a uid, but that read and delete no messages on that user's behalf. They manage the user or the
 /// user's connections, or they are tools for operators.
-pub const UNRELATED_ROUTES: [&str; 21] = [
+pub const UNRELATED_ROUTES: [&str; 24] = [
+    "POST /conversations/mentions",
+    "POST /notifications/register",
+    "POST /notifications/unregister",
     "POST /conversations/read/sync",
     "POST /conversation/unread",
     "POST /message/syncack",

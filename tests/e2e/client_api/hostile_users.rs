@@ -147,6 +147,7 @@ async fn flood_connection(bench: Arc<Bench>, uid: String, device: usize) -> anyh
             _ if is_subscriber => conn.subscribe("", &room(100 * device + n)).map(|()| "subscription")?,
             10 => send("large message", "offline", 1)?,
             11 | 12 => send("new chat", &format!("offline{device}-{n}"), 1)?,
+            9 => send("message that notifies the hostile users", "team", 2)?,
             15 => send("message to an ordinary user", &format!("user{}", n % ORDINARY_USERS), 1)?,
             13 | 14 => {
                 conn.ping();
@@ -212,6 +213,20 @@ async fn flood_groups(bench: Arc<Bench>, api: Api) -> anyhow::Result<()> {
     }
 }
 
+/// Registers new devices, whose notifications fail and are retried.
+async fn flood_notifications(bench: Arc<Bench>, api: Api) -> anyhow::Result<()> {
+    loop {
+        for path in
+            ["/notifications/register", "/notifications/unregister", "/notifications/config", "/conversations/mentions"]
+        {
+            let body = json!({"device_id": new_msg_no(), "platform": "ios", "token": new_msg_no()});
+            let is_accepted = api.post(path, &body).await.is_ok();
+            bench.count_hostile(path, is_accepted);
+        }
+        sleep(Duration::from_millis(400)).await;
+    }
+}
+
 /// Runs a phase without hostile users, and then an attack by ten new ones.
 async fn run_round(bench: &Arc<Bench>, round: usize) {
     bench.run_phase(Phase::Transition, 4).await;
@@ -237,6 +252,7 @@ async fn run_round(bench: &Arc<Bench>, round: usize) {
             tasks.spawn(flood_route(bench.clone(), api.clone(), path, body));
         }
         tasks.spawn(flood_groups(bench.clone(), api.clone()));
+        tasks.spawn(flood_notifications(bench.clone(), api.clone()));
         for device in 0..UserLimits::STRICT.conns_max() {
             tasks.spawn(flood_connection(bench.clone(), uid.clone(), device));
         }
@@ -292,6 +308,7 @@ fn block_on(future: impl Future<Output = ()>) {
 fn ten_hostile_users_make_no_other_request_fail() {
     let options =
         Options::default().with_fake_bucket().arg(jwt::FLAG).arg("--read-receipts").arg(super::groups::FEATURES);
+    let options = options.arg(super::notifications::UNREACHABLE_GORUSH);
     let server = Server::start(options.env("WK_CLIENTAPI_ADDR", "127.0.0.1:0").env("WK_SEARCH_ON", "true"));
     create_channels(&server);
     let bench = Arc::new(Bench { tcp: server.tcp(), client_api: client_addr(&server), results: Mutex::default() });

@@ -3,6 +3,7 @@
 //! In the group `team`, ann and bob are members, fay is a former member, ben is a banned member, and eve is not a
 //! member. Ann also has a direct chat with cat. Each caller sends the request that succeeds for ann.
 
+use super::notifications::{UNREACHABLE_GORUSH, mention};
 use super::{
     backend, basic, bearer, call, call_as, client_addr, first_edit, in_team, options, outcome, payload, send,
     send_checked,
@@ -29,6 +30,8 @@ enum Effect {
     ChangesMessage,
     /// The caller adds a reaction.
     Reacts,
+    /// The call succeeds for every user, and changes at most that user's devices.
+    Succeeds,
 }
 
 /// One route, the body with which ann calls it, its effect, and the outcome for a user who is not a member.
@@ -48,12 +51,17 @@ struct Scene {
 
 impl Scene {
     fn new() -> Self {
-        let server = Server::start(options().with_fake_bucket().arg("--search"));
+        let server = Server::start(options().with_fake_bucket().arg("--search").arg(UNREACHABLE_GORUSH));
         let post = |path, body| backend(&server, path, &in_team(body));
         post("/channel", json!({"subscribers": USERS[..6]}));
         let message_ids =
             BTreeMap::from(["ann", "fay", "ben", "quit"].map(|uid| (uid, send_checked(&server, uid, "hello"))));
-        send(&server, "cat", "hello");
+        post("/message/send", mention("cat", &USERS));
+        wait_until("the mentions", || {
+            let is_mentioned =
+                |uid: &str| post("/conversations/mentions", json!({"uid": uid}))["mentions"][0].is_object();
+            ["ann", "bob", "fay"].into_iter().all(is_mentioned)
+        });
         let cursor = post("/channel/messageupdates", json!({"login_uid": "ann"}))["next_update_cursor"].take();
         let reaction_cursor = post("/channel/reactions", json!({"login_uid": "ann"}))["next_cursor"].take();
         let mut edit = first_edit(&send(&server, "cat", "draft"));
@@ -81,6 +89,7 @@ impl Scene {
         use Effect::{ChangesConversation, ChangesMessage, Returns};
         let (text, team, id) = (|| Returns(payload(GROUP_TEXT)), || in_team(json!({})), &self.message_ids["ann"]);
         let reactions = in_team(json!({"cursor": self.reaction_cursor}));
+        let device = json!({"device_id": "phone", "platform": "ios", "token": "t"});
         vec![
             Row("/conversation/list", json!({}), text(), OK),
             Row("/conversation/retry", json!({"channels": [team()]}), text(), OK),
@@ -88,6 +97,10 @@ impl Scene {
             Row("/message/search", json!({"keyword": "confidential"}), text(), OK),
             Row("/message/search", in_team(json!({"keyword": "confidential"})), text(), OK),
             Row("/conversation/unread", json!({}), Returns("\"conversations\":1".into()), OK),
+            Row("/conversations/mentions", json!({}), Returns("team".into()), OK),
+            Row("/notifications/config", json!({}), Effect::Succeeds, OK),
+            Row("/notifications/register", device.clone(), Effect::Succeeds, OK),
+            Row("/notifications/unregister", device, Effect::Succeeds, OK),
             Row("/message/sync", json!({}), Returns(payload("command")), OK),
             Row("/message/syncack", json!({"last_message_seq": 1}), ChangesConversation, OK),
             Row("/channel/messagesync", team(), text(), OK),
@@ -187,7 +200,7 @@ impl Scene {
         // Bob is a member too, but he must neither change ann's state nor see her direct chat. Ann is the control.
         for uid in ["bob", "ann"] {
             let (expected, expected_changes): (_, &[&str]) = match (effect, uid) {
-                (Effect::Returns(_), _) => (OK, &[]),
+                (Effect::Returns(_) | Effect::Succeeds, _) => (OK, &[]),
                 (Effect::ChangesConversation, _) => (OK, std::slice::from_ref(&uid)),
                 // Only Bob has not read the recalled message.
                 (Effect::ChangesMessage, "ann") if path.ends_with("/recall") => (OK, &["bob", "messages"]),

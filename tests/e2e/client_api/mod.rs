@@ -7,6 +7,7 @@ mod hostile_users;
 mod limits;
 mod matrix;
 mod mobile;
+mod notifications;
 mod rust_client;
 mod sessions;
 

@@ -314,6 +314,12 @@ pub const P0_ROUTES: &[CompatEntry] = &[
     ),
     entry("7.16", "`POST /conversations/read/sync`", Better(""), "conversation_settings::feed_reports_read_state"),
     entry(
+        "-",
+        "`/notifications/*` and `POST /conversations/mentions`: [push notifications](../guide/notifications.md)",
+        Better(""),
+        "tests/e2e/client_api/notifications.rs::gorush_gets_the_preview_and_badge_until_the_logout",
+    ),
+    entry(
         "8.1",
         "`POST /user/token`",
         Same,

@@ -33,6 +33,8 @@ SEMANTIC_ERRORS = [
     "^payload must have at most|^the search text must have",
     # The route changes a cluster, and names its nodes and stores.
     "^this node is standalone|^node_ids needs a node ID|^store_id must be",
+    # The server of this test has no push service.
+    "^platform must be|^notifications for .* are disabled",
     # The route or the field exists only for compatibility with upstream.
     "(is|are) not supported",
 ]

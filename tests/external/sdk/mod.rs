@@ -36,6 +36,7 @@ mod proxy;
 mod resize;
 mod subscriptions;
 mod user;
+mod web_push;
 mod wukongimjssdk_1_0_4;
 
 mod wukongimjssdk_1_3_5 {

@@ -27,6 +27,8 @@ impl Receiver {
     /// The full-text search index. In a cluster, each node has its own search index, and each of them is a separate
     /// receiver. Their ids start with this id (see [`Self::search`]).
     pub const SEARCH: Self = Self(4);
+    /// The service that queues push notifications.
+    pub const NOTIFICATIONS: Self = Self(14);
     /// The first id for plugins. Each plugin keeps its id permanently.
     pub const FIRST_PLUGIN: Self = Self(16);
 
@@ -39,7 +41,7 @@ impl Receiver {
     /// Returns whether this receiver is the search index of any node.
     #[must_use]
     pub const fn is_search(self) -> bool {
-        Self::SEARCH.0 <= self.0 && self.0 < Self::FIRST_PLUGIN.0
+        Self::SEARCH.0 <= self.0 && self.0 < Self::NOTIFICATIONS.0
     }
 }
 

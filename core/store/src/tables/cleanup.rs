@@ -1,5 +1,6 @@
 //! Finds the rows that an erasure or the deletion of a message removes, from the [declarations](super::owners) alone.
 
+use super::logouts::hash;
 use super::owners::{Erasure, Names, Owner};
 use super::{TABLES, Table};
 use crate::tables::key_part::{self, Kind, Part};
@@ -115,6 +116,7 @@ impl Table {
             match (kind, names) {
                 (Kind::Uid, Names { user: Some(uid), .. }) => key_part::Uid::put(&mut key, uid),
                 (Kind::UidTail, Names { user: Some(uid), .. }) => key_part::UidTail::put(&mut key, uid),
+                (Kind::UidHash, Names { user: Some(uid), .. }) => key_part::UidHash::put(&mut key, hash(uid)),
                 (Kind::Channel, Names { channel: Some(channel), .. }) => key_part::Channel::put(&mut key, channel),
                 (Kind::Generation, &Names { generation: Some(number), .. })
                 | (Kind::Seq, &Names { seq: Some(number), .. }) => key_part::U64::put(&mut key, number),

@@ -84,6 +84,8 @@ parts! { key, v;
     Viewer(&'a str) -> Text as user, v.len(), TextTail::put(key, v), text(key, key.len().checked_sub(9)?);
     /// The MD5 hash of a uid.
     UidHash([u8; 16]) -> [u8; 16], 16, key.put_slice(&v), key.try_get_u128().ok().map(u128::to_be_bytes);
+    /// The MD5 hash of any other text.
+    Md5([u8; 16]) -> [u8; 16], 16, key.put_slice(&v), UidHash::take(key);
     /// A channel id as [`Text16`], and the `u8` channel type.
     Channel(&'a ChannelKey) -> ChannelKey as channel, 3 + v.id.len(),
         { crate::keys::put_text16(key, &v.id); key.put_u8(v.kind) },

@@ -22,6 +22,7 @@ pub mod key_part;
 pub mod levels;
 pub mod lists;
 pub mod logouts;
+pub mod notifications;
 pub mod owners;
 pub mod profiles;
 pub mod reactions;
@@ -125,6 +126,10 @@ commands! {
     Profile(Box<profiles::SetUserProfile>),
     /// Creates or changes a group on behalf of a user.
     Group(Box<groups::GroupCommand>),
+    /// Registers or removes the target of a device's push notifications.
+    Targets(notifications::TargetCommand),
+    /// Queues or finishes push notifications.
+    Notifications(notifications::QueueCommand),
 }
 
 const CREATED_ONCE: &str = "a fixed participant gets the row only with the channel's first message";
@@ -373,9 +378,27 @@ tables! {
         UPLOAD_QUOTA = 0x7e, "upload quotas", upload_quota(uid: UidTail) -> files::UploadQuota, owner: User;
         /// The version of each setting group.
         SETTING_VERSION = 0x78, "setting groups", setting_version(group: TextTail) -> Counter, owner: System;
-        /// The values of the setting groups, which hold the plugin settings and the console sign-outs.
+        /// The values of the setting groups, which hold the plugin settings, console sign-outs and the Web Push key.
         SETTING = 0x79, "settings", setting(group: Text16, name: Tail) -> settings::SettingRow, owner: System
             .loss("Plugin configurations and bots may be lost. Check them, and set the missing ones again");
+        /// The devices of each user that get push notifications.
+        USER_TARGETS = 0x80, "users with notification targets",
+            user_targets(user: UidHash) -> notifications::UserTargets, owner: User
+            .names(|row, names| names.user = Some(row.uid))
+            .loss("Devices may get no push notifications until they register again");
+        /// The last users of each notification target, in the slot of its address.
+        TARGET_USERS = 0x81, "notification targets",
+            target_users(address: Md5) -> notifications::TargetUsers, owner: System;
+        /// The last mention and the pending push notification of each user in each channel.
+        NOTIFICATION_STATE = 0x82, "notification states",
+            notification_state(uid: Uid, channel: Channel) -> notifications::NotificationState, owner: User
+            .seqs(|row, clamp| {
+                let clamp = clamp.require(row.mentioned_seq).seq(&mut row.done_seq).seq(&mut row.first_seq);
+                row.ahead.iter_mut().fold(clamp.seq(&mut row.last_seq), |clamp, (_, seq)| clamp.seq(seq))
+            });
+        /// The pending push notifications, by the time of their next attempt.
+        NOTIFICATION_QUEUE = 0x83, "pending notifications",
+            notification_queue(due_ms: U64, conversation: Md5) -> notifications::DueNotification, owner: System;
     }
     Index in Slot {
         /// Maps a channel, a `client_msg_no` and a sender to a message.

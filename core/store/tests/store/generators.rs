@@ -29,6 +29,9 @@ use wukong_store::tables::hooks::{HookChange, HookCommand};
 use wukong_store::tables::levels::LevelCommand;
 use wukong_store::tables::lists::{ListCommand, ListEdit, ListOp};
 use wukong_store::tables::logouts::{Logout, RecordLogout};
+use wukong_store::tables::notifications::{
+    DueNotification, NewMessages, NotificationAttempt, QueueCommand, TargetCommand, TargetUsers,
+};
 use wukong_store::tables::profiles::{ProfilePatch, SetUserProfile};
 use wukong_store::tables::reactions::SetReaction;
 use wukong_store::tables::receipts::{AdvanceReceipt, ReceiptRow};
@@ -102,6 +105,7 @@ pub fn command() -> impl Strategy<Value = Command> {
             file_commands,
             event_commands,
             hook_commands,
+            notification_commands,
             other_commands,
         ];
         let commands: Vec<Command> = groups.iter().flat_map(|group| group(&parts)).collect();
@@ -270,6 +274,25 @@ fn update_commands(p: &Parts) -> Vec<Command> {
     let senders = vec![("u".into(), seq)];
     let delete = DeleteCommand { generation, deletions, reported_ids: vec![(seq, 1)], queued_ids: vec![1], senders };
     vec![Command::Update(Box::new(update)), Command::Delete(Box::new(delete))]
+}
+
+fn notification_commands(p: &Parts) -> Vec<Command> {
+    let ([due_ms, seq, next_ms, retry_ms], channel, uid) = (p.numbers, || p.channel.clone(), || p.uid.clone());
+    let id = wukong_store::tables::logouts::hash(&p.uid);
+    let new =
+        NewMessages { uid: uid(), channel: channel(), first_seq: next_ms, last_seq: seq, mentioned_seq: retry_ms };
+    let (entry, completed, ended) =
+        (DueNotification { due_ms, uid: uid(), channel: channel() }, vec![id], vec![(id, seq)]);
+    let attempt =
+        Box::new(NotificationAttempt { entry, seq, overdue_ms: 0, needs_retry: p.flags[0], completed, ended });
+    let expired = vec![(id, TargetUsers { users: vec![(0, id)], expires_ms: seq })];
+    vec![
+        Command::Targets(TargetCommand::Add { uid: uid(), registration: Box::default() }),
+        Command::Targets(TargetCommand::Remove { user: id, device_id: p.text.clone(), id: p.flags[0].then_some(id) }),
+        Command::Targets(TargetCommand::Claim { id, user: (0, id), expires_ms: due_ms, expired }),
+        Command::Notifications(QueueCommand::Add { conversations: vec![new; 2], due_ms }),
+        Command::Notifications(QueueCommand::Finish { attempt, next_ms, retry_ms }),
+    ]
 }
 
 fn hook_commands(p: &Parts) -> Vec<Command> {

@@ -74,7 +74,7 @@ impl Address {
 
     /// Returns the URL for a call over HTTP. `event` becomes the `event` query parameter, and replaces a
     /// parameter of that name in the configured URL.
-    pub(super) fn url_for_event(&self, event: Option<&str>) -> String {
+    pub(crate) fn url_for_event(&self, event: Option<&str>) -> String {
         let url = self.uri.to_string();
         let Some(event) = event else { return url };
         let (base, query) = url.split_once('?').unwrap_or((&url, ""));

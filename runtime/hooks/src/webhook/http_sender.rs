@@ -8,6 +8,20 @@ use tonic::codegen::StdError;
 use tonic::codegen::http::{Request, Response};
 use wukong_client::http::read_body;
 
+/// Builds a client for `address` that trusts the same root certificates as `webhooks`.
+pub(crate) fn client_for(
+    address: &Address,
+    webhooks: &Settings,
+    concurrency: usize,
+    timeout: Duration,
+) -> Result<reqwest::Client, SetupError> {
+    // `tls_config` loads the system's root certificates only if a receiver uses TLS, so pass `address` as the only
+    // receiver. The role is ignored, so any role works.
+    let receivers = vec![(address.clone(), Role::TokenCheck { timeout })];
+    let tls = connect::tls_config(&Settings { receivers, ..webhooks.clone() })?;
+    connect::build_client(address, tls, concurrency, timeout)
+}
+
 /// Sends HTTP requests to one address. Credentials in the address are sent as Basic authentication.
 #[derive(Debug)]
 pub struct HttpSender {
@@ -22,11 +36,7 @@ impl HttpSender {
     /// # Errors
     /// Returns an error if the root certificates cannot be loaded. The message includes the remedy.
     pub fn new(address: Address, webhooks: &Settings, timeout: Duration) -> Result<Self, SetupError> {
-        // `tls_config` loads the system's root certificates only if a receiver uses TLS, so pass `address` as the only
-        // receiver. The role is ignored, so any role works.
-        let receivers = vec![(address.clone(), Role::TokenCheck { timeout })];
-        let tls = connect::tls_config(&Settings { receivers, ..webhooks.clone() })?;
-        Ok(Self { client: connect::build_client(&address, tls, 1, timeout)?, address, timeout })
+        Ok(Self { client: client_for(&address, webhooks, 1, timeout)?, address, timeout })
     }
 
     /// Returns the URL without the user and password.

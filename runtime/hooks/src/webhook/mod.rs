@@ -16,7 +16,9 @@ mod settings;
 
 pub use address::{Address, mask_url};
 pub use bodies::BodyOptions;
+pub(crate) use connect::describe_error;
 pub use http_sender::HttpSender;
+pub(crate) use http_sender::client_for;
 pub use settings::{Role, Secret, Settings};
 
 use crate::{ConfigSource, Hub};
@@ -52,6 +54,9 @@ pub enum SetupError {
     /// A backend uses TLS, but the system has no root certificates.
     #[error("cannot call a backend over TLS: {0}, or set {CA_SETTING}.")]
     SystemRoots(NoTrustedCertificates),
+    /// Web Push is enabled, but the system has no root certificates.
+    #[error("cannot call Web Push services: {0}.")]
+    WebPushRoots(NoTrustedCertificates),
     /// This file of root certificates is unreadable or invalid.
     #[error("cannot use {CA_SETTING} {0}: {1}.")]
     CaFile(PathBuf, Box<dyn std::error::Error + Send + Sync>),

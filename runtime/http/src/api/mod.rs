@@ -46,6 +46,7 @@ use std::time::{Duration, Instant};
 use streaming::ResponseBudget;
 use wukong_api::ids::channel::MANAGER_UID;
 use wukong_backup::{BackupSnapshots, RestoreHistory};
+use wukong_hooks::notifications::Notifier;
 use wukong_hooks::plugins::Plugins;
 use wukong_net::cluster::{Addresses, Cluster, SettingsStatus};
 use wukong_net::shards::ShardApi;
@@ -90,6 +91,8 @@ pub struct Api {
     pub cross_origin_policy: CrossOriginPolicy,
     /// The plugin manager. `None` in tests that run without a node.
     pub plugins: Option<Arc<Plugins>>,
+    /// `None` if push notifications are disabled.
+    pub notifier: Option<Arc<Notifier>>,
     /// The storage snapshots for backups. `None` in tests that run without a node.
     pub snapshots: Option<BackupSnapshots>,
     /// The source of statistics, timelines and traces. `None` in tests that run without a node.
@@ -244,6 +247,7 @@ impl Api {
             hooks: HookContext::default(),
             cross_origin_policy,
             plugins: None,
+            notifier: None,
             snapshots: None,
             monitor: None,
             inspector: None,

@@ -294,6 +294,8 @@ pub struct History {
     pub chat: chat::ChatHistory,
     /// The record of the device sync workload, whose calls and messages are not in the other fields.
     pub device_sync: device_sync::DeviceSyncHistory,
+    /// The calls of the notification workload, in the order in which they started.
+    pub notification_calls: Vec<chat::ChatCall>,
     /// The time and the node of each rejection because a queue was full or the disk was too slow, in time order.
     pub overload_refusals: Vec<(u64, u8)>,
     /// The time and the node of each eviction of a channel for lack of memory, in time order.

@@ -55,6 +55,7 @@ pub mod message_sync;
 mod no_echo;
 mod no_persist;
 mod noisy_neighbor;
+mod notifications;
 mod online_query;
 pub mod pagination;
 mod permission_bypass;

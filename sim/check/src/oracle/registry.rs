@@ -170,6 +170,7 @@ pub const ALL: &[Oracle] = &[
     safety("group_owner", chat::group_owner::check, 30),
     safety("hints", chat::hints::check, 100),
     safety("device_sync", device_sync::check, 100),
+    safety("notifications", notifications::check, 20),
     liveness("device_sync_repeats", device_sync::check_repeats, 10, 5),
     liveness("recalls", chat::recalls::check, 100, 90),
     liveness("send_progress", send_progress::check, 5_000, 50),

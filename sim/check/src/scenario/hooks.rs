@@ -173,6 +173,7 @@ impl Scenario {
         let if_nonzero = |nanos: Nanos| (nanos.0 > 0).then_some(duration(nanos));
         let mut own_types = self.chat.own_types();
         own_types.extend(self.device_sync.is_enabled().then_some(super::device_sync::GROUP_TYPE));
+        own_types.extend(self.notifications.is_enabled().then_some(super::notifications::GROUP_TYPE));
         let without =
             |kind| ChannelTypes::Except([vec![kind, super::registers::CHANNEL_TYPE], own_types.clone()].concat());
         HookConfig {

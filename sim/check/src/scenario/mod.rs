@@ -17,6 +17,7 @@ pub mod fault;
 pub mod generate;
 pub mod hooks;
 pub mod line;
+pub mod notifications;
 pub mod phase;
 pub mod registers;
 pub mod retention;
@@ -473,6 +474,8 @@ pub struct Scenario {
     pub chat: chat::Chat,
     /// The `device-sync` line.
     pub device_sync: device_sync::DeviceSync,
+    /// The `notifications` line.
+    pub notifications: notifications::Notifications,
     /// The `feed` lines.
     pub feeds: Vec<hooks::Feed>,
     /// The `interceptor` lines.
@@ -539,6 +542,7 @@ impl Scenario {
             "registers" => self.registers.read(rest)?,
             "chat" => self.chat.read(rest)?,
             "device-sync" => self.device_sync.read(rest)?,
+            "notifications" => self.notifications.read(rest)?,
             "feed" => self.feeds.push(line::parse_fields(rest)?),
             "interceptor" => self.interceptors.push(line::parse_fields(rest)?),
             "fault" => self.faults.push(Fault::parse(rest)?),
@@ -591,6 +595,7 @@ impl Scenario {
             self.registers.line(),
             self.chat.line(),
             self.device_sync.line(),
+            self.notifications.line(),
         ];
         for line in [self.node.line(), self.time.line(), self.run.line()].into_iter().chain(workloads) {
             // A line without a space is only a keyword: all its keys have their defaults.

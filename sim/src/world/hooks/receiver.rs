@@ -32,6 +32,7 @@ impl<M: SimStateMachine> World<M> {
         if self.try_take_register_hook(n, shard, id, &call)
             || self.try_take_jwt_hook(n, shard, id, &call)
             || self.try_take_chat_hook(n, shard, id, &call)
+            || self.try_take_notification_hook(n, shard, id, &call)
         {
             return;
         }

@@ -52,6 +52,7 @@ impl<M: SimStateMachine> World<M> {
             config.feeds.push(FeedConfig { channel_types, ..FeedConfig::new(RECEIVER, FeedKind::Stored) });
         }
         self.add_chat_hooks(&mut config);
+        self.add_notification_feed(&mut config);
         config
     }
 

@@ -95,7 +95,7 @@ fn check_erasure(table: &Table, key: &Bytes, row: &Bytes) {
     let key = in_slot(slot, key);
     let mut subjects = Vec::from_iter(names.user.map(RowSubject::User));
     match (table.owner, table.parts) {
-        (Owner::User, [Kind::Uid | Kind::UidTail, ..]) => {}
+        (Owner::User, [Kind::Uid | Kind::UidTail | Kind::UidHash, ..]) => {}
         (Owner::Channel | Owner::Member, [Kind::Channel | Kind::Generation, ..]) | (Owner::File, _) => {
             subjects.push(RowSubject::Channel(channel));
         }

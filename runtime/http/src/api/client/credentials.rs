@@ -4,6 +4,7 @@ use super::limits::QUEUE_TIMEOUT;
 use super::rate_limiter::InFlight;
 use super::{ClientApi, error, run_to_completion};
 use crate::api::HttpError;
+use crate::api::routes::call_shard;
 use crate::api::user_auth::{UserAuthError, describe_rejection};
 use crate::auth::{AuthError, Source};
 use axum::http::request::Parts;
@@ -14,13 +15,25 @@ use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::OwnedSemaphorePermit;
 use wukong_api::api::auth::looks_like_jwt;
+use wukong_api::api::retention::ReadAppliedIndex;
 use wukong_api::error::{LoginError, Refusal};
+use wukong_api::ids::slot_of;
 use wukong_api::limits::TOKEN_MAX;
 use wukong_api::network::Network;
 use wukong_proto::Text;
+use wukong_util::limits::SLOTS;
 
 /// The device flag of a request without `X-WK-Device-Flag`: web.
 const DEVICE_FLAG_DEFAULT: u8 = 1;
+
+/// Identifies the logouts that revoke a request's token, so that they also end a registration for push notifications.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::api) struct LoginScope {
+    /// The only device type for which the token is valid. `None` if every logout revokes it.
+    pub device_flag: Option<u8>,
+    /// The applied index of the user's slot from before the last check of the token.
+    pub index: u64,
+}
 
 /// The unverified credentials of a request.
 struct Credentials {
@@ -104,6 +117,17 @@ impl ClientApi {
         // The request may have been authenticated by a stored token that only has the form of a JWT.
         self.manager.user_auth.jwt.as_ref()?.verify(&token, Some(uid)).await.ok()??;
         serde_json::from_slice(&URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?).ok()
+    }
+
+    /// Returns the scope of an authenticated request. The caller must authenticate the request again afterwards.
+    pub(super) async fn login_scope(&self, head: &Parts, uid: &str) -> Result<LoginScope, HttpError> {
+        let Credentials { token, device_flag, .. } = Credentials::parse(&head.headers)?;
+        let device_flag = match self.manager.user_auth.jwt.as_ref().filter(|_| looks_like_jwt(&token)) {
+            Some(jwt) => jwt.verify(&token, Some(uid)).await.ok().flatten().and_then(|jwt| jwt.claims.device_flag),
+            None => Some(device_flag),
+        };
+        let index = call_shard(&self.api, ReadAppliedIndex { slot: slot_of(uid, SLOTS) }).await?;
+        Ok(LoginScope { device_flag, index })
     }
 
     /// Waits for a permit if `address` sends many wrong tokens. Bearer tokens and correctly signed JWTs need none.

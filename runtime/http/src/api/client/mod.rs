@@ -13,6 +13,7 @@ mod rate_limiter;
 mod routes;
 mod wrong_tokens;
 
+pub(super) use credentials::LoginScope;
 pub use document::openapi_document;
 
 use super::body_budget::BodyBudget;
@@ -181,6 +182,7 @@ pub fn router(manager: Arc<Api>, options: &ClientApiOptions) -> Router {
         cluster: manager.cluster.clone(),
         search: manager.search.clone(),
         user_auth: manager.user_auth.clone(),
+        notifier: manager.notifier.clone(),
         actor: Actor::User(options.windows),
         allowed_reactions: options.reactions.clone(),
         client_features: options.features.clone(),
@@ -279,8 +281,10 @@ impl ClientApi {
         })
         .await;
         let (body, _reservation, running) = ready?;
+        let is_registration = route.path == "/notifications/register";
+        let login = if is_registration { Some(self.login_scope(head, &uid).await?) } else { None };
         // The client controls these waits, so it could extend them past a logout, a ban or the token's expiry.
-        if has_waited {
+        if has_waited || is_registration {
             self.authenticate_again(head).await?;
         }
         let uses_claims = self.jwt_profiles && route.path == "/profile/set";
@@ -288,7 +292,10 @@ impl ClientApi {
         let (client, shard_call) = (Arc::clone(self), self.acquire_shard_call().await?);
         run_to_completion(async move {
             let _permit = shard_call;
-            let request = route.authorize(&client.api, &uid, body, claims).await?;
+            let mut request = route.authorize(&client.api, &uid, body, claims).await?;
+            if let Some(login) = login {
+                request.extensions_mut().insert(login);
+            }
             let response = client.run_and_charge(route, request, &in_flight).await;
             // The body holds the permits, so a user who reads slowly cannot occupy the memory of all users.
             let hold_permit = move |error: axum::Error| {

@@ -58,6 +58,10 @@ pub(super) const ROUTES: &[ClientRoute] = &[
     route("/conversations/activate", "uid", "channel_id channel_type"),
     route("/conversations/settings", "uid", "channel_id channel_type notify mute_until pinned"),
     route("/conversations/settings/sync", "uid", "cursor").with_counts(PAGED),
+    route("/conversations/mentions", "uid", ""),
+    route("/notifications/config", "uid", ""),
+    route("/notifications/register", "uid", "device_id platform endpoint keys token preview"),
+    route("/notifications/unregister", "uid", "device_id"),
     route(
         "/channel/messagesync",
         "login_uid",
@@ -162,7 +166,7 @@ impl ClientRoute {
     /// Returns `true` if the work of the route grows with the number of the user's conversations.
     pub fn scans_conversations(&self) -> bool {
         self.path.starts_with("/conversation/")
-            || matches!(self.path, "/message/search" | "/message/sync" | "/group/list")
+            || matches!(self.path, "/message/search" | "/message/sync" | "/group/list" | "/conversations/mentions")
     }
 
     /// Returns the names of all fields that the user may set.

@@ -34,6 +34,7 @@ pub(super) trait Describe {
 
 impl<S> Describe for axum::extract::State<S> {}
 impl Describe for axum::http::Uri {}
+impl<T> Describe for Option<axum::Extension<T>> {}
 impl Describe for axum::http::request::Parts {}
 // The `#[utoipa::path]` attribute must describe path parameters, and bodies that are not JSON.
 impl<T> Describe for axum::extract::Path<T> {}

@@ -24,6 +24,7 @@ pub fn visit_formats(visitor: &mut impl FormatVisitor) {
     visitor.response::<()>("CloseConn");
     visitor.response::<hooks::ReceiverStates>("Hooks");
     visitor.response::<Vec<hook_calls::HookCall>>("HookCalls");
+    visitor.response::<Vec<wukong_hooks::notifications::PushServiceStatus>>("Notifications");
     // A query without slots returns null. Otherwise the type depends on the query.
     visitor.response::<()>("Inspect");
     visitor.response::<ListPage<ChannelSummary>>("Inspect/Channels");

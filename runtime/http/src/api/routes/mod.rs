@@ -27,6 +27,7 @@ mod import;
 mod inspect;
 mod lookups;
 mod node;
+mod notifications;
 mod plugins;
 pub(super) mod probes;
 mod profiles;
@@ -114,6 +115,7 @@ pub(super) fn select(with_search: bool, with_bench: bool) -> Vec<Route> {
         conversations::routes(),
         conversation_list::routes(),
         conversation_settings::routes(),
+        notifications::routes(),
         receipts::routes(),
         reactions::routes(),
         users::routes(),

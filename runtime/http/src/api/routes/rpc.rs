@@ -5,7 +5,9 @@
 
 use super::connections::{self, ConnzQuery};
 use super::node::{self, VarzQuery};
-use super::{Api, HttpError, backup, cluster, hook_calls, hooks, inspect, plugins, search, stats, timeline};
+use super::{
+    Api, HttpError, backup, cluster, hook_calls, hooks, inspect, notifications, plugins, search, stats, timeline,
+};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -49,6 +51,8 @@ pub(super) enum ApiRpc {
     Plugins(String),
     /// Uninstalls the plugin with the given `plugin_no`.
     Uninstall(String),
+    /// Requests the status of the node's push services.
+    Notifications,
 }
 
 impl Rpc for ApiRpc {
@@ -147,6 +151,7 @@ async fn dispatch_api(api: &Api, request: ApiRpc) -> Result<Bytes, HttpError> {
         }
         ApiRpc::Hooks => encode_ok(hooks::ReceiverStates::collect_local(api).await?),
         ApiRpc::HookCalls => encode_ok(hook_calls::local_calls(api)),
+        ApiRpc::Notifications => encode_ok(notifications::local_status(api)),
         ApiRpc::Inspect(slots, inspection) => encode_ok(inspect::inspector(api)?.handle(slots, inspection).await?),
         ApiRpc::Slots => encode_ok(inspect::inspector(api)?.slot_reports().await?),
         ApiRpc::PluginFiles => encode_ok(plugins::plugins(api)?.files()),
@@ -187,7 +192,7 @@ mod tests {
         .concat();
         names.sort();
         let expected = "Backup ChangeCluster CloseConn Connz History HookCalls Hooks Index IndexBacklog \
-            IndexPurge Inspect Join NodeInfo PluginCache PluginFiles PluginRefresh PluginRoute Plugins \
+            IndexPurge Inspect Join NodeInfo Notifications PluginCache PluginFiles PluginRefresh PluginRoute Plugins \
             ProcessInfo Slots Stats Timeline Uninstall Varz";
         assert_eq!(names.join(" "), expected);
     }

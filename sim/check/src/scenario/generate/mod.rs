@@ -55,6 +55,7 @@ const DRAWS: &[Draw] = &[
     ("registers", 330, 500, workloads::registers),
     ("chat", 300, 300, workloads::chat),
     ("device sync", 300, 250, workloads::device_sync),
+    ("notifications", 150, 150, workloads::notifications),
     ("strict", 300, 300, |g| g.s.node.strict = true),
     ("hooks", 380, 380, hooks::hooks),
     ("load", 1000, 1000, settings::limit_load),

@@ -158,3 +158,8 @@ pub(super) fn chat(g: &mut Generator) {
 pub(super) fn device_sync(g: &mut Generator) {
     g.s.device_sync.think = Nanos((g.length() / 150).max(40) * MS);
 }
+
+/// Adds about 120 steps of the notification workload.
+pub(super) fn notifications(g: &mut Generator) {
+    g.s.notifications.think = Nanos((g.length() / 120).max(60) * MS);
+}

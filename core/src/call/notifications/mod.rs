@@ -1,0 +1,5 @@
+//! API calls for push notifications and mentions. [`crate::api::notifications`] describes their order.
+
+mod prepare;
+mod queue;
+mod targets;

@@ -1,0 +1,174 @@
+//! Decides which pending messages are still worth a notification or a reminder.
+//!
+//! No logout, mute, read, recall or removal from a group changes a pending notification. Each attempt reads their
+//! current state instead.
+
+use crate::api::notifications::{DeviceNotification, ListMentions, PrepareNotification, PreparedNotification};
+use crate::api::{ConversationSettingsRow, NotifyLevel};
+use crate::call::conversations::grants_access;
+use crate::call::step::Step;
+use crate::call::unread::{newest_read, read_position};
+use crate::call::user_scan::user_scan;
+use crate::call::{CallEnv, Execute, StepResult, limits, respond};
+use crate::error::Refusal;
+use crate::ids::ChannelKey;
+use crate::shard_msg::ReadKind;
+use crate::store::Record;
+use crate::store::access::Action;
+use crate::store::keys::table;
+use crate::store::rows::Membership;
+use crate::tables::logouts::hash;
+use crate::tables::notifications::{DueNotification, NotificationAttempt, NotificationState};
+use alloc::vec;
+use alloc::vec::Vec;
+use bytes::Bytes;
+use wukong_proto::Text;
+
+/// Some messages of a user's conversation.
+#[derive(Clone, Debug)]
+struct Candidates {
+    uid: Text,
+    channel: ChannelKey,
+    membership: Membership,
+    seqs: Vec<u64>,
+}
+
+impl Candidates {
+    /// Passes the messages to `next` that the user may see and has not read, in the order of `seqs`.
+    fn read_unread(self, env: &mut CallEnv<'_>, next: impl Step<Vec<Record>>) -> StepResult {
+        let Self { uid, channel, membership, mut seqs } = self;
+        seqs.retain(|seq| *seq > membership.read_seq);
+        let Some(from) = seqs.iter().copied().min() else { return next(env, Vec::new()) };
+        let job = env.job_for(Action::Receive, 0, channel.clone(), &uid, newest_read(&membership, from, 1, 0));
+        env.read(job).then(move |env, newest| {
+            let read_to = read_position(&uid, &membership, &newest);
+            let seqs = seqs.into_iter().filter(|seq| *seq > read_to).collect();
+            let kind = ReadKind::Find { seqs, ids: Vec::new(), client_msg_nos: Vec::new(), from_uid: Text::EMPTY };
+            let job = env.job_for(Action::Receive, 0, channel, &uid, kind);
+            env.read(job).then(move |env, found| {
+                next(env, found.records.into_iter().filter(|record| !record.is_recalled()).collect())
+            })
+        })
+    }
+}
+
+/// Returns whether the user's settings of the conversation allow a notification.
+fn is_wanted(env: &CallEnv<'_>, settings: Option<ConversationSettingsRow>, is_mention: bool) -> bool {
+    let mut settings = settings.unwrap_or_default();
+    if is_mention && settings.notify == NotifyLevel::Mentions {
+        settings.notify = NotifyLevel::All;
+    }
+    !settings.is_muted(env.ctx.now.wall.0)
+}
+
+impl Execute for PrepareNotification {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
+        let DueNotification { due_ms, uid, channel } = self.entry.clone();
+        let slot = env.led_slot_of(&uid)?;
+        // No message counts as expired until the clock is set.
+        if !env.ctx.clock.is_set() {
+            return Err(Refusal::Busy);
+        }
+        let rows = (table::notification_state::get(slot, &uid, &channel), table::membership::get(slot, &uid, &channel));
+        let rows = env.load((rows, table::conversation_settings::get(slot, &uid, &channel)));
+        rows.while_leading(slot).then(move |env, ((state, membership), settings)| {
+            let state = state.filter(|state| state.due_ms == due_ms).unwrap_or_default();
+            let overdue_ms = env.ctx.steady_ms().saturating_sub(state.last_due_ms);
+            // A mention has priority. The first message is the fallback for a recall of the last one.
+            let mut seqs = vec![state.mentioned_seq, state.last_seq, state.first_seq];
+            seqs.dedup();
+            seqs.retain(|seq| state.done_seq < *seq && *seq <= state.last_seq);
+            seqs.retain(|seq| is_wanted(env, settings, *seq == state.mentioned_seq));
+            if overdue_ms > limits::NOTIFICATION_AGE_MAX_MS {
+                seqs.clear();
+            }
+            let attempt = NotificationAttempt { entry: self.entry, seq: state.last_seq, overdue_ms, ..<_>::default() };
+            Candidates { uid, channel, membership: membership.unwrap_or_default(), seqs }
+                .read_unread(env, move |env, messages| select_devices(env, attempt, state, messages))
+        })
+    }
+}
+
+/// Responds with the first of the unread `messages` that each device needs. The read of the channel can take seconds,
+/// so the targets and the settings are loaded after it.
+fn select_devices(
+    env: &mut CallEnv<'_>,
+    mut attempt: NotificationAttempt,
+    state: NotificationState,
+    mut messages: Vec<Record>,
+) -> StepResult {
+    let now_ms = env.ctx.steady_ms();
+    messages.retain(|message| now_ms.saturating_sub(message.steady_ms()) <= limits::NOTIFICATION_AGE_MAX_MS);
+    // The user may be reading the chat, so the newer messages get their full delay.
+    if now_ms < state.last_due_ms && messages.iter().all(|message| message.seq > state.first_seq) {
+        (attempt.seq, messages) = (state.first_seq, Vec::new());
+    }
+    for message in messages.iter_mut().filter(|message| message.payload.len() > limits::PREVIEW_PAYLOAD_MAX) {
+        message.payload = Bytes::new();
+    }
+    let DueNotification { uid, channel, .. } = &attempt.entry;
+    let (slot, user) = (env.led_slot_of(uid)?, hash(uid));
+    let rows = (table::user_targets::get(slot, user), table::revocations::get(slot, user));
+    let rows = env.load((rows, table::conversation_settings::get(slot, uid, channel)));
+    rows.while_leading(slot).then(move |env, ((targets, revocations), settings)| {
+        messages.retain(|message| is_wanted(env, settings, message.seq == state.mentioned_seq));
+        let (mut devices, revocations) = (Vec::new(), revocations.unwrap_or_default());
+        for registration in targets.unwrap_or_default().registrations {
+            let done_seq = state.done_seq_of(registration.target.id());
+            if !registration.is_active(&revocations, now_ms) {
+                attempt.ended.push(registration.version());
+            } else if let Some(message) = messages.iter().find(|message| message.seq > done_seq) {
+                let is_mention = message.seq == state.mentioned_seq;
+                devices.push(DeviceNotification { registration, message: message.clone(), is_mention });
+            }
+        }
+        respond(PreparedNotification { devices, attempt })
+    })
+}
+
+impl Execute for ListMentions {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
+        scan_mentions(env, self.uid, None, Vec::new())
+    }
+}
+
+/// Adds the mentions after the key `after` to `found`, unless the user has marked them as read.
+fn scan_mentions(env: &mut CallEnv<'_>, uid: Text, after: Option<Bytes>, mut found: Vec<Candidates>) -> StepResult {
+    let slot = env.slot_of(&uid);
+    env.load(user_scan(env, table::NOTIFICATION_STATE, &uid, after.as_ref())?).then(move |env, page| {
+        let (mut states, next) = (page.parse(table::notification_state::Rows)?, page.next);
+        states.retain(|(_, state)| state.mentioned_seq > 0);
+        if states.is_empty() {
+            return continue_scan(env, uid, next, found);
+        }
+        let rows = Vec::from_iter(states.iter().map(|((_, channel), _)| table::membership::get(slot, &uid, channel)));
+        env.load(rows).while_leading(slot).then(move |env, rows| {
+            for (((uid, channel), state), row) in states.into_iter().zip(rows) {
+                let row = row.filter(|row| state.mentioned_seq > row.read_seq.max(row.deleted_to));
+                if let Some(membership) = row.filter(|row| grants_access(&uid, &channel, row)) {
+                    found.push(Candidates { uid, channel, membership, seqs: vec![state.mentioned_seq] });
+                }
+            }
+            continue_scan(env, uid, next, found)
+        })
+    })
+}
+
+fn continue_scan(env: &mut CallEnv<'_>, uid: Text, next: Option<Bytes>, mut found: Vec<Candidates>) -> StepResult {
+    if next.is_some() && found.len() < limits::LISTED_MENTIONS_MAX {
+        return scan_mentions(env, uid, next, found);
+    }
+    found.truncate(limits::LISTED_MENTIONS_MAX);
+    check_mentions(env, found, Vec::new())
+}
+
+/// Responds with `unread`, and with the mentions in `rest` that their channels confirm. Only groups have mentions, and
+/// their ids are the same in client form.
+fn check_mentions(env: &mut CallEnv<'_>, mut rest: Vec<Candidates>, mut unread: Vec<(ChannelKey, u64)>) -> StepResult {
+    let Some(mention) = rest.pop() else { return respond(unread) };
+    let channel = mention.channel.clone();
+    mention.read_unread(env, move |env, messages| {
+        unread.extend(messages.first().map(|message| (channel, message.seq)));
+        check_mentions(env, rest, unread)
+    })
+}

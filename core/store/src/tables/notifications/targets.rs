@@ -1,0 +1,224 @@
+//! The targets of each user, and the users of each target.
+
+use super::TARGETS_MAX;
+use crate::keys::{self, table};
+use crate::lists::ChannelRecord;
+use crate::rows::codec::{command_type, enumeration, message, oneof, row};
+use crate::rows::{CorruptRow, RowFormat};
+use crate::tables::attributes::decode;
+use crate::tables::command::{ApplyResult, Outcome, ReadRows, SlotCommand};
+use crate::tables::logouts::hash;
+use crate::tables::revocations::{Revocation, Revocations};
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::vec;
+use alloc::vec::Vec;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use wukong_base::ids::SlotId;
+use wukong_base::ids::channel::person_key;
+use wukong_proto::{ReasonCode, Text};
+
+/// The hash of a target's address.
+pub type TargetId = [u8; 16];
+
+/// The kind of push service that reaches a device.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Platform {
+    /// Web Push, for browsers and UnifiedPush.
+    #[default]
+    Web,
+    /// APNs.
+    Ios,
+    /// FCM.
+    Android,
+    /// Huawei Push Kit.
+    Huawei,
+}
+
+enumeration!(Platform { 0 Web, 1 Ios, 2 Android, 3 Huawei });
+
+/// The address of one device at a push service.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NotificationTarget {
+    /// The app's name for the device.
+    pub device_id: Text,
+    /// The device type whose logout ends the registration. `None` means any type.
+    pub device_flag: Option<u8>,
+    /// The kind of push service.
+    pub platform: Platform,
+    /// The endpoint URL for Web Push, and otherwise the vendor's device token.
+    pub address: Text,
+    /// For Web Push, the authentication secret (16 bytes), followed by the public key. Otherwise empty.
+    pub keys: Bytes,
+    /// Whether notifications include the sender and the text.
+    pub preview: bool,
+}
+
+message!(NotificationTarget { 1 device_id, 2 device_flag, 3 platform, 4 address, 5 keys, 6 preview });
+
+impl NotificationTarget {
+    /// Returns the hash of the address.
+    #[must_use]
+    pub fn id(&self) -> TargetId {
+        hash(&self.address)
+    }
+}
+
+/// A target of a user.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Registration {
+    /// The device's address.
+    pub target: NotificationTarget,
+    /// An index of the slot log at which the device was logged in. A later revocation ends the registration.
+    pub index: u64,
+    /// The end of the registration on the steady clock, in Unix milliseconds.
+    pub expires_ms: u64,
+}
+
+message!(Registration { 1 target, 2 index, 3 expires_ms });
+
+impl Registration {
+    /// Returns whether the registration has neither expired nor been revoked.
+    #[must_use]
+    pub fn is_active(&self, revocations: &Revocations, now_ms: u64) -> bool {
+        let mut later = revocations.0.iter().filter(|(_, index)| *index > self.index);
+        let is_revoked = later.any(|(revocation, _)| match *revocation {
+            Revocation::Ban | Revocation::VisitorToken => true,
+            Revocation::MasterToken(flag) => self.target.device_flag == Some(flag),
+            Revocation::Logout(flag) => self.target.device_flag.is_none_or(|own| own == flag),
+        });
+        !is_revoked && now_ms < self.expires_ms
+    }
+
+    /// Returns a value that changes when the device registers again.
+    #[must_use]
+    pub fn version(&self) -> (TargetId, u64) {
+        (self.target.id(), self.index)
+    }
+}
+
+/// The registrations of one user. The next attempt to notify the user removes those that are not active.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct UserTargets {
+    /// The user.
+    pub uid: Text,
+    /// The registrations, oldest first.
+    pub registrations: Vec<Registration>,
+}
+
+row!(UserTargets { 1 uid, 2 registrations });
+
+/// Returns a [`UserTargets`] row without some registrations, or `None` if none remains.
+pub(super) fn remove_registrations(
+    row: &Option<Bytes>,
+    is_removed: impl Fn(&Registration) -> bool,
+) -> Result<Option<Bytes>, CorruptRow> {
+    let mut row: UserTargets = decode(row)?.unwrap_or_default();
+    row.registrations.retain(|registration| !is_removed(registration));
+    Ok((!row.registrations.is_empty()).then(|| row.to_bytes()))
+}
+
+/// The users who may have a target. The row has no uids, because an erasure cannot find it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TargetUsers {
+    /// The slot number and the uid's hash of the users who have last registered the target, newest first.
+    pub users: Vec<(u16, [u8; 16])>,
+    /// See [`Registration::expires_ms`].
+    pub expires_ms: u64,
+}
+
+row!(TargetUsers { 1 users, 2 expires_ms });
+
+/// Maximum length of [`TargetUsers::users`]. Only concurrent registrations leave a target with several users.
+const TARGET_USERS_MAX: usize = 4;
+
+/// A slot command that changes targets.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TargetCommand {
+    /// Adds a registration, and removes those with the same device or address (type 160). Refused for a banned user.
+    Add {
+        /// The user.
+        uid: Text,
+        /// The registration. An index above that of the command is reduced to it.
+        registration: Box<Registration>,
+    },
+    /// Removes the registrations with this device or address (type 161).
+    Remove {
+        /// The hash of the uid.
+        user: [u8; 16],
+        /// The device, or empty.
+        device_id: Text,
+        /// The address, if any.
+        id: Option<TargetId>,
+    },
+    /// Adds a user to a [`TargetUsers`] row, in the slot of the address (type 162).
+    Claim {
+        /// The target.
+        id: TargetId,
+        /// The entry for [`TargetUsers::users`].
+        user: (u16, [u8; 16]),
+        /// The new expiry of the row.
+        expires_ms: u64,
+        /// The rows of other targets to delete, unless they have changed.
+        expired: Vec<(TargetId, TargetUsers)>,
+    },
+}
+
+oneof!(TargetCommand {
+    160 Add { 1 uid, 2 registration },
+    161 Remove { 1 user, 2 device_id, 3 id },
+    162 Claim { 1 id, 2 user, 3 expires_ms, 4 expired },
+});
+
+impl SlotCommand for TargetCommand {
+    command_type!();
+
+    fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
+        match self {
+            Self::Add { uid, .. } => vec![keys::user_targets(slot, hash(uid)), keys::record(slot, &person_key(uid))],
+            Self::Remove { user, .. } => vec![keys::user_targets(slot, *user)],
+            Self::Claim { id, expired, .. } => {
+                let ids = [id].into_iter().chain(expired.iter().map(|(id, _)| id));
+                ids.map(|id| keys::target_users(slot, *id)).collect()
+            }
+        }
+    }
+
+    fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
+        Ok(ApplyResult::done(match self {
+            Self::Add { uid, registration } => {
+                if decode::<ChannelRecord>(&rows[1])?.is_some_and(|record| record.flags.ban) {
+                    return Ok(ApplyResult::new(Outcome::Refused(ReasonCode::BAN), Vec::new()));
+                }
+                let (mut all, new) =
+                    (decode::<UserTargets>(&rows[0])?.unwrap_or_default().registrations, &registration.target);
+                all.retain(|old| old.target.device_id != new.device_id && old.target.address != new.address);
+                all.push(Registration { index: registration.index.min(index), ..(**registration).clone() });
+                let registrations = all.split_off(all.len().saturating_sub(TARGETS_MAX));
+                vec![table::user_targets::put(slot, hash(uid), &UserTargets { uid: uid.clone(), registrations })]
+            }
+            Self::Remove { user, device_id, id } => {
+                let is_removed =
+                    |old: &Registration| old.target.device_id == *device_id || Some(old.target.id()) == *id;
+                vec![(keys::user_targets(slot, *user), remove_registrations(&rows[0], is_removed)?)]
+            }
+            Self::Claim { id, user, expires_ms, expired } => {
+                let others =
+                    decode::<TargetUsers>(&rows[0])?.unwrap_or_default().users.into_iter().filter(|old| old != user);
+                let users = [*user].into_iter().chain(others).take(TARGET_USERS_MAX).collect();
+                let mut written = BTreeMap::new();
+                for ((id, old), row) in expired.iter().zip(&rows[1..]) {
+                    if decode::<TargetUsers>(row)?.as_ref() == Some(old) {
+                        written.insert(keys::target_users(slot, *id), None);
+                    }
+                }
+                written.insert(
+                    keys::target_users(slot, *id),
+                    Some(TargetUsers { users, expires_ms: *expires_ms }.to_bytes()),
+                );
+                written.into_iter().collect()
+            }
+        }))
+    }
+}

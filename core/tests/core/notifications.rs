@@ -1,0 +1,237 @@
+//! Tests who gets a push notification and when. The helpers play the runtime.
+
+use crate::receipts::{Chat, change_members, erase, key, message, move_cursor, row_count};
+use crate::support::{Node, SECOND, config};
+use std::time::Duration;
+use wukong_core::Input;
+use wukong_core::api::hooks::{HookPayload, HookResult};
+use wukong_core::api::notifications::*;
+use wukong_core::api::retention::{ReadAppliedIndex, RowSubject};
+use wukong_core::api::{
+    ApiResponse, ChannelLocator, CursorMove, ListChange, MessageChange, NotifyLevel, QuitDevices, SendRequest,
+    SetChannel, SetConversationSettings, SetToken, SettingsPatch, UpdateMessage,
+};
+use wukong_core::error::Refusal;
+use wukong_core::ids::{SlotId, slot_of};
+use wukong_core::store::keys::table;
+use wukong_core::store::lists::ChannelFlags;
+use wukong_proto::{Flags, ReasonCode};
+
+const GROUP: Chat<'static> = ("g", 2);
+const DELAY_MS: u32 = 5_000;
+const MENTION: &str = r#"{"mention":{"uids":["bob","eve"]}}"#;
+const MENTION_ALL: &str = r#"{"mention":{"all":1}}"#;
+
+/// Starts a node with a group, in which only bob has a device.
+fn node() -> Node {
+    let mut config = config(2);
+    config.hooks.feeds.push(feed_config());
+    (config.slots, config.hooks.batch_delay) = (4, Some(Duration::from_millis(20)));
+    let mut n = Node::new(config);
+    change_members(&mut n, GROUP, ListChange::Add, &["ann", "bob", "cat"]);
+    n.request(register("bob", "phone"));
+    n
+}
+
+fn register(uid: &str, device: &str) -> RegisterTarget {
+    let (device_id, address) = (device.into(), device.into());
+    let target = NotificationTarget { device_id, address, device_flag: Some(0), ..<_>::default() };
+    RegisterTarget { uid: uid.into(), target, login_index: None }
+}
+
+fn text(from: &str, payload: &'static str) -> SendRequest {
+    SendRequest { flags: Flags::RED_DOT, payload: payload.into(), check: true, ..message(from, GROUP) }
+}
+
+/// Sends a message, and serves the feed for 200 ms. Returns the message's id and the requests that have queued it.
+fn send(n: &mut Node, message: SendRequest) -> (i64, Vec<QueueNotifications>) {
+    let (sent, mut requests) = (n.request(message), Vec::new());
+    assert_eq!(sent.reason, ReasonCode::SUCCESS);
+    for _ in 0..10 {
+        n.advance(SECOND / 50);
+        while let Some((shard, id, call)) = n.hook_calls.pop_front() {
+            let HookPayload::Notify { items, .. } = call.payload else { panic!("unexpected hook call") };
+            let mut recipients = Recipients::default();
+            for group in ChannelMessages::from_items(&items) {
+                recipients.insert(&group, &group.members_request().map(|read| n.request(read)).unwrap_or_default());
+            }
+            for request in recipients.into_requests(n.config.slots, DELAY_MS) {
+                n.request(request.clone());
+                requests.push(request);
+            }
+            n.feed_and_run(shard, Input::HookCompleted { id, result: HookResult::Accepted });
+        }
+    }
+    (sent.message_id, requests)
+}
+
+/// Waits, and then runs the due attempts. The device `down` fails. Returns `uid/device:seq`, with `@` for a mention.
+fn notify_after(n: &mut Node, seconds: u64) -> String {
+    n.idle_for_secs(seconds);
+    let mut sent = Vec::new();
+    for slot in (0..n.config.slots).map(SlotId) {
+        for entry in n.request(ListDueNotifications { slot, after: None, overdue_ms_max: u64::MAX }) {
+            let PreparedNotification { devices, mut attempt } = n.request(PrepareNotification { entry });
+            for DeviceNotification { registration: Registration { target, .. }, message, is_mention } in devices {
+                let mark = if is_mention { "@" } else { "" };
+                sent.push(format!("{}/{}:{}{mark}", attempt.entry.uid, target.device_id, message.seq));
+                attempt.needs_retry |= target.device_id == "down";
+                attempt.completed.extend((target.device_id != "down").then(|| target.id()));
+            }
+            n.request(FinishNotification { attempt, delay_ms: DELAY_MS });
+        }
+    }
+    sent.sort();
+    sent.join(" ")
+}
+
+fn mute(n: &mut Node, notify: NotifyLevel, mute_until: u64) {
+    let patch = SettingsPatch { notify: Some(notify), mute_until: Some(mute_until), pinned: None };
+    n.request(SetConversationSettings { uid: "bob".into(), channel: key(GROUP), patch });
+}
+
+fn ban(n: &mut Node, ban: bool) {
+    n.request(SetChannel { channel: key(("bob", 1)), flags: ChannelFlags { ban, ..<_>::default() } });
+}
+
+fn quit(n: &mut Node, flag: u8) {
+    n.request(QuitDevices { uid: "bob".into(), flags: vec![flag] });
+}
+
+fn recall(n: &mut Node, message_id: i64) {
+    let locator = ChannelLocator { login_uid: "ann".into(), channel_id: "g".into(), channel_type: 2 };
+    n.request(UpdateMessage { locator, message_id, change: MessageChange::Recall, author_rule: None });
+}
+
+fn mentions(n: &mut Node, uid: &str) -> Vec<u64> {
+    n.request(ListMentions { uid: uid.into() }).into_iter().map(|(_, seq)| seq).collect()
+}
+
+#[test]
+fn newest_message_is_notified_once_after_the_delay_and_a_crash() {
+    let mut n = node();
+    n.request(register("ann", "sender"));
+    send(&mut n, text("ann", "1"));
+    let (_, requests) = send(&mut n, text("ann", "2"));
+    send(&mut n, message("ann", GROUP));
+    assert_eq!(notify_after(&mut n, 3), "");
+    assert_eq!(row_count(&n, table::NOTIFICATION_STATE), 1, "neither the sender nor cat needs a row");
+    let mut n = n.crash_and_restart();
+    assert_eq!(notify_after(&mut n, 10), "bob/phone:2");
+    requests.into_iter().for_each(|request| n.request(request));
+    n.idle_for_secs(5);
+    assert_eq!(row_count(&n, table::NOTIFICATION_QUEUE), 0);
+}
+
+#[test]
+fn logout_mute_read_or_recall_cancels_a_pending_notification() {
+    let mut pending = node();
+    let (id, _) = send(&mut pending, text("ann", MENTION));
+    let after = |change: &dyn Fn(&mut Node)| {
+        let mut n = pending.clone();
+        change(&mut n);
+        notify_after(&mut n, 6)
+    };
+    assert_eq!(after(&|n| quit(n, 1)), "bob/phone:1@");
+    assert_eq!(after(&|n| quit(n, 0)), "");
+    assert_eq!(after(&|n| [true, false].into_iter().for_each(|is_banned| ban(n, is_banned))), "");
+    let token = SetToken { uid: "bob".into(), token: "new".into(), device_flag: 0, device_level: 1 };
+    assert_eq!(after(&|n| n.request(token.clone())), "");
+    assert_eq!(after(&|n| n.request(UnregisterTarget { uid: "bob".into(), device_id: "phone".into() })), "");
+    assert_eq!(after(&|n| n.request(register("eve", "phone"))), "");
+    assert_eq!(after(&|n| mute(n, NotifyLevel::Mentions, 1)), "bob/phone:1@");
+    assert_eq!(after(&|n| mute(n, NotifyLevel::Nothing, 0)), "");
+    assert_eq!(after(&|n| mute(n, NotifyLevel::All, 4_000_000_000)), "");
+    assert_eq!(after(&|n| move_cursor(n, "bob", GROUP, CursorMove::Clear)), "");
+    assert_eq!(after(&|n| drop(send(n, text("bob", "reply")))), "");
+    assert_eq!(after(&|n| change_members(n, GROUP, ListChange::Remove, &["bob"])), "");
+    assert_eq!(after(&|n| recall(n, id)), "");
+    assert_eq!(after(&|n| n.advance(86_401 * SECOND)), "");
+}
+
+#[test]
+fn registration_does_not_outlive_a_concurrent_logout() {
+    let mut n = node();
+    let login_index = Some(n.request(ReadAppliedIndex { slot: slot_of("bob", 4) }));
+    quit(&mut n, 0);
+    n.request(RegisterTarget { login_index, ..register("bob", "stolen") });
+    n.request(register("bob", "new"));
+    send(&mut n, SendRequest { flags: Flags::RED_DOT, ..message("ann", ("bob", 1)) });
+    assert_eq!(notify_after(&mut n, 6), "bob/new:1");
+    ban(&mut n, true);
+    assert_eq!(n.call(register("bob", "new")), ApiResponse::Refused(Refusal::Reason(ReasonCode::BAN)));
+}
+
+#[test]
+fn reader_of_a_chat_gets_the_full_delay_for_each_message() {
+    let mut n = node();
+    send(&mut n, text("ann", "1"));
+    move_cursor(&mut n, "bob", GROUP, CursorMove::Clear);
+    n.idle_for_secs(4);
+    send(&mut n, text("ann", "2"));
+    assert_eq!(notify_after(&mut n, 1), "");
+    let (id, _) = send(&mut n, text("ann", "3"));
+    recall(&mut n, id);
+    assert_eq!(notify_after(&mut n, 6), "bob/phone:2");
+}
+
+#[test]
+fn failing_device_backs_off_without_affecting_the_others() {
+    let mut n = node();
+    n.request(register("bob", "down"));
+    send(&mut n, text("ann", MENTION));
+    assert_eq!(notify_after(&mut n, 6), "bob/down:1@ bob/phone:1@");
+    assert_eq!(notify_after(&mut n, 30), "bob/down:1@");
+    assert_eq!(notify_after(&mut n, 10), "");
+    send(&mut n, text("ann", "2"));
+    assert_eq!(notify_after(&mut n, 6), "bob/down:1@ bob/phone:2");
+}
+
+#[test]
+fn mention_passes_the_filter_and_is_listed_until_it_is_read() {
+    let mut n = node();
+    mute(&mut n, NotifyLevel::Mentions, 0);
+    send(&mut n, text("ann", MENTION_ALL));
+    assert_eq!(notify_after(&mut n, 6), "", "ann is not an admin");
+    send(&mut n, text("ann", MENTION));
+    send(&mut n, text("ann", "3"));
+    assert_eq!(notify_after(&mut n, 6), "bob/phone:2@");
+    assert_eq!((mentions(&mut n, "bob"), row_count(&n, table::NOTIFICATION_STATE)), (vec![2], 1));
+    let (id, _) = send(&mut n, SendRequest { check: false, ..text("ann", MENTION_ALL) });
+    move_cursor(&mut n, "bob", GROUP, CursorMove::Clear);
+    assert_eq!(["ann", "bob", "cat"].map(|uid| mentions(&mut n, uid)), [vec![], vec![], vec![4_u64]]);
+    recall(&mut n, id);
+    assert!(mentions(&mut n, "cat").is_empty());
+}
+
+#[test]
+fn large_group_notifies_only_mentioned_users_and_audiences() {
+    let (mut n, others) = (node(), Vec::from_iter((0..498).map(|i| format!("u{i}"))));
+    change_members(&mut n, GROUP, ListChange::Add, &Vec::from_iter(others.iter().map(String::as_str)));
+    ["cat", "eve"].into_iter().for_each(|uid| n.request(register(uid, uid)));
+    send(&mut n, text("ann", MENTION));
+    assert_eq!(notify_after(&mut n, 6), "bob/phone:1@");
+    send(&mut n, SendRequest { subscribers: vec!["cat".into()], check: false, ..text("ann", MENTION) });
+    assert_eq!(notify_after(&mut n, 6), "cat/cat:2");
+    send(&mut n, SendRequest { check: false, ..text("ann", MENTION_ALL) });
+    assert_eq!(notify_after(&mut n, 6), "bob/phone:3@ cat/cat:3@");
+}
+
+#[test]
+fn targets_are_limited_and_end_with_expiry_or_erasure() {
+    let mut n = node();
+    (0..10).for_each(|i| n.request(register("bob", &format!("d{i}"))));
+    send(&mut n, text("ann", "1"));
+    let sent = notify_after(&mut n, 6);
+    assert!(sent.split(' ').count() == 10 && !sent.contains("phone"), "{sent}");
+    n.advance(61 * 86_400 * SECOND);
+    (0..40).for_each(|i| n.request(register("eve", &format!("e{i}"))));
+    send(&mut n, text("ann", "2"));
+    assert_eq!(notify_after(&mut n, 6), "");
+    n.idle_for_secs(5);
+    assert!(row_count(&n, table::USER_TARGETS) == 1 && row_count(&n, table::TARGET_USERS) < 51);
+    for uid in ["bob", "eve"] {
+        erase(&mut n, &RowSubject::User(uid.into()));
+    }
+    assert_eq!([table::USER_TARGETS, table::NOTIFICATION_STATE].map(|table| row_count(&n, table)), [0; 2]);
+}

@@ -1,0 +1,143 @@
+//! Builds the content of a notification: the message's position, the badge and the preview.
+
+use super::Notifier;
+use super::limits::{BODY_BYTES_MAX, CACHED_BADGES_MAX, PREVIEW_CHARS_MAX, TIMEOUT};
+use serde::Serialize;
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Instant;
+use tokio::sync::OnceCell;
+use wukong_api::api::notifications::{DeviceNotification, DueNotification, NotificationTarget};
+use wukong_api::api::{CountUnread, ReadProfile};
+use wukong_api::ids::channel::{SYSTEM_UID, person_key};
+use wukong_api::ids::{ChannelKey, channel_type, kind};
+use wukong_proto::Text;
+use wukong_util::sync::lock;
+
+/// The JSON that a device receives (docs/guide/notifications.md).
+#[derive(Clone, Debug, Serialize)]
+pub(super) struct Content {
+    pub uid: Text,
+    pub channel_id: Text,
+    pub channel_type: u8,
+    pub message_seq: u64,
+    pub message_idstr: String,
+    pub mentioned: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub badge: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub from_uid: Option<Text>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub title: Option<Text>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub body: Option<String>,
+}
+
+impl Content {
+    /// Returns 32 characters by which a newer notification of the conversation replaces this one. With Web Push, they
+    /// do not reveal the conversation to the service.
+    pub fn collapse_id(&self, target: &NotificationTarget) -> String {
+        let hash = Sha256::new_with_prefix(&target.keys).chain_update([self.channel_type]);
+        base16ct::lower::encode_string(&hash.chain_update(self.channel_id.as_bytes()).finalize()[..16])
+    }
+}
+
+/// The unread totals that were counted recently. A count reads all conversations of a user.
+#[derive(Default)]
+pub(super) struct BadgeCache {
+    cleared_at: Option<Instant>,
+    badges: BTreeMap<Text, Arc<OnceCell<Option<u64>>>>,
+}
+
+/// The data that the notifications of all of a user's devices share. A failed lookup leaves its part out.
+#[derive(Default)]
+pub(super) struct Details {
+    badge: Option<u64>,
+    /// The names of the senders and of the group.
+    names: BTreeMap<ChannelKey, Text>,
+}
+
+impl Notifier {
+    fn cached_badge(&self, uid: &Text) -> Arc<OnceCell<Option<u64>>> {
+        let mut cache = lock(&self.badges);
+        // A count that is younger than the delay includes the message that has caused the notification.
+        if cache.badges.len() >= CACHED_BADGES_MAX
+            || cache.cleared_at.is_none_or(|at| at.elapsed() >= self.settings.delay)
+        {
+            *cache = BadgeCache { cleared_at: Some(Instant::now()), badges: BTreeMap::new() };
+        }
+        cache.badges.entry(uid.clone()).or_default().clone()
+    }
+
+    async fn count_unread(&self, uid: Text) -> Option<u64> {
+        let _permit = self.badge_permits.acquire().await.ok()?;
+        Some(self.core.request(CountUnread { uid, include_muted: false }, TIMEOUT).await.ok()?.unread)
+    }
+
+    pub(super) async fn load_details(&self, entry: &DueNotification, devices: &[DeviceNotification]) -> Details {
+        let mut names = BTreeMap::new();
+        for device in devices.iter().filter(|device| device.registration.target.preview) {
+            names.insert(person_key(&device.message.from_uid), Text::EMPTY);
+            names.extend((!kind::is_two_party(entry.channel.kind)).then(|| (entry.channel.clone(), Text::EMPTY)));
+        }
+        for (channel, name) in &mut names {
+            let view = self.core.request(ReadProfile { viewer: Text::EMPTY, channel: channel.clone() }, TIMEOUT).await;
+            *name = view.map(|view| view.profile.name).unwrap_or_default();
+        }
+        let cell = self.cached_badge(&entry.uid);
+        let badge = *cell.get_or_init(|| self.count_unread(entry.uid.clone())).await;
+        Details { badge, names }
+    }
+}
+
+impl Details {
+    fn name(&self, key: &ChannelKey) -> Text {
+        self.names.get(key).filter(|name| !name.is_empty()).unwrap_or(&key.id).clone()
+    }
+
+    pub fn content(&self, entry: &DueNotification, device: &DeviceNotification) -> Content {
+        let (DueNotification { uid, channel, .. }, message) = (entry, &device.message);
+        let peer = kind::counterpart(channel, uid).filter(|_| channel.kind == channel_type::PERSON);
+        let plain = Content {
+            uid: uid.clone(),
+            channel_id: peer.map_or_else(|| channel.id.clone(), Text::from),
+            channel_type: channel.kind,
+            message_seq: message.seq,
+            message_idstr: message.message_id.to_string(),
+            mentioned: device.is_mention,
+            badge: self.badge,
+            from_uid: None,
+            title: None,
+            body: None,
+        };
+        if !device.registration.target.preview {
+            return plain;
+        }
+        let is_user = !message.from_uid.is_empty() && message.from_uid != SYSTEM_UID;
+        let (title, body) =
+            match (is_user.then(|| self.name(&person_key(&message.from_uid))), preview(&message.payload)) {
+                (sender, text) if kind::is_two_party(channel.kind) => (sender, text),
+                (Some(sender), Some(text)) => (Some(self.name(channel)), Some(format!("{sender}: {text}"))),
+                (_, text) => (Some(self.name(channel)), text),
+            };
+        let full = Content { from_uid: Some(message.from_uid.clone()), title, body, ..plain.clone() };
+        if json!(full).to_string().len() <= BODY_BYTES_MAX { full } else { plain }
+    }
+}
+
+/// Returns the start of a text, or a symbol for the other content types of the SDKs. Symbols need no translation.
+fn preview(payload: &[u8]) -> Option<String> {
+    let payload: Value = serde_json::from_slice(payload).ok()?;
+    let text = match payload["type"].as_u64()? {
+        1 => payload["content"].as_str()?,
+        2 | 3 => "📷",
+        4 => "🎤",
+        5 => "🎬",
+        6 => "📍",
+        8 => "📎",
+        _ => return None,
+    };
+    Some(text.chars().take(PREVIEW_CHARS_MAX).collect())
+}

@@ -1,0 +1,158 @@
+//! Limits the requests to one push service, so that its failure does not delay the others, and counts their results.
+
+use super::hosts::WebPushHost;
+use super::limits::{OVERLOADED_USERS_MAX, RESPONSE_BYTES_MAX, SERVICE_PAUSE, SERVICE_WAIT, TIMEOUT};
+use crate::webhook::describe_error;
+use bytes::Bytes;
+use reqwest::{Client, RequestBuilder};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::sync::Mutex;
+use std::time::Instant;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::timeout;
+use wukong_client::http::read_body;
+use wukong_proto::Text;
+use wukong_util::clock::wall_ms;
+use wukong_util::log_limiter::LogLimiter;
+use wukong_util::sync::lock;
+
+/// The reason why a push service has not accepted a notification. No text contains the device's address.
+#[derive(Debug)]
+pub(super) enum SendError {
+    /// The target no longer exists.
+    Expired,
+    /// A retry would fail too.
+    Rejected(String),
+    /// A retry may succeed.
+    Failed(String),
+    /// Like `Failed`, but the service needs fewer requests.
+    Overloaded(String),
+}
+
+/// The results of the requests to one push service since the server started.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct PushServiceStatus {
+    /// An entry of `notifications.webPushHosts`, or `gorush`.
+    pub host: String,
+    /// The number of accepted notifications.
+    pub sent: u64,
+    /// The number of failed requests, including retries.
+    pub failed: u64,
+    /// The number of devices that the service no longer knew.
+    pub expired: u64,
+    /// Whether the last request has failed.
+    pub failing: bool,
+    /// The error of the last failed request, or empty.
+    pub last_error: String,
+    /// The time of that error in Unix seconds, or 0.
+    pub last_error_at: u64,
+}
+
+impl PushServiceStatus {
+    /// Adds the status of the same service on another node.
+    pub fn merge(&mut self, other: Self) {
+        self.sent += other.sent;
+        self.failed += other.failed;
+        self.expired += other.expired;
+        self.failing |= other.failing;
+        if other.last_error_at > self.last_error_at {
+            (self.last_error, self.last_error_at) = (other.last_error, other.last_error_at);
+        }
+    }
+}
+
+#[derive(Default)]
+struct ServiceState {
+    status: PushServiceStatus,
+    last_request_at: Option<Instant>,
+    paused_at: Option<Instant>,
+    /// The users whose requests have found the service overloaded since its last success or pause.
+    overloaded_users: BTreeSet<Text>,
+    log: LogLimiter<()>,
+}
+
+/// One push service.
+pub(super) struct PushService {
+    /// `None` for gorush.
+    pub host: Option<WebPushHost>,
+    pub client: Client,
+    permits: Semaphore,
+    state: Mutex<ServiceState>,
+}
+
+impl PushService {
+    pub fn new(host: Option<WebPushHost>, client: Client, concurrency: usize) -> Self {
+        Self { host, client, permits: Semaphore::new(concurrency), state: Mutex::default() }
+    }
+
+    fn name(&self) -> String {
+        self.host.as_ref().map_or_else(|| "gorush".to_owned(), WebPushHost::to_string)
+    }
+
+    pub fn status(&self) -> PushServiceStatus {
+        PushServiceStatus { host: self.name(), ..lock(&self.state).status.clone() }
+    }
+
+    /// Returns `false` during a pause, and while all requests hang.
+    pub fn is_available(&self) -> bool {
+        let state = lock(&self.state);
+        let is_recent = state.last_request_at.is_some_and(|at| at.elapsed() < SERVICE_WAIT);
+        state.paused_at.is_none_or(|at| at.elapsed() >= SERVICE_PAUSE)
+            && (is_recent || self.permits.available_permits() > 0)
+    }
+
+    /// Returns the permit for one request, or `None` if the request must be retried later.
+    pub async fn acquire(&self) -> Option<SemaphorePermit<'_>> {
+        if !self.is_available() {
+            return None;
+        }
+        let permit = timeout(SERVICE_WAIT, self.permits.acquire()).await.ok()?.ok()?;
+        lock(&self.state).last_request_at = Some(Instant::now());
+        self.is_available().then_some(permit)
+    }
+
+    /// Sends a request, and returns the body of a successful response.
+    pub async fn exchange(&self, request: RequestBuilder) -> Result<Bytes, SendError> {
+        let mut response = request.timeout(TIMEOUT).send().await.map_err(|error| {
+            let failure = if error.is_timeout() { SendError::Overloaded } else { SendError::Failed };
+            failure(describe_error(&error.without_url()))
+        })?;
+        let body = read_body(&mut response, RESPONSE_BYTES_MAX).await.unwrap_or_default();
+        let text = format!("status {}", response.status());
+        match response.status().as_u16() {
+            200..=299 => Ok(body),
+            404 | 410 if self.host.is_some() => Err(SendError::Expired),
+            408 | 429 | 500.. => Err(SendError::Overloaded(text)),
+            _ if self.host.is_some() => Err(SendError::Rejected(text)),
+            // The URL or the credentials of gorush are wrong, which the operator can correct.
+            _ => Err(SendError::Failed(text)),
+        }
+    }
+
+    /// Records the result of a request for the user `uid`.
+    pub fn record(&self, uid: &Text, result: &Result<(), SendError>) {
+        let mut state = lock(&self.state);
+        state.status.failing = !matches!(result, Ok(()) | Err(SendError::Expired));
+        match result {
+            Ok(()) => {
+                state.status.sent += 1;
+                state.overloaded_users.clear();
+            }
+            Err(SendError::Expired) => state.status.expired += 1,
+            Err(SendError::Rejected(error) | SendError::Failed(error) | SendError::Overloaded(error)) => {
+                state.status.failed += 1;
+                state.status.last_error = format!("{error:.200}");
+                state.status.last_error_at = wall_ms() / 1_000;
+                if state.log.should_log((), Instant::now()) {
+                    tracing::warn!(service = %self.name(), error = %state.status.last_error, "notification failed");
+                }
+            }
+        }
+        state.overloaded_users.extend(matches!(result, Err(SendError::Overloaded(_))).then(|| uid.clone()));
+        if state.overloaded_users.len() >= OVERLOADED_USERS_MAX {
+            state.overloaded_users.clear();
+            state.paused_at = Some(Instant::now());
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! Routes for push notifications and mentions (docs/guide/notifications.md).
+
+use super::UserParam;
+use super::prelude::*;
+use super::rpc::ApiRpc;
+use crate::api::client::LoginScope;
+use axum::Extension;
+use bytes::Bytes;
+use wukong_api::api::notifications::{ListMentions, NotificationTarget, Platform, RegisterTarget, UnregisterTarget};
+use wukong_hooks::notifications::{PushServiceStatus, subscription_keys};
+use wukong_types::notifications::{
+    Mention, MentionsResponse, NotificationConfig, RegisterDeviceRequest, UnregisterDeviceRequest,
+};
+
+pub(super) fn routes() -> Vec<Route> {
+    routes! { "Notifications":
+        get_notification_config.coded_errors().example("{}"),
+        register_device
+            .coded_errors()
+            .example(r#"{"uid":"ann","device_id":"phone","platform":"ios","token":"740f4707"}"#),
+        unregister_device.coded_errors().example(r#"{"uid":"ann","device_id":"phone"}"#),
+        list_mentions.coded_errors().example(r#"{"uid":"ann"}"#),
+        get_notification_status.console(&[Read(Hooks)]),
+    }
+}
+
+/// An object without fields.
+#[derive(Deserialize, ToSchema)]
+struct NotificationConfigRequest {}
+
+/// Returns the enabled platforms, and the key with which browsers subscribe.
+#[utoipa::path(post, path = "/notifications/config")]
+async fn get_notification_config(
+    api: ApiState,
+    _: Body<NotificationConfigRequest>,
+) -> HandlerResult<NotificationConfig> {
+    let Some(notifier) = &api.notifier else { return Ok(Json::new(&NotificationConfig::default())) };
+    let web_push_key = notifier.vapid_key().await?.map(str::to_owned);
+    Ok(Json::new(&NotificationConfig { web_push_key, gorush: notifier.supports(Platform::Ios) }))
+}
+
+fn parse_target(api: &Api, body: RegisterDeviceRequest) -> Result<NotificationTarget, HttpError> {
+    let (platform, setting) = match body.platform.0.as_str() {
+        "web" => (Platform::Web, "webPushContact"),
+        "ios" => (Platform::Ios, "gorushUrl"),
+        "android" => (Platform::Android, "gorushUrl"),
+        "huawei" => (Platform::Huawei, "gorushUrl"),
+        name => {
+            return Err(HttpError::new(format!("platform must be web, ios, android or huawei, not \"{name:.40}\"")));
+        }
+    };
+    let Some(notifier) = api.notifier.as_ref().filter(|notifier| notifier.supports(platform)) else {
+        let msg = format!("notifications for {} are disabled; set notifications.{setting}", body.platform.0);
+        return Err(HttpError::new(msg).with_error_code("notifications_disabled"));
+    };
+    let (address, keys) = if platform == Platform::Web {
+        let msg = "keys must have the Base64url values auth (16 bytes) and p256dh (a P-256 point) of the subscription";
+        (body.endpoint, subscription_keys(&body.keys.auth, &body.keys.p256dh).ok_or_else(|| HttpError::new(msg))?)
+    } else if body.token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_:+=".contains(&byte)) {
+        (body.token, Bytes::new())
+    } else {
+        // gorush puts the token into the path of a URL.
+        return Err(HttpError::new("token may contain only letters, digits and the characters -_:+="));
+    };
+    let (device_id, device_flag, preview) = (body.device_id.0, body.device_flag, body.preview.unwrap_or(true));
+    let target = NotificationTarget { device_id, device_flag, platform, address: address.into(), keys, preview };
+    if !notifier.allows(&target) {
+        let endpoint = target.address.as_str();
+        let msg = format!("endpoint must be an HTTPS URL at one of notifications.webPushHosts, not \"{endpoint:.60}\"");
+        return Err(HttpError::new(msg).with_error_code("endpoint_not_allowed"));
+    }
+    Ok(target)
+}
+
+/// Registers a device for push notifications, for 60 days. Call it after each login.
+///
+/// An eleventh device replaces the user's oldest one. Any other user who has registered the same address loses it.
+#[utoipa::path(post, path = "/notifications/register")]
+async fn register_device(
+    api: ApiState,
+    login: Option<Extension<LoginScope>>,
+    Body(body): Body<RegisterDeviceRequest>,
+) -> HandlerResult {
+    let mut request = RegisterTarget { uid: body.uid.0.clone(), target: parse_target(&api, body)?, login_index: None };
+    if let Some(Extension(login)) = login {
+        (request.target.device_flag, request.login_index) = (login.device_flag, Some(login.index));
+    }
+    call_ok(&api, request).await
+}
+
+/// Stops the push notifications of a device. Call it when the user logs out.
+#[utoipa::path(post, path = "/notifications/unregister")]
+async fn unregister_device(api: ApiState, Body(body): Body<UnregisterDeviceRequest>) -> HandlerResult {
+    call_ok(&api, UnregisterTarget { uid: body.uid.0, device_id: body.device_id.0 }).await
+}
+
+/// Returns the conversations whose newest mention of a user is unread.
+///
+/// The server records mentions only while notifications are enabled.
+#[utoipa::path(post, path = "/conversations/mentions")]
+async fn list_mentions(api: ApiState, Body(body): Body<UserParam>) -> HandlerResult<MentionsResponse> {
+    let mentions = call_shard(&api, ListMentions { uid: body.uid.0 }).await?.into_iter();
+    let mentions = mentions.map(|(key, message_seq)| Mention {
+        channel_id: key.id.to_string(),
+        channel_type: key.kind,
+        message_seq,
+    });
+    Ok(Json::new(&MentionsResponse { mentions: mentions.collect() }))
+}
+
+/// The state of push notifications.
+#[derive(Serialize, ToSchema)]
+struct NotificationStatus {
+    /// Whether any platform is configured.
+    enabled: bool,
+    services: Vec<PushServiceStatus>,
+}
+
+/// Returns the status of each push service on this node.
+pub(super) fn local_status(api: &Api) -> Vec<PushServiceStatus> {
+    api.notifier.iter().flat_map(|notifier| notifier.status()).collect()
+}
+
+/// Returns the counts and the last error of each push service, summed over the nodes that respond.
+#[utoipa::path(get, path = "/notifications/status")]
+async fn get_notification_status(api: ApiState) -> Json<NotificationStatus> {
+    let mut services = local_status(&api);
+    if let Some(cluster) = &api.cluster {
+        let responses = cluster.call_linked_nodes::<Vec<PushServiceStatus>>(ApiRpc::Notifications).await;
+        for remote in responses.into_values().flatten().flatten() {
+            match services.iter().position(|service| service.host == remote.host) {
+                Some(index) => services[index].merge(remote),
+                None => services.push(remote),
+            }
+        }
+    }
+    Json::new(&NotificationStatus { enabled: api.notifier.is_some(), services })
+}
