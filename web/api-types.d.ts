@@ -487,6 +487,20 @@ export interface components {
       message_idstrs?: string[];
       message_seqs?: number[];
     };
+    GroupInfo: {
+      disbanded: boolean;
+      history: string;
+      member_count: number;
+      owner: string;
+      post: string;
+      role: number;
+      version: number;
+    };
+    GroupMember: {
+      joined_at_ms: number;
+      role: number;
+      uid: string;
+    };
     Health: {
       code: components["schemas"]["HealthCode"];
       message: string;
@@ -633,6 +647,14 @@ export interface components {
       subscribed_at_ms: number | null;
       subscriber: boolean;
       whitelisted: boolean;
+    };
+    Mention: {
+      channel_id: string;
+      channel_type: number;
+      message_seq: number;
+    };
+    MentionsResponse: {
+      mentions: components["schemas"]["Mention"][];
     };
     Message: {
       channel_id: string;
@@ -825,6 +847,14 @@ export interface components {
       ready: boolean;
       reason: string;
     };
+    NotificationConfig: {
+      gorush: boolean;
+      web_push_key: string | null;
+    };
+    NotificationStatus: {
+      enabled: boolean;
+      services: components["schemas"]["PushServiceStatus"][];
+    };
     OnlineDevice: {
       device_flag: number;
       online: number;
@@ -884,6 +914,28 @@ export interface components {
       output: components["schemas"]["OutputLine"][];
       running: boolean;
       starts: number;
+    };
+    Profile: {
+      avatar: string;
+      channel_id: string;
+      channel_type: number;
+      extra: string;
+      group?: components["schemas"]["GroupInfo"];
+      name: string;
+      online?: boolean;
+      settings?: components["schemas"]["ConversationSettings"];
+    };
+    ProfilesResponse: {
+      profiles: components["schemas"]["Profile"][];
+    };
+    PushServiceStatus: {
+      expired: number;
+      failed: number;
+      failing: boolean;
+      host: string;
+      last_error: string;
+      last_error_at: number;
+      sent: number;
     };
     QuitDevicesRequest: {
       device_flag?: number;
@@ -1425,6 +1477,9 @@ export interface components {
       node_id: number;
       slot: number;
     };
+    UidsResponse: {
+      uids: string[];
+    };
     UnfinishedChange: {
       description: string;
       kind: string;
@@ -1466,6 +1521,13 @@ export interface components {
     UpgradeResult: {
       feature_level: number;
       previous_level: number;
+    };
+    UploadResponse: {
+      expires_in: number;
+      file_id: string;
+      headers: { [key: string]: string };
+      upload_url: string;
+      url: string;
     };
     UpstreamNode: {
       allow_vote: number;
@@ -1630,6 +1692,8 @@ export type EventRow = components["schemas"]["EventRow"];
 export type FeedStatus = components["schemas"]["FeedStatus"];
 export type FindMessageRequest = components["schemas"]["FindMessageRequest"];
 export type FindMessagesRequest = components["schemas"]["FindMessagesRequest"];
+export type GroupInfo = components["schemas"]["GroupInfo"];
+export type GroupMember = components["schemas"]["GroupMember"];
 export type Health = components["schemas"]["Health"];
 export type HealthCode = components["schemas"]["HealthCode"];
 export type HealthProblem = components["schemas"]["HealthProblem"];
@@ -1652,6 +1716,8 @@ export type LoggerSettings = components["schemas"]["LoggerSettings"];
 export type MarkReadRequest = components["schemas"]["MarkReadRequest"];
 export type MaxMessageSeq = components["schemas"]["MaxMessageSeq"];
 export type Membership = components["schemas"]["Membership"];
+export type Mention = components["schemas"]["Mention"];
+export type MentionsResponse = components["schemas"]["MentionsResponse"];
 export type Message = components["schemas"]["Message"];
 export type MessageFlags = components["schemas"]["MessageFlags"];
 export type MessageHeader = components["schemas"]["MessageHeader"];
@@ -1673,6 +1739,8 @@ export type NodeSettings = components["schemas"]["NodeSettings"];
 export type NodeStats = components["schemas"]["NodeStats"];
 export type NodeStatus = components["schemas"]["NodeStatus"];
 export type NotReady = components["schemas"]["NotReady"];
+export type NotificationConfig = components["schemas"]["NotificationConfig"];
+export type NotificationStatus = components["schemas"]["NotificationStatus"];
 export type OnlineDevice = components["schemas"]["OnlineDevice"];
 export type OutputLine = components["schemas"]["OutputLine"];
 export type PassStats = components["schemas"]["PassStats"];
@@ -1681,6 +1749,9 @@ export type PlannerRequest = components["schemas"]["PlannerRequest"];
 export type Plugin = components["schemas"]["Plugin"];
 export type PluginBinding = components["schemas"]["PluginBinding"];
 export type PluginFile = components["schemas"]["PluginFile"];
+export type Profile = components["schemas"]["Profile"];
+export type ProfilesResponse = components["schemas"]["ProfilesResponse"];
+export type PushServiceStatus = components["schemas"]["PushServiceStatus"];
 export type QuitDevicesRequest = components["schemas"]["QuitDevicesRequest"];
 export type ReactRequest = components["schemas"]["ReactRequest"];
 export type ReactionCount = components["schemas"]["ReactionCount"];
@@ -1751,6 +1822,7 @@ export type TimelineRow = components["schemas"]["TimelineRow"];
 export type TraceRequest = components["schemas"]["TraceRequest"];
 export type TraceResponse = components["schemas"]["TraceResponse"];
 export type TransferSlotRequest = components["schemas"]["TransferSlotRequest"];
+export type UidsResponse = components["schemas"]["UidsResponse"];
 export type UnfinishedChange = components["schemas"]["UnfinishedChange"];
 export type Unhealthy = components["schemas"]["Unhealthy"];
 export type UninstallRequest = components["schemas"]["UninstallRequest"];
@@ -1759,6 +1831,7 @@ export type UpdateMessageRequest = components["schemas"]["UpdateMessageRequest"]
 export type UpdateMessageResponse = components["schemas"]["UpdateMessageResponse"];
 export type UpgradeRequest = components["schemas"]["UpgradeRequest"];
 export type UpgradeResult = components["schemas"]["UpgradeResult"];
+export type UploadResponse = components["schemas"]["UploadResponse"];
 export type UpstreamNode = components["schemas"]["UpstreamNode"];
 export type UpstreamNodeList = components["schemas"]["UpstreamNodeList"];
 export type UpstreamSlot = components["schemas"]["UpstreamSlot"];

@@ -2,6 +2,9 @@
 
 use super::{Options, Server};
 
+/// The flag that enables all optional features of the client API.
+pub const CHAT_FEATURES: &str = "--client-api-features=profiles,groups,blocking,online";
+
 /// Returns options that enable the chat page on a free port.
 pub fn with_demo() -> Options {
     Options::default().env("WK_DEMO_ON", "true").env("WK_DEMO_ADDR", "127.0.0.1:0")

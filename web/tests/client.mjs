@@ -372,5 +372,47 @@ await test("a full cache drops the oldest messages, and scrolling back reads the
   assert.deepEqual([texts(chat).slice(0, 3), chat.hasOlder], [notes, false]);
 });
 
+await test(
+  "the SDK's providers return profiles, members and mentions",
+  async (client) => {
+    await catchUp(client);
+    await client.profiles.set({ name: "Ann" });
+    const group = await client.groups.create(["bob", "cat"], { name: "Team" });
+    const [channel, { channelManager, reminderManager }] = [new sdk.Channel(group.id, group.type), im];
+    await channelManager.fetchChannelInfo(channel);
+    assert.equal(channelManager.getChannelInfo(channel).title, "Team");
+    assert.deepEqual(await client.profiles.online([client.uid, "cat"]), [client.uid]);
+
+    await channelManager.syncSubscribes(channel);
+    await client.groups.remove(group, ["cat"]);
+    await client.groups.setRole(group, "bob", 2);
+    await channelManager.syncSubscribes(channel);
+    assert.deepEqual(
+      channelManager
+        .getSubscribes(channel)
+        .map(({ name, role }) => `${name} ${role}`)
+        .sort(),
+      ["Ann 1", "bob 2"],
+    );
+
+    await sendViaApi(
+      "bob",
+      group.id,
+      { ...text("Look"), mention: { uids: [client.uid] } },
+      { channel_type: 2, header: { red_dot: 1 } },
+    );
+    const waiting = () => reminderManager.sync().then(() => reminderManager.reminders.filter(({ done }) => !done));
+    await eventually(async () => assert.equal((await waiting())[0].messageSeq, 1));
+    await reminderManager.done((await waiting()).map(({ reminderID }) => reminderID));
+    assert.deepEqual(await waiting(), []);
+
+    await assert.rejects(client.files.upload(group, new Blob(["a"])), { code: "files_disabled" });
+    await assert.rejects(client.groups.leave(group), { code: "owner_must_transfer" });
+    await client.groups.disband(group);
+    assert.deepEqual(await client.groups.list(), []);
+  },
+  () => ({ features: ["profiles", "groups", "blocking", "online"] }),
+);
+
 // The SDK's timers never stop.
 process.exit();

@@ -2,13 +2,15 @@
 
 use crate::programs::addr;
 use serde_json::json;
+use wukong_tests::support::pages::CHAT_FEATURES;
 use wukong_tests::support::ports::Port;
 use wukong_tests::support::{Options, Server, browser, jwt};
 
 /// `sdk` is the name of a package in `web/package.json`.
 fn run_with(sdk: &str) {
     let client_api = Port::claim();
-    let server = Server::start(Options::default().arg(jwt::FLAG).arg(format!("--client-api={}", addr(&client_api))));
+    let options = Options::default().arg(jwt::FLAG).arg(CHAT_FEATURES).arg("--web-push-contact=mailto:a@example.com");
+    let server = Server::start(options.arg(format!("--client-api={}", addr(&client_api))));
     let params = json!({
         "sdk": sdk,
         "secret": jwt::SECRET,

@@ -1,6 +1,7 @@
 // The calls of the client API. They need only the user's own token.
 
 import type {
+  ChannelRef,
   ConversationSettingsResponse,
   Message as ApiMessage,
   MessagePage,
@@ -8,6 +9,7 @@ import type {
   MessageUpdatesResponse,
   ReactionsResponse,
   ReceiptsResponse,
+  SearchHit,
 } from "./api-types.js";
 import { type Channel, type Message, type Settings, SYSTEM, newId } from "./conversation.js";
 import { decodeText, encodeText, parseJson } from "./encoding.js";
@@ -16,6 +18,7 @@ import {
   API_ATTEMPTS_MAX,
   API_RETRY_DELAY_MS,
   API_TIMEOUT_MS,
+  BATCH_SIZE,
   HISTORY_PAGE_SIZE,
   READERS_PAGE_SIZE,
 } from "./limits.js";
@@ -25,6 +28,16 @@ import type { Token } from "./token.js";
 const STREAM = 2;
 
 export const channelFields = ({ id, type }: Channel) => ({ channel_id: id, channel_type: type });
+export const toChannel = ({ channel_id, channel_type }: ChannelRef): Channel => ({
+  id: channel_id,
+  type: channel_type,
+});
+
+/** Splits a list into the parts that fit in one request. */
+export const batches = <T>(items: T[]) =>
+  Array.from({ length: Math.ceil(items.length / BATCH_SIZE) }, (_, n) =>
+    items.slice(n * BATCH_SIZE, (n + 1) * BATCH_SIZE),
+  );
 
 export const toMessage = (stored: ApiMessage | MessageUpdate): Message => ({
   from: stored.from_uid || SYSTEM,
@@ -37,6 +50,9 @@ export const toMessage = (stored: ApiMessage | MessageUpdate): Message => ({
   hasRedDot: stored.header.red_dot === 1,
   isRecalled: stored.recalled,
   streamText: stored.stream_data ? decodeText(stored.stream_data) : undefined,
+  isIncomplete:
+    ("incomplete" in stored && stored.incomplete) ||
+    stored.event_meta?.events?.some((key) => key.event_key === "main" && key.incomplete),
   stream: stored.setting & STREAM ? (stored.end ? "ended" : "open") : undefined,
 });
 
@@ -56,8 +72,8 @@ export class ClientApi {
   }
 
   /** Returns the page of messages that ends at seq `last`, or the newest page if `last` is 0. */
-  async history(channel: Channel, last = 0) {
-    const body = { ...channelFields(channel), start_message_seq: last, limit: HISTORY_PAGE_SIZE };
+  async history(channel: Channel, last = 0, limit = HISTORY_PAGE_SIZE) {
+    const body = { ...channelFields(channel), start_message_seq: last, limit };
     const { data, epoch } = await this.call<MessagePage>("/channel/messagesync", body);
     const messages = data.messages.filter(({ is_deleted }) => !is_deleted).map(toMessage);
     return { messages, totals: data.messages, hasOlder: data.more === 1, epoch };
@@ -118,6 +134,13 @@ export class ClientApi {
   async readers(channel: Channel, seq: number, cursor = "") {
     const body = { ...channelFields(channel), message_seq: seq, cursor, limit: READERS_PAGE_SIZE };
     return (await this.call<ReceiptsResponse>("/channel/receipts", body)).data;
+  }
+
+  /** Returns one page of the user's messages that contain `keyword`. The first page is 1. */
+  async search(keyword: string, page = 1) {
+    const { data } = await this.call<SearchHit[]>("/message/search", { keyword, page, limit: HISTORY_PAGE_SIZE });
+    const hits = data.map((hit) => ({ channel: toChannel(hit), message: toMessage(hit) }));
+    return { hits, hasMore: hits.length === HISTORY_PAGE_SIZE };
   }
 
   /** Calls any route. The request must be idempotent, because it is repeated after a temporary failure. */

@@ -1,11 +1,15 @@
 // One user's chat session. Start reading here.
 
-import { ClientApi } from "./api.js";
+import { ClientApi, toChannel } from "./api.js";
 import { Connection, type Sdk } from "./connection.js";
 import { type Channel, type Conversation, type Message, PERSON, newId } from "./conversation.js";
 import { ChatError, errorCode, isTemporary } from "./errors.js";
+import { Files } from "./files.js";
+import { Groups } from "./groups.js";
 import { LIST_DELAY_MS, POLL_INTERVAL_MS, RETRY_DELAY_MS, UNSENT_MESSAGES_MAX } from "./limits.js";
 import { ConversationList } from "./list.js";
+import { Notifications } from "./notifications.js";
+import { Profiles } from "./profiles.js";
 import { registerProviders } from "./providers.js";
 import { TaskQueue } from "./queue.js";
 import { SettingsSync } from "./settings.js";
@@ -13,6 +17,8 @@ import { Sync } from "./sync.js";
 import { Token, requestToken } from "./token.js";
 
 const HINT_TOPICS = ["message_updates", "read_receipts", "reactions", "conversation_settings"];
+
+export type Feature = "profiles" | "groups" | "blocking" | "online";
 
 export interface Options {
   /** The WebSocket address, such as `wss://im.example.com:5210`. */
@@ -23,6 +29,8 @@ export interface Options {
   token: string;
   /** Gets a new JWT from your login service within 20 s. Called shortly before the current one expires. */
   renewToken?: () => Promise<string>;
+  /** The server's `clientApi.features`. The client keeps the data of these features current. */
+  features?: Feature[];
 }
 
 /** The SDK is a singleton, so `close` one client before you create the next. */
@@ -46,16 +54,22 @@ export class ChatClient {
   readonly api: ClientApi;
   readonly sync: Sync;
   readonly settings: SettingsSync;
+  readonly features: Feature[];
+  readonly profiles: Profiles;
+  readonly groups: Groups;
+  readonly files: Files;
+  readonly notifications: Notifications;
 
   private readonly connection: Connection;
   private readonly list: ConversationList;
   private readonly queue = new TaskQueue();
+  private readonly groupQueue = new TaskQueue();
   /** Whether the next refresh must repeat all steps of a login. */
   private isBehind = true;
   private refreshTimer?: ReturnType<typeof setTimeout>;
   private listTimer?: ReturnType<typeof setTimeout>;
 
-  constructor(sdk: Sdk, { wsUrl, apiUrl, uid, token, renewToken }: Options) {
+  constructor(sdk: Sdk, { wsUrl, apiUrl, uid, token, renewToken, features = [] }: Options) {
     this.uid = uid;
     this.token = new Token(token, renewToken && (async () => this.renew(await requestToken(renewToken))));
     this.api = new ClientApi(apiUrl, uid, this.token, sdk.WKSDK.shared().config.deviceFlag);
@@ -65,6 +79,13 @@ export class ChatClient {
       (each) => each === this.current || each.isFollowed,
     );
     this.settings = new SettingsSync(this.api, () => this.onChange());
+    this.features = features;
+    this.profiles = new Profiles(this.api, uid, (task) => this.syncs("profiles") && this.runOrRefresh(task));
+    this.groups = new Groups(this.api, (group) =>
+      this.runOrRefresh(() => this.onGroupChanged(this.conversation(group))),
+    );
+    this.files = new Files(this.api);
+    this.notifications = new Notifications(this.api);
     this.list = new ConversationList(this.api, this.sync, uid);
     this.connection = new Connection(sdk, wsUrl, uid, {
       token: () => this.loginToken(),
@@ -87,7 +108,7 @@ export class ChatClient {
     // IDs increase with time, and are the same on all devices. A pending message has none yet.
     const id = ({ messages }: Conversation) => (messages.length ? Number(messages.at(-1)!.id ?? Infinity) : 0);
     return this.list.all
-      .filter((each) => each.isListed || each.isFollowed || each === this.current || isPinned(each))
+      .filter((each) => each.isListed || each.isJoined || each.isFollowed || each === this.current || isPinned(each))
       .sort((a, b) => Number(isPinned(b)) - Number(isPinned(a)) || id(b) - id(a) || a.id.localeCompare(b.id));
   }
 
@@ -138,6 +159,7 @@ export class ChatClient {
   /** Makes a conversation the current one, and loads it. An offline client loads it after the next login. */
   async open(conversation: Conversation) {
     this.current = conversation;
+    this.profiles.invalidate(conversation);
     if (!this.canSync) return this.markRead();
     // The cached messages are displayed at once, and the user may leave before the others arrive.
     await Promise.all([this.sync.load(conversation), this.markRead()]);
@@ -208,6 +230,10 @@ export class ChatClient {
     return this.status === "online" && this.api.url !== "";
   }
 
+  private syncs(feature: Feature) {
+    return this.canSync && this.features.includes(feature);
+  }
+
   private async loginToken() {
     try {
       await this.token.renewIfDue();
@@ -273,6 +299,8 @@ export class ChatClient {
       // A recall or a deletion can lower the unread count.
       this.scheduleListSync();
       await this.sync.onMessageUpdated(conversation, Number(data.message_seq) || 0);
+    } else if (type === "channel_updated" || type === "members_changed") {
+      await this.onGroupChanged(conversation);
     } else if (type === "reactions_changed") {
       // Another conversation reads its feed when it is opened.
       if (conversation === this.current) await this.sync.loadReactions(conversation);
@@ -281,6 +309,14 @@ export class ChatClient {
       if (data.uid) conversation.updateReadSeq(data.uid, data.read_seq);
       else if (conversation === this.current) await this.sync.loadReceipts(conversation);
     }
+  }
+
+  private async onGroupChanged(group: Conversation) {
+    group.groupRevision += 1;
+    this.profiles.invalidate(group);
+    this.scheduleListSync();
+    // The user may have gained or lost access to the messages.
+    await Promise.all([this.loadGroups(), (group.cursor || group === this.current) && this.sync.load(group)]);
   }
 
   // Catching up
@@ -339,10 +375,19 @@ export class ChatClient {
     if (wasBehind) {
       // Enable the events before reading, so that no change falls between the two.
       if (this.canSync) await Promise.all(HINT_TOPICS.map((topic) => this.connection.enableHints(topic)));
+      if (this.syncs("groups")) await this.connection.enableHints("groups");
       await attempt(this.list.all.filter(({ isFollowed }) => isFollowed).map((each) => this.updateSubscription(each)));
     }
-    if (this.canSync)
-      await attempt([this.current && this.open(this.current), this.loadSettings(), this.syncConversations()]);
+    this.profiles.expire();
+    if (this.canSync) {
+      await attempt([
+        this.current && this.open(this.current),
+        this.loadSettings(),
+        this.syncConversations().then(() => this.loadMentions()),
+        wasBehind && this.loadGroups(),
+        this.syncs("blocking") && this.profiles.loadBlocked(),
+      ]);
+    }
     for (const conversation of this.list.all) {
       const isCached = (conversation.cursor || conversation.isFollowed) && conversation !== this.current;
       if (this.canSync && wasBehind && isCached) await attempt([this.sync.load(conversation)]);
@@ -351,6 +396,21 @@ export class ChatClient {
     }
     if (failures.length > 0) throw failures.find(isTemporary) ?? failures[0];
     if (wasBehind) this.onCaughtUp();
+  }
+
+  private loadGroups() {
+    return this.groupQueue.run("load", async () => {
+      if (!this.syncs("groups")) return;
+      const joined = new Set((await this.groups.list()).map((group) => this.conversation(toChannel(group))));
+      this.list.all.forEach((each) => (each.isJoined = joined.has(each)));
+    });
+  }
+
+  private async loadMentions() {
+    const hasUnreadGroup = this.list.all.some(({ isGroup, unread }) => isGroup && unread > 0);
+    const mentions = hasUnreadGroup ? await this.notifications.mentions() : [];
+    this.list.all.forEach((each) => (each.mentionSeq = 0));
+    mentions.forEach((mention) => (this.conversation(toChannel(mention)).mentionSeq = mention.message_seq));
   }
 
   private async loadSettings() {

@@ -105,6 +105,9 @@ export class Connection {
     // The next user must neither send nor see this user's messages.
     this.sdkSends.forEach((_, clientSeq) => chatManager.deleteMessageFromSendingQueue(clientSeq));
     conversationManager.conversations = [];
+    this.im.channelManager.channelInfocacheMap = {};
+    this.im.channelManager.subscribeCacheMap.clear();
+    this.im.reminderManager.reminders = [];
   }
 
   /** Bypasses the SDK's queues, which send before the login, and resend the tenth message before the second. */

@@ -43,6 +43,8 @@ export interface Message {
   isRecalled?: boolean;
   /** The text that has been streamed so far. */
   streamText?: string;
+  /** Whether a server crash has lost a part of `streamText`. */
+  isIncomplete?: boolean;
   /** The state of a streamed message. Undefined for a regular message. */
   stream?: "open" | "ended";
   /** The `ChatError` code with which sending failed. Set only for the user's own messages. */
@@ -51,6 +53,12 @@ export interface Message {
 
 /** Returns a random ID. `crypto.randomUUID` is not used because it is available only in secure contexts. */
 export const newId = () => crypto.getRandomValues(new Uint32Array(4)).join("-");
+
+/** Returns whether another user's message mentions `uid`, or all members. */
+export function mentions({ from, payload }: Message, uid: string) {
+  const { all, uids } = Object(Object(payload).mention);
+  return from !== uid && (all === 1 || (Array.isArray(uids) && uids.includes(uid)));
+}
 
 /** Returns whether `copy` is at least as new as `existing`, which is another copy of the same message. */
 function replaces(copy: Message, existing: Message) {
@@ -90,6 +98,12 @@ export class Conversation implements Channel {
   isAccessible = true;
   /** Whether each new connection subscribes to the channel. */
   isFollowed = false;
+  /** Whether this is one of the user's groups. Such a conversation is listed even without messages. */
+  isJoined = false;
+  /** Increases when the group's profile or members may have changed. Read the members again then. */
+  groupRevision = 0;
+  /** The seq of the newest unread mention as of the last sync, or 0. */
+  mentionSeq = 0;
   /** Whether the group has more readers than `readSeqs` holds. */
   hasMoreReaders = false;
   /** The read position (seq) of each other member, by uid. */
@@ -118,6 +132,13 @@ export class Conversation implements Channel {
     const newer = this.stored.filter(({ seq }) => seq! > Math.max(last_msg_seq, this.displayedSeq, this.unlistedSeq));
     const added = newer.filter(({ from, hasRedDot, isRecalled }) => from !== this.uid && hasRedDot && !isRecalled);
     return (this.displayedSeq > 0 && this.displayedSeq >= last_msg_seq ? 0 : unread) + added.length;
+  }
+
+  /** Whether an unread message mentions the user. */
+  get isMentioned() {
+    const { unread } = this;
+    if (unread === 0) return false;
+    return this.mentionSeq > this.displayedSeq || this.stored.slice(-unread).some((each) => mentions(each, this.uid));
   }
 
   /** A copy of the list of messages that the server has stored. */
@@ -202,6 +223,7 @@ export class Conversation implements Channel {
     if (data.event_key === "main") {
       const fullText = type === "stream.snapshot" ? data.payload?.text : data.payload?.snapshot?.text;
       message.streamText = String(fullText ?? (message.streamText ?? "") + (data.payload?.delta ?? ""));
+      message.isIncomplete = data.incomplete;
       if (["closed", "error", "cancelled"].includes(data.stream_status)) message.stream = "ended";
     }
     if (type === "stream.finish") message.stream = "ended";

@@ -1,8 +1,12 @@
 export type * as Api from "./api-types.js";
-export { ChatClient, type Options } from "./client.js";
+export { ChatClient, type Feature, type Options } from "./client.js";
 export type { Sdk, Status } from "./connection.js";
 export type { Channel, Conversation, Message, Reactions, Settings } from "./conversation.js";
-export { GROUP, PERSON, SYSTEM } from "./conversation.js";
+export { GROUP, PERSON, SYSTEM, mentions } from "./conversation.js";
 export { jwtClaims } from "./encoding.js";
 export { ChatError, errorCode } from "./errors.js";
+export type { UploadOptions } from "./files.js";
+export { type GroupFields, Role } from "./groups.js";
+export type { PushTarget } from "./notifications.js";
+export type { ProfileFields } from "./profiles.js";
 export { isMuted } from "./settings.js";

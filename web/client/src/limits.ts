@@ -32,3 +32,12 @@ export const LIST_DELAY_MS = 500;
 export const RENEWAL_TIMEOUT_MS = 20_000;
 /** A JWT is renewed this long before it expires, or after half of a shorter lifetime. */
 export const RENEWAL_LEAD_MS = 60_000;
+/** Maximum number of users or groups per request. This is the maximum of the client API. */
+export const BATCH_SIZE = 100;
+/** Number of members per request. This is the maximum of the client API. */
+export const MEMBERS_PAGE_SIZE = 200;
+/** Maximum number of requests for one list of members or groups. */
+export const LIST_PAGES_MAX = 25;
+/** Number of messages per request, and maximum number of requests, with which `loadUntil` goes back. */
+export const SEEK_PAGE_SIZE = 200;
+export const SEEK_PAGES_MAX = 10;

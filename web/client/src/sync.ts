@@ -3,7 +3,7 @@
 import type { ClientApi } from "./api.js";
 import { type Conversation, type Message, newId } from "./conversation.js";
 import { errorCode } from "./errors.js";
-import { CACHED_HISTORIES_MAX, CACHED_MESSAGES_MAX, GAP_PAGES_MAX } from "./limits.js";
+import { CACHED_HISTORIES_MAX, CACHED_MESSAGES_MAX, GAP_PAGES_MAX, SEEK_PAGES_MAX, SEEK_PAGE_SIZE } from "./limits.js";
 import { TaskQueue } from "./queue.js";
 
 export class Sync {
@@ -30,12 +30,12 @@ export class Sync {
     });
   }
 
-  loadOlder(conversation: Conversation) {
+  loadOlder(conversation: Conversation, count?: number) {
     return this.enqueue(conversation, "older", async () => {
       const last = conversation.completeFromSeq - 1;
       if (last < 1) return;
       conversation.capacity = conversation.messages.length + CACHED_MESSAGES_MAX;
-      const { messages, totals, hasOlder } = await this.api.history(conversation, last);
+      const { messages, totals, hasOlder } = await this.api.history(conversation, last, count);
       // If pushes have displaced the oldest messages, the page would leave a gap.
       if (conversation.completeFromSeq > last + 1) return;
       conversation.updateReactions(totals);
@@ -43,6 +43,14 @@ export class Sync {
       conversation.hasOlder = hasOlder;
       messages.forEach((message) => conversation.add(message));
     });
+  }
+
+  /** Loads up to 2,000 older messages to reach `seq`. Returns that message, unless it is deleted or too far back. */
+  async loadUntil(conversation: Conversation, seq: number) {
+    for (let n = 0; n < SEEK_PAGES_MAX && conversation.hasOlder && conversation.completeFromSeq > seq; n++) {
+      await this.loadOlder(conversation, SEEK_PAGE_SIZE);
+    }
+    return conversation.findBySeq(seq);
   }
 
   /** Handles the event that message `seq` has changed. The event has no content. */
