@@ -1,19 +1,20 @@
 // Formats, type-checks and builds the web pages: `node build.mjs chat`, or all pages without an argument. `make web`
 // runs this script.
 //
-// A page is a directory with an index.html. Its dist/ always contains the same file names, so that
-// runtime/http/src/web.rs can embed them. dist/built-from.txt records source hashes and package versions, so that
-// tests/tidy/web_builds.rs can detect a stale build without Node.
+// A page is a directory with an index.html. Its dist/ always contains the same file names and the files of its public/,
+// so that runtime/http/src/web.rs can embed them. dist/built-from.txt records source hashes and package versions, so
+// that tests/tidy/web_builds.rs can detect a stale build without Node.
 
 import { execFileSync } from "node:child_process";
 import { createHash } from "node:crypto";
 import { existsSync, mkdirSync, readFileSync, readdirSync, writeFileSync } from "node:fs";
+import { basename } from "node:path";
 import { fileURLToPath } from "node:url";
 import { gzipSync } from "node:zlib";
 import { build } from "vite";
 
 const BUNDLE = ["index.html", "page.css", "page.js"];
-const SHARED_SOURCES = ["api-types.d.ts", "build.mjs", "tsconfig.json"];
+const SHARED_SOURCES = ["api-types.d.ts", "build.mjs", "theme.css", "tsconfig.json"];
 /** The package that the chat page is built on. */
 const CLIENT_SOURCES = "client/src";
 
@@ -82,8 +83,11 @@ for (const page of process.argv.length > 2 ? process.argv.slice(2) : pages) {
   const output = await bundle(page);
   const packages = packagesIn(output);
   const licenses = { fileName: "licenses.txt", source: packages.map(licenseText).join("\n\n") };
+  const copies = listFiles(page)
+    .filter((file) => file.startsWith(`${page}/public/`))
+    .map((file) => ({ fileName: basename(file), source: readFileSync(file) }));
   mkdirSync(`${page}/dist`, { recursive: true });
-  for (const { fileName, code, source } of [...output, licenses]) {
+  for (const { fileName, code, source } of [...output, ...copies, licenses]) {
     const plain = Buffer.from(code ?? source);
     const compressed = gzipSync(plain, { level: 9 });
     writeFileSync(`${page}/dist/${fileName}.gz`, compressed);

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
 /// The files in `web/` that are inputs of every page.
-const SHARED_SOURCES: [&str; 3] = ["api-types.d.ts", "build.mjs", "tsconfig.json"];
+const SHARED_SOURCES: [&str; 4] = ["api-types.d.ts", "build.mjs", "theme.css", "tsconfig.json"];
 /// The package in `web/` that the chat page is built on.
 const CLIENT_SOURCES: &str = "client/src/";
 

@@ -182,6 +182,33 @@ async function plugins(page) {
   await checkAppearance(page, "plugins");
 }
 
+async function moderation(page, { alice }) {
+  page.on("dialog", (dialog) => dialog.accept());
+  for (const to of ["team", "bob"]) {
+    const { messageId } = await alice(to, "An insult");
+    await waitUntil("the message", async () => (await api(`/message/locate?id=${messageId}`)).items[0]);
+    await page.goto(`${url}#/message?id=${messageId}`);
+    await waitForText(page, "An insult");
+    await clickButton(page, "Recall");
+    await waitForText(card(page, "Message"), "This message was recalled.");
+    await clickButton(page, "Delete");
+    await waitForText(page, "No stored message has this ID");
+  }
+  await api("/channel/info", { channel_id: "carol", channel_type: 1, whitelist_only: 1 });
+  await page.goto(`${url}#/user?uid=carol`);
+  for (const [button, expected] of [
+    ["Ban from sending", "0,1,1"],
+    ["Ban", "1,1,1"],
+    ["Allow sending", "1,0,1"],
+    ["Lift ban", "0,0,1"],
+  ]) {
+    await clickButton(page, button);
+    await page.getByRole("button", { name: button, exact: true }).waitFor({ state: "detached" });
+    const { ban, send_ban, whitelist_only } = await api("/channel/info?channel_id=carol&channel_type=1");
+    assert.equal([ban, send_ban, whitelist_only].join(), expected, button);
+  }
+}
+
 async function cluster(page) {
   await clickLink(page, "Cluster");
   await waitForText(page, "Nodes ready: 3 of 3. Slots: 0 leaderless, 0 transferring leadership, 0 under-replicated.");
@@ -208,8 +235,8 @@ await withBrowser(async (open) => {
       () => {},
     );
   });
-  for (const visit of [overview, delivery, channels, users, messages, hooks, plugins, deliveryWithoutTimeline, cluster])
-    await visit(page, fixture);
+  const pages = [overview, delivery, channels, users, messages, hooks, plugins];
+  for (const visit of [...pages, deliveryWithoutTimeline, moderation, cluster]) await visit(page, fixture);
 
   const { paths } = await api("/openapi.json");
   assert.deepEqual(

@@ -10,7 +10,8 @@ use wukong_tests::support::{Server, TIMEOUT, wait_for};
 
 #[test]
 fn every_api_route_is_denied_unless_its_resource_is_granted() {
-    let accounts = "none:pw:[unknown:*] cluster:pw:[clusterchannel:r] messages:pw:[messages:r] reader:pw:[*:r]";
+    let accounts = "none:pw:[unknown:*] cluster:pw:[clusterchannel:r] messages:pw:[messages:r] reader:pw:[*:r] \
+        moderator:pw:[*:r,messages:w,users:w]";
     let server = Server::start(with_console().env("WK_AUTH_USERS", accounts));
     let openapi = server.api().get("/openapi.json").json();
     let allowed_for = |name: &str| {
@@ -31,6 +32,9 @@ fn every_api_route_is_denied_unless_its_resource_is_granted() {
     assert_eq!(allowed_for("messages"), messages);
     let posts: Vec<String> = allowed_for("reader").into_iter().filter(|route| route.starts_with("POST")).collect();
     assert_eq!(posts, ["POST /channel/messagesync", "POST /messages", "POST /user/onlinestatus"]);
+    let reads = allowed_for("reader");
+    let writes: Vec<String> = allowed_for("moderator").into_iter().filter(|route| !reads.contains(route)).collect();
+    assert_eq!(writes, ["POST /message/delete", "POST /message/recall", "POST /user/send_ban"]);
     server.wait_for_log("unknown resource in auth.users grants nothing");
 }
 

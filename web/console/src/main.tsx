@@ -2,6 +2,7 @@
 
 import "@picocss/pico/css/pico.indigo.min.css";
 import "uplot/dist/uPlot.min.css";
+import "../../theme.css";
 import "./style.css";
 import { type FunctionComponent, render } from "preact";
 import { useContext, useLayoutEffect, useRef, useState } from "preact/hooks";

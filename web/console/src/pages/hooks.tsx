@@ -1,7 +1,14 @@
-// The Hooks page: event delivery, interceptors, dead letters and recent calls.
+// The Hooks page: event delivery, interceptors, push services, dead letters and recent calls.
 
 import { useState } from "preact/hooks";
-import type { DeadLetterCount, DeadLetterDetails, DeadLetterSummary, HookCall, HookStatus } from "../../../api-types";
+import type {
+  DeadLetterCount,
+  DeadLetterDetails,
+  DeadLetterSummary,
+  HookCall,
+  HookStatus,
+  NotificationStatus,
+} from "../../../api-types";
 import { REFRESH_MS, post, useGet } from "../api";
 import { millis, number, time } from "../format";
 import { t } from "../i18n";
@@ -79,6 +86,36 @@ function Receivers({ feeds, interceptors, warnings }: HookStatus) {
         </Card>
       )}
     </>
+  );
+}
+
+function PushServices() {
+  const status = useGet<NotificationStatus>("/notifications/status", {}, REFRESH_MS);
+  if (!status.error && !status.data?.enabled) return null;
+  return (
+    <Card title={t("Push notifications")}>
+      <Loaded from={status}>
+        {({ services }) => (
+          <Table
+            rows={services}
+            columns={[
+              [
+                t("Push service"),
+                (s) => (
+                  <>
+                    {s.host} {s.failing && <Badge tone="bad">{t("failing")}</Badge>}
+                  </>
+                ),
+              ],
+              [t("Last error"), (s) => (s.last_error_at ? `${time(s.last_error_at * 1000)} ${s.last_error}` : "–")],
+              [t("Accepted"), (s) => number(s.sent), "right"],
+              [t("Failed calls"), (s) => number(s.failed), "right"],
+              [t("Expired devices"), (s) => number(s.expired), "right"],
+            ]}
+          />
+        )}
+      </Loaded>
+    </Card>
   );
 }
 
@@ -164,6 +201,7 @@ export function Hooks() {
         </Action>
       </Heading>
       <Loaded from={useGet<HookStatus>("/hooks", {}, REFRESH_MS)}>{(state) => <Receivers {...state} />}</Loaded>
+      <PushServices />
       <Card title={t("Dead letters")}>
         <Paged<DeadLetterSummary> path="/hooks/dead_letters" refreshMs={REFRESH_MS}>
           {(deadLetters, reload) => <DeadLetters deadLetters={deadLetters} reload={reload} />}

@@ -13,6 +13,7 @@ import { Bubble, decodePayload } from "../history";
 import { yesNo } from "../format";
 import { t } from "../i18n";
 import { SYSTEM, channelKey, participants, unrestrictedQuery } from "../model";
+import { MessageActions } from "../moderation";
 import { type PageProps, go } from "../route";
 import { TimelineTable } from "../timeline";
 import { Banner, Card, ChannelLink, Heading, InlineForm, Loaded, Note, Properties } from "../ui";
@@ -134,10 +135,14 @@ function DeliveryDetails({ found, uid }: { found: MessageLookup; uid: string }) 
 export function MessagePage({ query: { id = "", uid } }: PageProps) {
   const defaultRecipient = ({ location, message }: MessageLookup) =>
     location && message && participants(location)?.findLast((uid) => uid !== (message.from_uid || SYSTEM));
+  const lookup = useLoad(() => lookUpMessage(id), [id]);
+  const { location, message } = lookup.data ?? {};
   return (
     <>
-      <Heading title={t("Message {0}", id)} />
-      <Loaded from={useLoad(() => lookUpMessage(id), [id])}>
+      <Heading title={t("Message {0}", id)}>
+        {location && message && <MessageActions channel={location} message={message} reload={lookup.reload} />}
+      </Heading>
+      <Loaded from={lookup}>
         {(found) => <DeliveryDetails found={found} uid={uid ?? defaultRecipient(found) ?? ""} />}
       </Loaded>
     </>

@@ -15,6 +15,7 @@ import { REFRESH_MS, get, post, useGet, useLoad } from "../api";
 import { deviceName, levelName, number, typeName } from "../format";
 import { t } from "../i18n";
 import { type Channel, PERSON, canonicalChannel } from "../model";
+import { UserActions } from "../moderation";
 import { type PageProps, go } from "../route";
 import { TimelineTable } from "../timeline";
 import { Badge, Card, ChannelLink, FlagBadges, Heading, InlineForm, Loaded, Note, Paged, Table, UserLink } from "../ui";
@@ -167,7 +168,10 @@ export function UserPage({ query: { uid = "" } }: PageProps) {
   const timeline = useGet<TimelineResponse>("/timeline", { uid, limit: 50 });
   return (
     <>
-      <Heading title={uid}>{info.data && <FlagBadges flags={info.data} />}</Heading>
+      <Heading title={uid}>
+        {info.data && <FlagBadges flags={info.data} />}
+        {info.data && <UserActions uid={uid} info={info.data} reload={info.reload} />}
+      </Heading>
       <div class="columns">
         <Devices uid={uid} />
         <Connections uid={uid} />

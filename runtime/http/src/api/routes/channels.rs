@@ -22,7 +22,9 @@ pub(super) fn routes() -> Vec<Route> {
     let list = r#"{"channel_id":"group8","channel_type":2,"uids":["eve"]}"#;
     routes! { "Channels":
         create_channel.example(r#"{"channel_id":"group1","channel_type":2,"subscribers":["ann","bob"]}"#),
-        update_channel.example(channel), disband_channel.example(channel),
+        // The flags of channel type 1 are those of a user.
+        update_channel.example(channel).console(&[Write(Channels), Write(Users)]),
+        disband_channel.example(channel),
         add_subscribers.example(members), remove_subscribers.example(members), clear_subscribers.example(channel),
         add_to_blacklist.example(list), remove_from_blacklist.example(list),
         set_blacklist.example(list), clear_blacklist.example(channel),

@@ -22,7 +22,8 @@ pub(super) fn routes() -> Vec<Route> {
         remove_retention_rule.example(r#"{"channel_id":"old","channel_type":9}"#),
         run_retention.example(r#"{"dry_run":true}"#),
         compact_storage.example("{}"),
-        delete_messages.example(r#"{"channel_id":"old","channel_type":9,"to_seq":7,"dry_run":true}"#),
+        delete_messages
+            .example(r#"{"channel_id":"old","channel_type":9,"to_seq":7,"dry_run":true}"#).console(&[Write(Messages)]),
         erase_channel.example(r#"{"channel_id":"old","channel_type":9,"dry_run":true}"#),
         erase_user.example(r#"{"uid":"eve","dry_run":true}"#),
     }

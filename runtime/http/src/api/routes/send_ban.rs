@@ -10,7 +10,7 @@ use wukong_api::ids::{ChannelKey, channel, channel_type};
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Channels":
         get_user_send_ban.example("uid=eve").coded_errors(),
-        set_user_send_ban.example(r#"{"uid":"eve","send_ban":1}"#).coded_errors(),
+        set_user_send_ban.example(r#"{"uid":"eve","send_ban":1}"#).coded_errors().console(&[Write(Users)]),
         get_channel_send_ban.example("channel_id=group1&channel_type=2").coded_errors(),
         set_channel_send_ban.example(r#"{"channel_id":"group1","channel_type":2,"send_ban":0}"#).coded_errors(),
     }

@@ -19,7 +19,7 @@ const RECALL_EXAMPLE: &str = r#"{"channel_id":"group1","channel_type":2,"message
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Messages":
         update_message.example(UPDATE_EXAMPLE).coded_errors(),
-        recall_message.example(RECALL_EXAMPLE).coded_errors(),
+        recall_message.example(RECALL_EXAMPLE).coded_errors().console(&[Write(Messages)]),
         sync_message_updates.example(r#"{"channel_id":"group1","channel_type":2,"login_uid":"ann"}"#).coded_errors(),
     }
 }
