@@ -8,7 +8,7 @@ use wukong_tests::support::ports::{Listener, Port};
 use wukong_tests::support::{Api, Options, Server};
 
 /// Maximum compressed size of the files that a browser downloads on its first visit. Most of it is wukongimjssdk.
-const DOWNLOAD_BYTES_MAX: usize = 96_000;
+const DOWNLOAD_BYTES_MAX: usize = 118_000;
 
 #[test]
 fn demo_port_serves_small_page_and_no_api_routes() {
@@ -19,6 +19,7 @@ fn demo_port_serves_small_page_and_no_api_routes() {
     let settings = json!({
         "ws_url": format!("ws://{{host}}:{ws}"), "wss_url": "", "client_api_url": "https://im.example.com/api",
         "https_client_api_url": "", "wants_token": true, "uid_claim": null, "reactions": [],
+        "features": [], "search": false, "files_url": null, "oidc": null,
     });
     assert_eq!(demo.get("/settings.json").json(), settings);
     for (method, path) in [("GET", "/varz"), ("GET", "/route"), ("POST", "/user/token"), ("GET", "/../Cargo.toml")] {
@@ -35,6 +36,8 @@ fn demo_port_serves_small_page_and_no_api_routes() {
     let policy = page.header("content-security-policy").expect("missing Content-Security-Policy");
     assert!(policy.contains("script-src 'self';") && policy.contains("frame-ancestors 'none'"), "{policy}");
     assert!(policy.ends_with(&format!("connect-src 'self' ws://*:{ws} https://im.example.com")), "{policy}");
+    assert!(policy.contains("img-src data: 'self';"), "{policy}");
+    assert_eq!(["/worker.js", "/manifest.json"].map(|path| demo.get(path).status), [200, 200]);
     let cache_headers = [("If-None-Match", page.header("etag").expect("missing ETag"))];
     assert_eq!(["/", "/page.js"].map(|path| demo.request("GET", path, &cache_headers, "").status), [304, 200]);
 
@@ -44,6 +47,20 @@ fn demo_port_serves_small_page_and_no_api_routes() {
     };
     let download_bytes: usize = ["/", "/page.js", "/page.css"].map(size).iter().sum();
     assert!((1..=DOWNLOAD_BYTES_MAX).contains(&download_bytes), "{download_bytes} bytes");
+}
+
+#[test]
+fn oidc_client_whose_tokens_would_be_rejected_fails_startup() {
+    let options = with_demo()
+        .arg("--demo-oidc-client-id=page")
+        .arg("--login-jwt-jwks-url=http://127.0.0.1:1/jwks")
+        .arg("--login-jwt-audience=api");
+    let with_issuer = options.clone().arg("--login-jwt-issuer=http://127.0.0.1:1");
+    for (options, remedy) in [(options, "also set loginJwt.issuer"), (with_issuer, "to loginJwt.audience")] {
+        let mut server = Server::new(options);
+        assert!(server.try_launch().is_err());
+        server.wait_for_log(remedy);
+    }
 }
 
 #[test]

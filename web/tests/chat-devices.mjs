@@ -7,6 +7,7 @@ import {
   bubble,
   clickButton,
   edit,
+  listActions,
   logIn,
   openConversation,
   recall,
@@ -137,6 +138,6 @@ await withBrowser(async (open) => {
       await waitForTexts(page, expected);
     }
   }
-  assert.equal(await phone.getByRole("button", { name: "React" }).count(), 0, "the server allows no reactions");
+  assert.deepEqual(await listActions(phone, "Hello"), ["Reply", "Copy text"], "the server allows no reactions");
   assert.ok(Number((await sync).postDataJSON().version) > 0, "the phone must ask only for the changes");
 });

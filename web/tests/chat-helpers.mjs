@@ -52,19 +52,42 @@ export const openConversation = (page, name) => page.getByRole("listitem").getBy
 
 export async function reload(page) {
   await page.reload();
-  await logIn(page);
+  await page.getByRole("log").waitFor();
+}
+
+export async function choose(where, menu, name) {
+  await clickButton(where, menu);
+  await where.getByRole("menuitem", { name, exact: true }).click();
+}
+
+export const messageAction = (page, text, name) => choose(bubble(page, text), "Message actions", name);
+
+export async function createGroup(page, name, uids) {
+  await clickButton(page, "New group");
+  await field(page, "Name").fill(name);
+  await enter(page, "Add members", uids);
+  await page.getByRole("heading", { name }).waitFor();
+}
+
+/** Returns the items in the menu of the message that contains `text`. */
+export async function listActions(page, text) {
+  await clickButton(bubble(page, text), "Message actions");
+  const items = await page.getByRole("menuitem").allTextContents();
+  await page.keyboard.press("Escape");
+  await page.locator("[role=menu]").waitFor({ state: "detached" });
+  return items;
 }
 
 /** Edits the message that contains `text`, and waits until the editor has closed. */
 export async function edit(page, text, newText) {
-  await clickButton(bubble(page, text), "Edit");
+  await messageAction(page, text, "Edit");
   await enter(page, "Edit message", newText);
   await field(page, "Message").waitFor();
 }
 
 export async function recall(page, text) {
   page.once("dialog", (dialog) => dialog.accept());
-  await clickButton(bubble(page, text), "Recall");
+  await messageAction(page, text, "Recall");
   await bubble(page, text).waitFor({ state: "detached" });
 }
 
@@ -84,4 +107,23 @@ export async function waitForTexts(page, expected) {
 export function disablePolling() {
   const start = setTimeout;
   globalThis.setTimeout = (action, delay, ...rest) => start(delay === 30_000 ? () => {} : action, delay, ...rest);
+}
+
+/** Returns a photo-sized JPEG as base64. Runs in the browser. */
+export function generatePhoto() {
+  const canvas = Object.assign(document.createElement("canvas"), { width: 2000, height: 600 });
+  const context = canvas.getContext("2d");
+  const sky = context.createLinearGradient(0, 0, 0, 600);
+  sky.addColorStop(0, "#7c8fd0");
+  sky.addColorStop(0.8, "#ffc98b");
+  for (const [color, path] of [
+    [sky, "M0 0h2000v600H0z"],
+    ["#fff3d1", "M1300 300a110 110 0 110 1z"],
+    ["#75689c", "M0 460l420-290 330 240 220-130 430 220 360-210 240 140v170H0z"],
+    ["#3d3c66", "M0 540l240-100 400 110 470-150 480 160 410-90v130H0z"],
+  ]) {
+    context.fillStyle = color;
+    context.fill(new Path2D(path));
+  }
+  return canvas.toDataURL("image/jpeg").split(",")[1];
 }

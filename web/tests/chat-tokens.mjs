@@ -44,6 +44,9 @@ async function jwtLogin(page) {
   await api("/user/device_quit", { uid: "小明:1", device_flag: -1 });
   await clickButton(page, "Reconnect");
   await waitForText(page, "Your token is no longer valid");
+  await page.reload();
+  await field(page, "JWT or token").waitFor();
+  assert.equal(await page.evaluate(() => sessionStorage.length), 0, "a rejected token must be forgotten");
 }
 
 await withBrowser(async (open) => {
@@ -88,8 +91,8 @@ await withBrowser(async (open) => {
   await carol.getByText("oversized").waitFor({ state: "attached" });
 
   const browserState = () => [location.search, document.cookie, localStorage.length, sessionStorage.length];
-  assert.deepEqual(await bob.evaluate(browserState), ["?uid=bob&to=alice", "", 0, 0], "tokens must not be persisted");
-  assert.deepEqual(await carol.evaluate(browserState), ["?uid=carol&to=bob", "", 0, 0], "tokens must not be persisted");
+  assert.deepEqual(await bob.evaluate(browserState), ["?uid=bob&to=carol", "", 0, 1], "tokens must stay in the tab");
+  assert.deepEqual(await carol.evaluate(browserState), ["?uid=carol&to=bob", "", 0, 1], "tokens must stay in the tab");
 
   await jwtLogin(await open(testParams.pages[0], { ignoreHTTPSErrors: true }));
 }, disablePolling);

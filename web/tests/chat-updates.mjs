@@ -4,12 +4,15 @@ import assert from "node:assert/strict";
 import {
   api,
   bubble,
+  choose,
   clickButton,
   disablePolling,
   edit,
   enter,
   field,
+  listActions,
   logIn,
+  messageAction,
   openConversation,
   recall,
   reload,
@@ -27,11 +30,6 @@ const reaction = (page, text, name, pressed) => bubble(page, text).getByRole("bu
 const listed = (page) => page.getByRole("navigation").getByRole("listitem");
 const icon = (where, name) => where.getByRole("img", { name });
 
-async function react(page, text, name) {
-  await clickButton(bubble(page, text), "React");
-  await clickButton(bubble(page, text), name);
-}
-
 async function editRecallReceiptsAndReload(alice, bob) {
   await sendMessage(alice, "Meet at 10");
   await waitForText(bubble(alice, "Meet at 10"), "✓ Stored");
@@ -39,12 +37,11 @@ async function editRecallReceiptsAndReload(alice, bob) {
   await waitForText(bubble(alice, "Meet at 10"), "✓✓ Read");
   await sendMessage(bob, "Wrong window");
   await waitForText(bubble(bob, "Wrong window"), "✓✓ Read");
-  const actions = bubble(bob, "Meet at 10").getByRole("button").filter({ hasNotText: "React" });
-  assert.equal(await actions.count(), 0, "only the sender can change a message");
+  assert.deepEqual((await listActions(bob, "Meet at 10")).slice(6), ["Reply", "Copy text"], "only the sender can edit");
 
-  await react(bob, "Meet at 10", "👍");
+  await messageAction(bob, "Meet at 10", "👍");
   await reaction(alice, "Meet at 10", "👍 1", false).waitFor();
-  await react(alice, "Wrong window", "😮");
+  await messageAction(alice, "Wrong window", "😮");
   await reaction(bob, "Wrong window", "😮 1", false).waitFor();
 
   await field(alice, "Message").fill("a draft");
@@ -74,16 +71,16 @@ async function lostResponseDoesNotEditTwice(alice) {
 async function reactionsOnTwoDevices(alice, laptop) {
   await reaction(alice, "Meet", "👍 1", false).click();
   await reaction(laptop, "Meet", "👍 2", true).waitFor();
-  await react(laptop, "Meet", "🎉");
+  await messageAction(laptop, "Meet", "🎉");
   await reaction(alice, "Meet", "👍 1", false).waitFor();
   await reaction(laptop, "Meet", "🎉 1", true).waitFor();
   await reaction(alice, "Meet", "🎉 1", true).press("Enter");
   await reaction(laptop, "Meet", "🎉 1").waitFor({ state: "detached" });
-  assert.equal(await alice.locator(":focus").textContent(), "React");
+  assert.equal(await alice.locator(":focus").getAttribute("aria-label"), "Message actions");
 }
 
 async function secondDevice(alice, laptop) {
-  await clickButton(bubble(alice, "Meet at 12"), "Edit");
+  await messageAction(alice, "Meet at 12", "Edit");
   await edit(laptop, "Meet at 12", "Meet at noon");
   await bubble(alice, "Meet at noon").waitFor();
   await enter(alice, "Edit message", "Meet at one");
@@ -205,7 +202,7 @@ async function groupReceipts(alice, bob) {
 
 async function chinese(alice, bob) {
   await clickButton(alice, "中文");
-  await clickButton(alice, "编辑");
+  await choose(alice, "消息操作", "编辑");
   await enter(alice, "编辑消息", "改到周四发布，大家没问题吧？");
   await sendMessage(bob, "发错了");
   await recall(bob, "发错了");

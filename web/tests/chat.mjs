@@ -10,9 +10,11 @@ import {
   edit,
   enter,
   field,
+  generatePhoto,
   logIn,
   openConversation,
   openWindowAs,
+  reload,
   sendMessage,
   sendViaApi,
   startConversation,
@@ -30,25 +32,6 @@ async function checkAppearance(page, name) {
   if (!isStandalone) return;
   await assertAccessible(page);
   if (name) await screenshot(page, name);
-}
-
-/** Returns a photo-sized JPEG as base64. Runs in the browser. */
-function generatePhoto() {
-  const canvas = Object.assign(document.createElement("canvas"), { width: 2000, height: 600 });
-  const context = canvas.getContext("2d");
-  const sky = context.createLinearGradient(0, 0, 0, 600);
-  sky.addColorStop(0, "#7c8fd0");
-  sky.addColorStop(0.8, "#ffc98b");
-  for (const [color, path] of [
-    [sky, "M0 0h2000v600H0z"],
-    ["#fff3d1", "M1300 300a110 110 0 110 1z"],
-    ["#75689c", "M0 460l420-290 330 240 220-130 430 220 360-210 240 140v170H0z"],
-    ["#3d3c66", "M0 540l240-100 400 110 470-150 480 160 410-90v130H0z"],
-  ]) {
-    context.fillStyle = color;
-    context.fill(new Path2D(path));
-  }
-  return canvas.toDataURL("image/jpeg").split(",")[1];
 }
 
 async function textMessagesAndReadReceipts(alice, bob) {
@@ -123,8 +106,7 @@ async function groupChat(alice, bob) {
 
 async function stateSurvivesReload(alice) {
   const before = await texts(alice);
-  await alice.reload();
-  await logIn(alice);
+  await reload(alice);
   await waitForText(bubble(alice, "word by word."), "✓✓ Read");
   await alice.getByAltText("Sent by bob").waitFor();
   await waitForText(alice.getByRole("navigation"), "#hikers");
@@ -171,11 +153,18 @@ async function untrustedPayloadsRenderAsText(alice) {
     { content: "<b>bold</b>" },
     { content: {} },
     null,
+    { type: 8, url: "javascript:alert(1)", name: "a.pdf", reply: { message_seq: {} }, mention: { uids: 1 } },
     { type: 2, url: "http://attacker.example/a.png" },
   ];
   for (const payload of payloads) await sendViaApi("carol", "alice", payload);
   await bubble(alice, "attacker.example").waitFor();
-  const shown = ["<b>bold</b>", '{"content":{}}', "null", "External image: http://attacker.example/a.png"];
+  const shown = [
+    "<b>bold</b>",
+    '{"content":{}}',
+    "null",
+    "External file: javascript:alert(1)",
+    "External image: http://attacker.example/a.png",
+  ];
   assert.deepEqual((await texts(alice)).slice(35), shown);
 }
 
@@ -190,8 +179,7 @@ async function reconnect(alice, bob) {
     socket.onMessage((message) => (dropOutgoing && socket === first) || server.send(message));
     server.onMessage((message) => (dropIncoming && socket === first) || socket.send(message));
   });
-  await bob.reload();
-  await logIn(bob);
+  await reload(bob);
   await waitForText(bubble(bob, "Just now"), "✓✓ Read");
   await openConversation(alice, "bob");
   dropIncoming = true;
@@ -220,7 +208,10 @@ async function secondWindowIsLoggedIn(alice) {
   await bubble(bob, "Hello, second window").waitFor();
   assert.equal(new URL(bob.url()).search, "?uid=bob&to=alice");
 
-  // The login is valid only once.
+  await reload(bob);
+  await waitForText(bob, "Logged in as bob");
+  // The opener passes the login only once.
+  await bob.evaluate(() => sessionStorage.clear());
   await bob.reload();
   await expectLoginForm(bob);
   await bob.close();

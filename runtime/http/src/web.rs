@@ -13,9 +13,8 @@ use std::sync::{Arc, OnceLock};
 
 /// The Content Security Policy of all pages. The pages display untrusted user content, so the policy allows only their
 /// own scripts and resources, and forbids embedding the pages in frames.
-const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; \
-    base-uri 'none'; \
-    form-action 'self'; frame-ancestors 'none'";
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; manifest-src 'self'; \
+    base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
 
 /// Embeds the files in `web/NAME/dist` and returns them as a [`Page`].
 #[macro_export]
@@ -40,14 +39,15 @@ macro_rules! page {
 }
 pub use page;
 
-/// The embedded files of one page: its HTML, script, style sheet and license texts.
-pub struct Page(pub [File; 4]);
+/// The embedded files of one page. By default, these are its HTML, script, style sheet and license texts.
+pub struct Page<const FILES: usize = 4>(pub [File; FILES]);
 
-impl Page {
-    /// Returns a router that serves the files without authentication. `connect_src` is the value of the Content
-    /// Security Policy's `connect-src` directive.
-    pub fn router(&'static self, connect_src: &str) -> Router {
-        let policy: Arc<str> = format!("{CONTENT_SECURITY_POLICY}; connect-src {connect_src}").into();
+impl<const FILES: usize> Page<FILES> {
+    /// Returns a router that serves the files without authentication. `img_src` and `connect_src` are the values of
+    /// these directives of the Content Security Policy.
+    pub fn router(&'static self, img_src: &str, connect_src: &str) -> Router {
+        let policy: Arc<str> =
+            format!("{CONTENT_SECURITY_POLICY}; img-src data: {img_src}; connect-src {connect_src}").into();
         self.0.iter().fold(Router::new(), |router, file| {
             // The ETag is weak, because the compressed and uncompressed responses share it.
             let (policy, etag) = (policy.clone(), format!("W/\"{:08x}\"", crc32fast::hash(file.gzip)));

@@ -13,7 +13,6 @@ use wukong_hooks::plugins::PluginOptions;
 use wukong_http::api::{self, BenchSettings};
 use wukong_http::auth::SecretHash;
 use wukong_http::console::ConsoleOptions;
-use wukong_http::demo::DemoOptions;
 use wukong_net::cluster::SettingsStatus;
 use wukong_net::tls::{CertFiles, TlsConfig};
 use wukong_services::monitor::{MonitorSettings, TraceFilter};
@@ -137,9 +136,7 @@ impl Settings {
             sync_rate: self.sync_rate,
             plugins: self.plugins()?,
             client_api: self.client_api_options(token_auth)?,
-            demo: self
-                .demo_on
-                .then(|| DemoOptions { addr: self.demo_addr, api_url: self.external_client_api_url.clone() }),
+            demo: self.demo_options()?,
             monitor: self.monitor()?,
             http_settings: api::Settings {
                 manager_uid: self.manager_uid.clone(),

@@ -4,6 +4,7 @@ mod access;
 mod api_client;
 mod backup;
 mod banner;
+mod chat_page;
 mod check_data;
 mod client_api;
 mod cluster;

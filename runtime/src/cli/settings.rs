@@ -562,6 +562,9 @@ settings! {
         /// Listen address of the chat page.
         demo_addr: Option<SocketAddr> = "demo.addr", LISTEN, unset("127.0.0.1:5172, if that port is free"),
             example("127.0.0.1:5172"), summary("Address of the chat page [default: 127.0.0.1:5172]");
+        /// Client ID with which the chat page signs users in at the OIDC provider loginJwt.issuer.
+        demo_oidc_client_id: Option<String> = "demo.oidcClientId", text("NAME"), example("chat"),
+            unset("users enter their token");
         /// URL at which the chat page calls the client API.
         external_client_api_url: Option<String> = "external.clientApiUrl", API_URL, secret_url(),
             example("https://im.example.com/api"), unset("the host of the chat page and the port of the client API");

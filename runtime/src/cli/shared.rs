@@ -107,7 +107,8 @@ mod tests {
         // The files, ports and addresses of one host.
         "dataDir rootDir ready.file addr wsAddr httpAddr external.ip external.tcpAddr external.wsAddr external.wssAddr \
          intranet.tcpAddr clientApi.addr wssAddr tls.tcpAddr tls.https wssConfig.certFile wssConfig.keyFile plugin.dir \
-         plugin.socketPath manager.on manager.addr external.managerAddr demo.on demo.addr external.clientApiUrl \
+         plugin.socketPath manager.on manager.addr external.managerAddr demo.on demo.addr demo.oidcClientId \
+         external.clientApiUrl \
          files.publicBucket files.linkBase",
         // The membership, which the topology, the bootstrap or the handshake checks.
         "cluster.nodeId cluster.initNodes cluster.nodes cluster.seed cluster.secret cluster.acceptedSecret \

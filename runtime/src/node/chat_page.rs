@@ -22,6 +22,7 @@ pub(super) fn open(config: &NodeConfig, api_connections: usize) -> Result<Option
 
 /// Returns the addresses and login requirements that the server passes to the page.
 pub(super) fn endpoints(config: &NodeConfig, bound: ListenAddrs, advertised: &Addresses) -> Endpoints {
+    let has_api = bound.client_api.is_some();
     Endpoints {
         client_api: bound.client_api,
         https: config.tls.https.contains(&HttpPort::Client),
@@ -31,5 +32,8 @@ pub(super) fn endpoints(config: &NodeConfig, bound: ListenAddrs, advertised: &Ad
         token_auth: config.token_auth,
         uid_claim: config.login_jwt.is_enabled().then(|| config.login_jwt.uid_claim.clone()),
         reactions: config.client_api.as_ref().map(|options| options.reactions.clone()).unwrap_or_default(),
+        features: config.client_api.iter().flat_map(|api| &api.features).map(|feature| feature.name()).collect(),
+        search: config.search && has_api,
+        files_url: config.files.as_ref().filter(|_| has_api).map(|files| files.link_base.clone()),
     }
 }

@@ -1,7 +1,7 @@
 //! Browser tests for the chat page. Each test starts servers and runs one of the scripts `web/tests/chat*.mjs`.
 
 use serde_json::json;
-use wukong_tests::support::pages::{demo_addr, with_demo};
+use wukong_tests::support::pages::{CHAT_FEATURES, demo_addr, with_demo};
 use wukong_tests::support::tls::self_signed;
 use wukong_tests::support::{Cluster, Server, TempDir, browser, jwt};
 
@@ -17,6 +17,13 @@ fn users_chat_on_one_node() {
     let server = Server::start(with_demo().arg("--read-receipts").arg(REACTIONS));
     server.wait_for_log(&format!("\n    {}\n", page_url(&server)));
     browser::run("chat.mjs", &json!({"pages": [page_url(&server)], "api": server.http()}));
+}
+
+#[test]
+#[ignore = "needs Node.js and Chromium"]
+fn users_manage_a_group_without_a_backend() {
+    let server = Server::start(with_demo().arg(CHAT_FEATURES).arg("--search").arg("--read-receipts").arg(REACTIONS));
+    browser::run("chat-groups.mjs", &json!({"pages": [page_url(&server)], "api": server.http()}));
 }
 
 #[test]

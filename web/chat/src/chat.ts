@@ -1,27 +1,58 @@
-// One user's chat session: the client of web/client, plus rooms, typing indicators and error messages.
+// One user's chat session: the client of web/client, plus the stored login, drafts, uploads and typing indicators.
 
 import * as sdk from "wukongimjssdk";
-import { ChatClient, type Conversation } from "../../client/src";
-import { isRoom } from "./channels";
+import {
+  type Channel,
+  ChatClient,
+  type Conversation,
+  GROUP,
+  type Message,
+  PERSON,
+  Role,
+  SYSTEM,
+  jwtClaims,
+} from "../../client/src";
+import { isRoom, nameOf, parseChannelName, person } from "./channels";
 import { describeError } from "./errors";
-import { HEARTBEAT_INTERVAL_MS, TYPING_INTERVAL_MS, TYPING_TIMEOUT_MS } from "./limits";
-import { COMMAND, type Payload } from "./payload";
+import { t } from "./i18n";
+import { HEARTBEAT_INTERVAL_MS, NAME_MAX, TYPING_INTERVAL_MS, TYPING_TIMEOUT_MS } from "./limits";
+import { COMMAND, type Draft, type Payload, attachment, fromDraft, inlineImage } from "./payload";
+import { Push } from "./push";
 import type { ServerSettings } from "./server";
+import { type Session, clearSession, saveSession } from "./session";
+
+interface Upload {
+  to: Conversation;
+  name: string;
+  /** From 0 to 1. */
+  progress: number;
+  controller: AbortController;
+}
+
+/** Tells the other tabs the uid of a user who has logged out. */
+const logouts = new BroadcastChannel("logouts");
 
 export class Chat extends ChatClient {
   /** The last error, as a message for the user. Empty if there is none. */
   error = "";
+  /** The message that the user has jumped to. Each jump creates a new object. */
+  highlight?: { message: Message };
+  readonly uploads = new Set<Upload>();
+  readonly push = new Push(this);
 
+  private readonly drafts = new Map<Conversation, Draft>();
+  private isLoggedOut = false;
   private readonly typingTimers = new Map<Conversation, Map<string, number>>();
   /** When the last typing indicator was sent, in Unix milliseconds. 0 lets the next one be sent immediately. */
   private typingSentAt = 0;
 
   constructor(
     readonly server: ServerSettings,
-    uid: string,
-    token: string,
+    private readonly session: Session,
   ) {
-    super(sdk, { wsUrl: server.wsUrl, apiUrl: server.apiUrl, uid, token });
+    const [{ wsUrl, apiUrl, features, provider }, { uid, token }] = [server, session];
+    const refresh = async () => Object.assign(session, await provider!.refresh(session.refreshToken)).token;
+    super(sdk, { wsUrl, apiUrl, features, uid, token, renewToken: provider ? refresh : undefined });
     sdk.WKSDK.shared().config.heartbeatInterval = HEARTBEAT_INTERVAL_MS;
     this.onError = (error) => (this.error = describeError(error, server.apiUrl));
     this.onCaughtUp = () => (this.error = "");
@@ -31,16 +62,118 @@ export class Chat extends ChatClient {
     };
   }
 
+  /** Runs the steps that follow the first login. */
+  start() {
+    saveSession(this.session);
+    logouts.onmessage = ({ data }) => {
+      if (data !== this.uid) return;
+      this.endSession();
+      location.assign("./");
+    };
+    // The user has clicked a notification.
+    navigator.serviceWorker?.addEventListener("message", ({ data }) =>
+      this.run(() => this.open(this.conversation(data))),
+    );
+    if (this.api.url) this.run(() => Promise.all([this.push.start(), this.takeNameFromToken()]));
+  }
+
+  async logOut() {
+    const { provider } = this.server;
+    this.endSession();
+    provider?.forget();
+    logouts.postMessage(this.uid);
+    await this.push.disable();
+    if (provider) await provider.signOut(this.token.value);
+    else location.assign("./");
+  }
+
+  private endSession() {
+    this.isLoggedOut = true;
+    clearSession(this.uid);
+  }
+
+  private async takeNameFromToken() {
+    const name = jwtClaims(this.token.value)?.name;
+    if (typeof name !== "string" || !this.features.includes("profiles")) return;
+    // With `clientApi.jwtProfiles`, this call makes the server copy the claims.
+    await this.profiles.set({});
+    const [own] = await this.profiles.load([person(this.uid)]);
+    if (!own?.name) await this.profiles.set({ name: name.slice(0, NAME_MAX) });
+  }
+
   override async renew(token: string) {
     await super.renew(token);
+    if (this.isLoggedOut) return;
+    saveSession(Object.assign(this.session, { token }));
     this.error = "";
-    if (this.status === "offline") await this.connect();
+    if (this.status === "offline" && !this.token.isRenewable) await this.connect();
   }
 
   override async open(conversation: Conversation) {
+    if (this.current !== conversation) this.highlight = undefined;
     this.current = conversation;
     if (isRoom(conversation)) await this.follow(conversation);
     if (this.current === conversation) await super.open(conversation);
+  }
+
+  openByName(name: string) {
+    return this.run(() => this.open(this.conversation(parseChannelName(name))));
+  }
+
+  /** Opens a conversation at the message `seq`. */
+  async reveal(conversation: Conversation, seq: number) {
+    if (this.current !== conversation) await this.open(conversation);
+    const message = await this.sync.loadUntil(conversation, seq);
+    if (!message) throw new Error(t("This message is unavailable, or too far back."));
+    this.highlight = { message };
+  }
+
+  profile(channel: Channel) {
+    return [PERSON, GROUP].includes(channel.type) && channel.id !== SYSTEM ? this.profiles.of(channel) : undefined;
+  }
+
+  title(channel: Channel) {
+    return this.profile(channel)?.name || nameOf(channel);
+  }
+
+  userName(uid: string) {
+    return this.title(person(uid));
+  }
+
+  roleIn(group: Channel) {
+    return this.profile(group)?.group?.role ?? Role.member;
+  }
+
+  /** Returns whether `url` is the link of a file on this server. */
+  isAttachment(url: string) {
+    return !!this.server.filesUrl && /^(.*)\/file\/[\w-]+$/.exec(url)?.[1] === this.server.filesUrl;
+  }
+
+  draft(conversation: Conversation) {
+    if (!this.drafts.has(conversation)) this.drafts.set(conversation, { text: "", mentions: new Map() });
+    return this.drafts.get(conversation)!;
+  }
+
+  sendDraft(to: Conversation) {
+    const payload = fromDraft(this.draft(to));
+    this.drafts.delete(to);
+    return this.send(to, payload);
+  }
+
+  async sendFile(to: Conversation, file: File) {
+    if (!this.server.filesUrl) return this.send(to, await inlineImage(file));
+    const upload = { to, name: file.name, progress: 0, controller: new AbortController() };
+    const { signal } = upload.controller;
+    const onProgress = (fraction: number) => this.run(() => (upload.progress = fraction));
+    this.uploads.add(upload);
+    try {
+      const payload = await attachment(file, await this.files.upload(to, file, { onProgress, signal }));
+      if (!signal.aborted) this.run(() => this.send(to, payload));
+    } catch (error) {
+      if (!signal.aborted) throw error;
+    } finally {
+      this.uploads.delete(upload);
+    }
   }
 
   override send(to: Conversation, payload: Payload) {

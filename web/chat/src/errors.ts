@@ -15,6 +15,13 @@ const MESSAGES: Record<string, Phrase> = {
   version_conflict: "This message was changed on another device. Save again to replace that version.",
   message_not_found: "This message was recalled or deleted.",
   message_not_updatable: "This message was recalled or deleted.",
+  role_required: "Your role in this group does not allow that.",
+  user_not_reachable: "One of these users cannot be added.",
+  group_full: "This group is full.",
+  too_many_groups: "You have created too many groups today.",
+  file_too_large: "This file is too large: {0}",
+  file_quota_exceeded: "You have reached today's upload limit.",
+  bucket_unavailable: "The file storage is unavailable. Try again later.",
   rate_limited: "The server is busy. Try again.",
   no_response: "no response",
   unavailable: "The server is busy. Try again.",
@@ -28,6 +35,8 @@ export function describeReason(code: string | number): string {
 }
 
 export function describeError(error: unknown, apiUrl: string): string {
+  // The identity provider has not renewed the token.
+  if (error instanceof Error && error.cause instanceof Error) return error.cause.message;
   if (errorCode(error) === "unreachable") {
     return t("The client API at {0} is unreachable. Other hosts need --client-api and user tokens.", apiUrl);
   }

@@ -15,7 +15,7 @@ function setLanguage(language: string) {
 
 setLanguage(localStorage.getItem("language") ?? navigator.language);
 
-/** Sets the function that renders the page in a new language. A reload would log the user out. */
+/** Sets the function that renders the page in a new language. */
 export function onLanguageChange(listener: () => void) {
   onChange = listener;
 }

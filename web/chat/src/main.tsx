@@ -1,15 +1,15 @@
 // Entry point of the chat page: shows the login form, then the chat.
 
 import { type VNode, render } from "preact";
+import "../../theme.css";
 import type { Chat } from "./chat";
 import { onLanguageChange, t } from "./i18n";
 import { loadServerSettings } from "./server";
+import { App } from "./view/App";
 import { Login } from "./view/Login";
-import { openPopup, takePopupLogin } from "./view/popup";
-import { Renewal } from "./view/Renewal";
-import { Room } from "./view/Room";
-import { Sidebar } from "./view/Sidebar";
+import { takePopupLogin } from "./view/popup";
 import "./view/style.css";
+import "./view/room.css";
 
 const root = document.getElementById("app")!;
 
@@ -22,19 +22,8 @@ function show(view: () => VNode) {
 }
 
 function showChat(chat: Chat) {
-  const openWindowAs = (uid: string) => chat.run(() => openPopup({ uid, to: chat.uid }));
-  document.title = `${chat.uid} · WuKongIM`;
-  chat.onChange = show(() => (
-    <div class="page">
-      <Renewal chat={chat} />
-      <main class="chat">
-        <Sidebar chat={chat} />
-        {chat.current && (
-          <Room key={chat.current} chat={chat} conversation={chat.current} onOpenWindow={openWindowAs} />
-        )}
-      </main>
-    </div>
-  ));
+  chat.onChange = show(() => <App chat={chat} />);
+  chat.start();
 }
 
 loadServerSettings().then(

@@ -153,7 +153,7 @@ impl Console {
             // Upstream serves its console at `/web`. The targets are relative, so that they work behind any proxy.
             .route("/web", get(|| async { Redirect::temporary("./") }))
             .route("/web/", get(|| async { Redirect::temporary("../") }))
-            .merge(PAGE.router("'self'"))
+            .merge(PAGE.router("'self'", "'self'"))
     }
 }
 

@@ -24,6 +24,11 @@ use wukong_net::tls::{HttpPort, Tls};
 use wukong_util::access::Host;
 
 static PAGE: Page = page!("chat");
+/// The files that a browser needs for notifications.
+static APP_FILES: Page<2> = Page([
+    page!("chat", "/worker.js", "worker.js", "text/javascript"),
+    page!("chat", "/manifest.json", "manifest.json", "application/manifest+json"),
+]);
 
 /// The default listen address of the chat page.
 pub const DEFAULT_ADDR: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 5172);
@@ -38,6 +43,19 @@ pub struct DemoOptions {
     /// The URL at which browsers reach the client API, without a trailing slash. `None` derives it from the API's
     /// bound address.
     pub api_url: Option<String>,
+    /// The URL at which browsers reach the bucket of the attachments. `None` if there is no bucket.
+    pub bucket_url: Option<String>,
+    /// The identity provider at which users sign in. With `None`, they enter their token.
+    pub oidc: Option<OidcClient>,
+}
+
+/// The registration of the chat page at an OIDC provider.
+#[derive(Clone, Debug, Serialize)]
+pub struct OidcClient {
+    /// The URL of the provider, from which the page discovers its endpoints.
+    pub issuer: String,
+    /// The ID of a public client.
+    pub client_id: String,
 }
 
 /// The addresses and login requirements of the node, from which the page's settings are derived.
@@ -60,6 +78,12 @@ pub struct Endpoints {
     pub uid_claim: Option<String>,
     /// The reactions that users may set.
     pub reactions: Vec<String>,
+    /// The names in `clientApi.features`.
+    pub features: Vec<&'static str>,
+    /// Whether users can search messages.
+    pub search: bool,
+    /// The base URL of the links to attachments. `None` if attachments are disabled.
+    pub files_url: Option<String>,
 }
 
 /// The chat page's server, bound to its port but not yet accepting connections.
@@ -69,7 +93,7 @@ pub struct DemoServer {
     pub addr: SocketAddr,
     /// The connection limit of this port. It is subtracted from the HTTP API's limit.
     pub connections_max: usize,
-    api_url: Option<String>,
+    options: DemoOptions,
 }
 
 impl DemoServer {
@@ -85,12 +109,7 @@ impl DemoServer {
         let result = bind::listeners(options.addr.unwrap_or(DEFAULT_ADDR), 1).and_then(|(mut listeners, addr)| {
             let listener = listeners.remove(0);
             listener.set_nonblocking(true)?;
-            Ok(Self {
-                listener: TcpListener::from_std(listener)?,
-                addr,
-                connections_max,
-                api_url: options.api_url.clone(),
-            })
+            Ok(Self { listener: TcpListener::from_std(listener)?, addr, connections_max, options: options.clone() })
         });
         match (result, options.addr) {
             (Err(error), Some(_)) => Err(error),
@@ -106,7 +125,7 @@ impl DemoServer {
         tokio::spawn(api::serve(
             self.listener,
             tls.https_credentials(HttpPort::Demo),
-            router(self.api_url, endpoints),
+            router(self.options, endpoints),
             self.connections_max,
             api::HEAD_TIMEOUT,
             IoThreads::default(),
@@ -131,9 +150,18 @@ struct PageSettings {
     uid_claim: Option<String>,
     /// The reactions that users may set.
     reactions: Vec<String>,
+    /// The names in `clientApi.features`.
+    features: Vec<&'static str>,
+    /// Whether users can search messages.
+    search: bool,
+    /// The base URL of the links to attachments. `None` if attachments are disabled.
+    files_url: Option<String>,
+    /// `None` if users enter their token.
+    oidc: Option<OidcClient>,
 }
 
-fn router(api_url: Option<String>, endpoints: &Endpoints) -> Router {
+fn router(options: DemoOptions, endpoints: &Endpoints) -> Router {
+    let DemoOptions { api_url, bucket_url, oidc, .. } = options;
     let https_api = endpoints.client_api.filter(|_| api_url.is_none() && endpoints.https);
     // The TLS ports use the same certificate as this port, so the certificate is valid for the host that the page was
     // loaded from.
@@ -150,10 +178,18 @@ fn router(api_url: Option<String>, endpoints: &Endpoints) -> Router {
         wants_token: endpoints.token_auth,
         uid_claim: endpoints.uid_claim.clone(),
         reactions: endpoints.reactions.clone(),
+        features: endpoints.features.clone(),
+        search: endpoints.search,
+        files_url: endpoints.files_url.clone(),
+        oidc,
     };
     let urls = [&settings.ws_url, &settings.wss_url, &settings.client_api_url, &settings.https_client_api_url];
-    let sources: Vec<String> = urls.into_iter().filter_map(|url| csp_source(url)).collect();
-    PAGE.router(&format!("'self' {}", sources.join(" ")))
+    let issuer = settings.oidc.as_ref().map(|client| &client.issuer);
+    let connect_src = csp_sources(urls.into_iter().chain(bucket_url.as_ref()).chain(issuer));
+    // A link redirects to the bucket.
+    let img_src = csp_sources(settings.files_url.iter().chain(bucket_url.as_ref()));
+    PAGE.router(&img_src, &connect_src)
+        .merge(APP_FILES.router(&img_src, &connect_src))
         .route("/settings.json", get(move || async move { Json(settings) }))
         // Upstream serves its page at this path.
         .route("/chatdemo", get(|| async { Redirect::temporary("./") }))
@@ -170,6 +206,13 @@ fn browser_url(scheme: &str, bound: SocketAddr) -> String {
     } else {
         format!("{scheme}://{bound}")
     }
+}
+
+/// Returns a source list that allows the page's own origin and those of `urls`.
+fn csp_sources<'a>(urls: impl Iterator<Item = &'a String>) -> String {
+    let mut sources = vec!["'self'".to_owned()];
+    sources.extend(urls.filter_map(|url| csp_source(url)));
+    sources.join(" ")
 }
 
 /// Returns the Content Security Policy source that allows connections to `url`, or `None` if the URL is invalid.

@@ -1,17 +1,21 @@
 // One message, with its status and its actions.
 
-import { useRef, useState } from "preact/hooks";
-import type { Message } from "../../../client/src";
+import { useEffect, useRef } from "preact/hooks";
+import { type Message, mentions } from "../../../client/src";
+import { person } from "../channels";
 import { describeReason } from "../errors";
 import { t } from "../i18n";
-import { RECALLED, TEXT, payloadOf } from "../payload";
-import { DATE_TIME_FORMAT, type Props } from "./components";
+import { RECALLED, TEXT, payloadOf, summarize } from "../payload";
+import { Avatar, DATE_TIME_FORMAT, type Props } from "./components";
+import { Content, Quote } from "./Content";
+import { Menu, type MenuItem } from "./Menu";
 import { Reactions } from "./Reactions";
 
 const TIME_FORMAT = new Intl.DateTimeFormat(undefined, { timeStyle: "short" });
 
 interface BubbleProps extends Props {
   message: Message;
+  showsSender: boolean;
   onEdit: () => void;
   onShowReaders: () => void;
 }
@@ -25,62 +29,68 @@ export function Bubble(props: BubbleProps) {
   const isToday = time.toDateString() === new Date().toDateString();
   const emojis = chat.server.reactions;
   const canReact = emojis.length > 0 && hasContent && seq !== undefined && conversation.reactionCursor !== "";
-  const [isChoosing, setChoosing] = useState(false);
-  const reactButton = useRef<HTMLButtonElement>(null);
+  const totals = conversation.reactions.get(seq ?? 0);
+  const article = useRef<HTMLElement>(null);
+  const highlight = chat.highlight?.message === message && chat.highlight;
+  useEffect(() => {
+    if (!highlight) return;
+    article.current!.focus();
+    article.current!.scrollIntoView({ block: "center" });
+  }, [highlight]);
   function react(emoji: string) {
     // The clicked button may disappear, which would lose the keyboard focus.
-    if (isChoosing || !emoji) reactButton.current?.focus();
-    setChoosing(false);
+    if (!emoji) article.current!.querySelector<HTMLElement>(".dots")?.focus();
     chat.run(() => chat.sync.react(conversation, message, emoji));
   }
+  const toggle = (emoji: string): MenuItem =>
+    canReact && [emoji, () => react(emoji === totals?.own_reaction ? "" : emoji), "emoji"];
+  const classes = [isOwn ? "own" : conversation.isGroup && "member", mentions(message, chat.uid) && "mentioned"];
   return (
-    <article class={isOwn ? "own" : ""} aria-label={t("From {0}", from)} aria-busy={stream === "open"}>
-      {conversation.isGroup && !isOwn && <small>{from}</small>}
-      <Content {...message} />
+    <article
+      ref={article}
+      class={classes.filter(Boolean).join(" ")}
+      tabIndex={highlight ? -1 : undefined}
+      aria-label={t("From {0}", chat.userName(from))}
+      aria-busy={stream === "open"}
+    >
+      {props.showsSender && !isOwn && (
+        <small class="sender" title={from}>
+          <Avatar chat={chat} channel={person(from)} />
+          <bdi>{chat.userName(from)}</bdi>
+        </small>
+      )}
+      <Quote {...props} />
+      <Content {...props} />
       <small>
-        {hasContent && isOwn && <Actions {...props} />}
-        {canReact && (
-          <button class="link" ref={reactButton} aria-expanded={isChoosing} onClick={() => setChoosing(!isChoosing)}>
-            {t("React")}
-          </button>
-        )}
+        {canReact && <Reactions emojis={emojis} totals={totals} onReact={react} />}
         <span>{(isToday ? TIME_FORMAT : DATE_TIME_FORMAT).format(time)}</span>
         {hasContent && version > 0 && <span>{t("edited")}</span>}
+        {hasContent && message.isIncomplete && <span>{t("incomplete")}</span>}
         {hasContent && isOwn && <DeliveryStatus {...props} />}
+        {hasContent && seq && <Menu label={t("Message actions")} items={[...emojis.map(toggle), ...actions(props)]} />}
       </small>
-      {canReact && (
-        <Reactions emojis={emojis} totals={conversation.reactions.get(seq)} isChoosing={isChoosing} onReact={react} />
-      )}
     </article>
   );
 }
 
-function Content(message: Message) {
-  const payload = payloadOf(message);
-  if (payload.type === RECALLED) return <p class="recalled">{t("Message recalled")}</p>;
-  if (payload.type === TEXT) return <p dir="auto">{payload.content}</p>;
-  if (payload.url.startsWith("data:image/")) return <img src={payload.url} alt={t("Sent by {0}", message.from)} />;
-  // Do not load external images: the request would reveal the user's IP address to the sender.
-  return <p>{t("External image: {0}", payload.url)}</p>;
-}
+const isChangeable = ({ chat, conversation }: Props, { from, id }: Message) =>
+  from === chat.uid && !!id && !!conversation.cursor;
 
-function Actions({ chat, conversation, message, onEdit }: BubbleProps) {
-  if (!message.id || !conversation.cursor) return null;
+export const isEditable = (props: Props, message: Message) =>
+  isChangeable(props, message) && payloadOf(message).type === TEXT && !message.stream;
+
+function actions(props: BubbleProps): MenuItem[] {
+  const { chat, conversation, message, onEdit } = props;
+  const copy = () => chat.run(() => navigator.clipboard.writeText(summarize(message)));
   function recall() {
     if (confirm(t("Recall this message for all users?"))) chat.run(() => chat.sync.recall(conversation, message));
   }
-  return (
-    <>
-      {payloadOf(message).type === TEXT && !message.stream && (
-        <button class="link" onClick={onEdit}>
-          {t("Edit")}
-        </button>
-      )}
-      <button class="link" onClick={recall}>
-        {t("Recall")}
-      </button>
-    </>
-  );
+  return [
+    [t("Reply"), () => chat.run(() => (chat.draft(conversation).replyTo = message))],
+    isSecureContext && payloadOf(message).type === TEXT && [t("Copy text"), copy],
+    isEditable(props, message) && [t("Edit"), onEdit],
+    isChangeable(props, message) && [t("Recall"), recall, "danger"],
+  ];
 }
 
 function DeliveryStatus({ chat, conversation, message, onShowReaders }: BubbleProps) {

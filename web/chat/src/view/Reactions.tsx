@@ -7,16 +7,14 @@ interface ReactionsProps {
   /** The reactions that the server allows. The page shows no others. */
   emojis: string[];
   totals?: Totals;
-  /** Whether to offer the emojis that nobody has chosen, too. */
-  isChoosing: boolean;
   /** An empty `emoji` clears the user's reaction. */
   onReact: (emoji: string) => void;
 }
 
-export function Reactions({ emojis, totals, isChoosing, onReact }: ReactionsProps) {
+export function Reactions({ emojis, totals, onReact }: ReactionsProps) {
   const count = (emoji: string) => totals?.reactions?.find((total) => total.emoji === emoji)?.count;
   const own = totals?.own_reaction;
-  const shown = isChoosing ? emojis : emojis.filter(count);
+  const shown = emojis.filter(count);
   if (shown.length === 0) return null;
   return (
     <div class="choices" role="group" aria-label={t("Reactions")}>

@@ -1,12 +1,13 @@
 // The dialog that lists the readers of a group message.
 
-import { useLayoutEffect, useRef, useState } from "preact/hooks";
+import { useEffect, useState } from "preact/hooks";
 import type { ReceiptsResponse } from "../../../api-types";
 import { t } from "../i18n";
-import { Avatar, IconButton, type Props } from "./components";
+import { type Props, UserRow } from "./components";
+import { Dialog, useAction } from "./Dialog";
 
 export function Readers({ chat, conversation, seq, onClose }: Props & { seq: number; onClose: () => void }) {
-  const dialog = useRef<HTMLDialogElement>(null);
+  const action = useAction(chat);
   const [list, setList] = useState<ReceiptsResponse>();
 
   async function loadPage() {
@@ -15,29 +16,17 @@ export function Readers({ chat, conversation, seq, onClose }: Props & { seq: num
     page.readers.forEach(({ uid, read_seq }) => conversation.updateReadSeq(uid, read_seq));
     setList({ ...page, readers: [...(list?.readers ?? []), ...page.readers] });
   }
-  useLayoutEffect(() => {
-    dialog.current!.showModal();
-    // `run` renders the page, which must not happen during another render.
-    queueMicrotask(() => chat.run(loadPage));
-  }, []);
+  useEffect(() => void action.run(loadPage), []);
 
+  const title = list ? t("Read by {0}", list.count + (list.count_is_partial ? "+" : "")) : t("Readers");
   return (
-    <dialog ref={dialog} aria-label={t("Readers")} onClose={onClose}>
-      <header>
-        <strong class="summary">
-          {list ? t("Read by {0}", list.count + (list.count_is_partial ? "+" : "")) : t("Readers")}
-        </strong>
-        <IconButton icon="close" label={t("Close")} onClick={() => dialog.current!.close()} />
-      </header>
+    <Dialog title={title} {...action} onClose={onClose}>
       <ul>
         {list?.readers.map(({ uid }) => (
-          <li key={uid}>
-            <Avatar name={uid} />
-            <bdi>{uid}</bdi>
-          </li>
+          <UserRow key={uid} chat={chat} uid={uid} />
         ))}
       </ul>
-      {list?.next_cursor && <button onClick={() => chat.run(loadPage)}>{t("Show more")}</button>}
-    </dialog>
+      {list?.next_cursor && <button onClick={() => action.run(loadPage)}>{t("Show more")}</button>}
+    </Dialog>
   );
 }

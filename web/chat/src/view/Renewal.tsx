@@ -1,4 +1,4 @@
-// Asks for a new JWT before the current one expires. A real app gets it from its identity provider instead.
+// Asks for a new JWT before the current one expires, if the page has no identity provider.
 
 import { useEffect, useState } from "preact/hooks";
 import { jwtClaims } from "../../../client/src";
@@ -28,7 +28,6 @@ export function Renewal({ chat }: Pick<Props, "chat">) {
       <span role="status">{t("Enter a new JWT to stay logged in.")}</span>
       <input name="token" type="password" autocomplete="off" aria-label={t("New JWT")} required />
       <button>{t("Renew")}</button>
-      {!chat.current && chat.error && <span role="alert">{chat.error}</span>}
     </form>
   );
 }

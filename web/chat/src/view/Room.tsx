@@ -1,32 +1,50 @@
 // The open conversation: header, notices, message list and composer.
 
 import { useRef, useState } from "preact/hooks";
-import type { Message } from "../../../client/src";
+import { GROUP, type Message, Role } from "../../../client/src";
 import { isRoom, nameOf } from "../channels";
 import { t } from "../i18n";
-import { Bubble } from "./Bubble";
+import { Bubble, isEditable } from "./Bubble";
 import { Avatar, IconButton, type Props } from "./components";
 import { Composer, Editor } from "./Composer";
+import { GroupDetails } from "./Groups";
+import { openPopup } from "./popup";
 import { Readers } from "./Readers";
 import { SettingsPanel } from "./SettingsPanel";
 
-interface RoomProps extends Props {
-  /** Opens a second window for the user `uid`. */
-  onOpenWindow: (uid: string) => void;
+/** Returns why the user cannot write to the conversation, or an empty string. */
+function describeReadOnly({ chat, conversation }: Props) {
+  const group = chat.profile(conversation)?.group;
+  if (group?.disbanded) return t("This group was disbanded.");
+  if (group?.post === "admins" && group.role === Role.member) return t("Only admins can send messages");
+  return !conversation.isGroup && chat.profiles.blocked.includes(conversation.id)
+    ? t("You have blocked this user.")
+    : "";
 }
 
-export function Room(props: RoomProps) {
+export function Room(props: Props) {
   const { chat, conversation } = props;
   const { messages, hasOlder } = conversation;
-  const typing = [...chat.typists(conversation).keys()];
+  const typing = [...chat.typists(conversation).keys()].map((uid) => chat.userName(uid));
+  const readOnly = describeReadOnly(props);
   const log = useRef<HTMLDivElement>(null);
   const [editing, setEditing] = useState<Message>();
   const [readersSeq, setReadersSeq] = useState<number>();
+  function onDrop(event: DragEvent) {
+    for (const file of event.dataTransfer?.files ?? []) {
+      event.preventDefault();
+      if (!readOnly) chat.run(() => chat.sendFile(conversation, file));
+    }
+  }
   return (
-    <section class="room" aria-label={nameOf(conversation)}>
+    <section
+      class="room"
+      aria-label={chat.title(conversation)}
+      onDragOver={(event) => event.preventDefault()}
+      onDrop={onDrop}
+    >
       <Header {...props} />
       <Notices {...props} />
-      <ErrorBanner {...props} />
       <div class="log" role="log" aria-label={t("Messages")} tabIndex={0} ref={log}>
         <div>
           {hasOlder && (
@@ -37,11 +55,12 @@ export function Room(props: RoomProps) {
           {messages.length === 0 && conversation.isAccessible && (
             <p class="empty">{t("No messages yet. Say hello!")}</p>
           )}
-          {messages.map((message) => (
+          {messages.map((message, n) => (
             <Bubble
               key={message}
               {...props}
               message={message}
+              showsSender={conversation.isGroup && message.from !== messages[n - 1]?.from}
               onEdit={() => setEditing(message)}
               onShowReaders={() => setReadersSeq(message.seq)}
             />
@@ -51,18 +70,35 @@ export function Room(props: RoomProps) {
       <small class="typing" role="status">
         {typing.length > 0 && t(typing.length > 1 ? "{0} are typing…" : "{0} is typing…", typing.join(", "))}
       </small>
-      {/* The hidden composer keeps its draft during an edit. */}
-      <Composer {...props} hidden={Boolean(editing)} onSend={() => log.current?.scrollTo(0, 0)} />
+      {readOnly && <p class="composer empty">{readOnly}</p>}
+      {!readOnly && !editing && (
+        <Composer
+          {...props}
+          onSend={() => log.current?.scrollTo(0, 0)}
+          onEditLast={() => setEditing(messages.findLast((message) => isEditable(props, message)))}
+        />
+      )}
       {editing && <Editor key={editing} {...props} message={editing} onClose={() => setEditing(undefined)} />}
       {readersSeq && <Readers {...props} seq={readersSeq} onClose={() => setReadersSeq(undefined)} />}
     </section>
   );
 }
 
-function Header({ chat, conversation, onOpenWindow }: RoomProps) {
-  const name = nameOf(conversation);
-  const note = isRoom(conversation) ? t("Open to all users") : chat.sync.receiptsDisabled && t("Read receipts are off");
+function Header({ chat, conversation }: Props) {
+  const [name, profile] = [chat.title(conversation), chat.profile(conversation)];
+  // Without an identity provider, one person usually tries the page as several users.
+  const isDemo = !chat.server.provider;
+  const notes = [
+    !conversation.isGroup && name !== conversation.id && conversation.id,
+    profile?.online && t("online"),
+    profile?.group && t("Members: {0}", profile.group.member_count),
+    isDemo && t("Logged in as {0}", chat.uid),
+    isRoom(conversation) ? t("Open to all users") : isDemo && chat.sync.receiptsDisabled && t("Read receipts are off"),
+  ];
   const hasSettings = chat.api.url !== "" && conversation.isAccessible;
+  const hasMembers =
+    hasSettings && conversation.type === GROUP && chat.features.includes("groups") && !profile?.group?.disbanded;
+  const [showsGroup, setShowsGroup] = useState(false);
   const [isExpanded, setExpanded] = useState(false);
   return (
     <>
@@ -72,19 +108,17 @@ function Header({ chat, conversation, onOpenWindow }: RoomProps) {
           label={t("All conversations")}
           onClick={() => chat.run(() => (chat.current = undefined))}
         />
-        <Avatar name={name} />
+        <Avatar chat={chat} channel={conversation} />
         <div class="summary">
           <h1>{name}</h1>
-          <small>
-            {t("Logged in as {0}", chat.uid)}
-            {note && ` · ${note}`}
-          </small>
+          <small>{notes.filter(Boolean).join(" · ")}</small>
         </div>
-        {!conversation.isGroup && (
-          <button class="open-window" onClick={() => onOpenWindow(name)}>
+        {!conversation.isGroup && isDemo && (
+          <button class="open-window" onClick={() => chat.run(() => openPopup({ uid: conversation.id, to: chat.uid }))}>
             {t("Open {0}'s window", name)}
           </button>
         )}
+        {hasMembers && <IconButton icon="group" label={t("Group details")} onClick={() => setShowsGroup(true)} />}
         {hasSettings && (
           <IconButton
             icon="more"
@@ -94,6 +128,9 @@ function Header({ chat, conversation, onOpenWindow }: RoomProps) {
           />
         )}
       </header>
+      {hasMembers && showsGroup && (
+        <GroupDetails chat={chat} conversation={conversation} onClose={() => setShowsGroup(false)} />
+      )}
       {hasSettings && isExpanded && <SettingsPanel chat={chat} conversation={conversation} />}
     </>
   );
@@ -122,27 +159,10 @@ function Notices(props: Props) {
   );
   if (chat.status !== "online") return null;
   if (!conversation.isAccessible) {
+    if (chat.features.includes("groups")) return notice(t("You are not a member of this group."));
     const text = "You are not a member of this group. Open the public room #{0} instead, or let a backend add you:";
     return notice(t(text, nameOf(conversation)), addMemberCommand(props));
   }
   if (chat.api.url) return null;
   return notice(t("The client API is off, so history, edits, recall and receipts are unavailable. See --client-api."));
-}
-
-function ErrorBanner({ chat }: Props) {
-  if (chat.status !== "online") {
-    return (
-      <p class="error" role="alert">
-        {t("Connection lost. Your messages will be sent after reconnecting.")} {chat.error}
-        {chat.status === "offline" && <button onClick={() => chat.run(() => chat.connect())}>{t("Reconnect")}</button>}
-      </p>
-    );
-  }
-  if (!chat.error) return null;
-  return (
-    <p class="error" role="alert">
-      {chat.error}
-      <IconButton icon="close" label={t("Dismiss")} onClick={() => chat.run(() => (chat.error = ""))} />
-    </p>
-  );
 }

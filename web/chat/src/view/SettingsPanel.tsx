@@ -23,6 +23,7 @@ export function describeQuiet(settings: Settings) {
 export function SettingsPanel({ chat, conversation }: Props) {
   const settings = chat.settings.of(conversation);
   const change = (fields: Partial<Settings>) => chat.run(() => chat.settings.change(conversation, fields));
+  const isBlocked = chat.profiles.blocked.includes(conversation.id);
   function remove() {
     if (confirm(t("Delete this conversation on all your devices?")))
       chat.run(() => chat.deleteConversation(conversation));
@@ -34,6 +35,11 @@ export function SettingsPanel({ chat, conversation }: Props) {
           {t("Pin")}
         </button>
         <button onClick={remove}>{t("Delete conversation")}</button>
+        {!conversation.isGroup && chat.features.includes("blocking") && (
+          <button onClick={() => chat.run(() => chat.profiles.setBlocked(conversation.id, !isBlocked))}>
+            {isBlocked ? t("Unblock") : t("Block")}
+          </button>
+        )}
       </div>
       <div class="choices" role="group" aria-label={t("Notifications")}>
         {NOTIFY_LEVELS.map(([notify, label]) => (
