@@ -1,4 +1,4 @@
-// Follows the last step of docs/guide/tutorial.md in the app that the tutorial builds.
+// Follows step 4 of docs/guide/tutorial.md in the app that the tutorial builds.
 
 import assert from "node:assert/strict";
 import { clickButton, disablePolling, enter, field, waitForText } from "./chat-helpers.mjs";
