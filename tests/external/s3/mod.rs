@@ -1,7 +1,8 @@
 //! Tests backup and restore with an S3 repository on a real MinIO server (docs/operations/backup.md).
 
 mod files;
-pub mod minio;
+mod messenger;
+mod minio;
 
 use minio::Minio;
 use serde_json::json;
