@@ -1,7 +1,7 @@
 //! API calls for attachments ([`crate::tables::files`]). They run on the leader of the file's slot.
 //!
 //! A SEND does no work for files. Instead, the first download or sweep of a file searches the messages that follow its
-//! upload. The search records the ids of all files, so each message is normally read only once.
+//! upload. The search records the ids of all files, so normally only the newest messages are read again.
 //!
 //! A sweep revokes an unlinked file only if the file was old before the search read the end of the log. So a message
 //! that is stored in time keeps its file, however late the search is.
@@ -14,6 +14,7 @@ use crate::clock::AgeClock;
 use crate::error::{ErrorCode, Refusal};
 use crate::ids::{ChannelKey, SlotId, channel};
 use crate::shard_msg::ReadKind;
+use crate::store::Record;
 use crate::store::access::Action;
 use crate::store::keys::{self, table};
 use crate::store::rows::RowFormat;
@@ -27,6 +28,9 @@ use wukong_proto::{ReasonCode, Text};
 
 /// The number of ids at which a search ends its page, so that they fit in one command.
 const LINKS_PER_PAGE: usize = 256;
+/// A search that ends within this many bytes without finding its file commits nothing. Otherwise requests for an unsent
+/// link, which need no token, could add a slot command to every message of the channel.
+const REREAD_BYTES_MAX: usize = 16 * 1024;
 /// Maximum number of files that one [`ScanFiles`] examines.
 const FILES_PER_SCAN: u32 = 64;
 
@@ -166,16 +170,15 @@ impl CheckCall {
             env.load(table::file_scan::get(slot, generation)).while_leading(slot).then(move |env, known| {
                 let (scanned, wanted) =
                     ((start, known.unwrap_or_default().first_outside(start)), Some(self.id.clone()));
-                self.search_page(
-                    env,
-                    FoundLinks { channel: info.channel, generation, links: Vec::new(), wanted, scanned },
-                )
+                let found =
+                    FoundLinks { channel: info.channel.clone(), generation, links: Vec::new(), wanted, scanned };
+                self.search_page(env, info, found)
             })
         })
     }
 
-    /// Extends `found` by one page of the log, commits it, and checks the file again.
-    fn search_page(self, env: &mut CallEnv<'_>, mut found: FoundLinks) -> StepResult {
+    /// Extends `found` by one page of the log, commits it if needed, and checks the file again.
+    fn search_page(self, env: &mut CallEnv<'_>, info: FileInfo, mut found: FoundLinks) -> StepResult {
         let kind = ReadKind::Log { generation: found.generation, from: found.scanned.1, to: u64::MAX };
         env.read(env.read_job(0, found.channel.clone(), &Text::EMPTY, kind)).then(move |env, read| {
             let mut last = if read.full { read.scanned.1 } else { read.last };
@@ -188,6 +191,12 @@ impl CheckCall {
             }
             found.scanned.1 = found.scanned.1.max(last.saturating_add(1));
             let search = if last < read.last { Search::Partial } else { Search::Complete };
+            let has_message = info.message.is_some()
+                || found.links.iter().any(|link| link.id == self.id && link.from_uid == info.uploader);
+            let is_short = read.records.iter().map(Record::size).sum::<usize>() <= REREAD_BYTES_MAX;
+            if search == Search::Complete && is_short && !has_message {
+                return self.load(env, search);
+            }
             record_links(env, found, move |env, ()| self.load(env, search))
         })
     }

@@ -182,3 +182,16 @@ fn upload_needs_the_right_to_send_and_quota() {
     n.idle_for_secs(5);
     n.request(to("bob", 100));
 }
+
+#[test]
+fn unsent_link_commits_only_a_long_search() {
+    let mut n = Node::new(config(1));
+    let id = n.request(upload(1)).0;
+    for (bytes, rows) in [(10, 0), (10_000, 0), (10_001, 1)] {
+        n.request(SendRequest { payload: vec![b'x'; bytes].into(), ..message(&format!("m{bytes}")) });
+        assert_eq!(open(&mut n, &id), FileState::Unlinked);
+        assert_eq!(row_count(&n, table::FILE_SCAN), rows);
+    }
+    n.request(with_link(&id));
+    assert_eq!(open(&mut n, &id), available());
+}
