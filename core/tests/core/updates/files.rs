@@ -195,3 +195,11 @@ fn unsent_link_commits_only_a_long_search() {
     n.request(with_link(&id));
     assert_eq!(open(&mut n, &id), available());
 }
+
+#[test]
+fn repeated_link_counts_once_toward_the_limit_of_a_message() {
+    let mut n = node();
+    let [first, last] = [1, 2].map(|random| n.request(upload(random)).0);
+    n.request(SendRequest { payload: format!("{} {last}", first.repeat(100)).into(), ..message("album") });
+    assert_eq!([open(&mut n, &first), open(&mut n, &last)], [available(), available()]);
+}

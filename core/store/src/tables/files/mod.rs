@@ -102,8 +102,9 @@ impl FileLink {
         let ids = windows.filter_map(|window| str::from_utf8(window).ok()).filter(|id| slot_of_file(id) == Some(slot));
         let sent = FileTime { timestamp_ms: record.timestamp_ms, drift_ms: record.drift_ms };
         let message = FileMessage { seq: record.seq, sent, expire: record.expire };
-        let ids = BTreeSet::from_iter(ids.take(FILES_PER_MESSAGE_MAX));
-        ids.into_iter().map(|id| Self { id: id.into(), from_uid: record.from_uid.clone(), message }).collect()
+        let mut seen = BTreeSet::new();
+        let ids = ids.filter(|id| seen.insert(*id)).take(FILES_PER_MESSAGE_MAX);
+        ids.map(|id| Self { id: id.into(), from_uid: record.from_uid.clone(), message }).collect()
     }
 }
 
