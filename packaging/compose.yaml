@@ -19,11 +19,20 @@ services:
       WK_FILES_PUBLICBUCKET: http://${EXTERNAL_IP}:9000/chat
       WK_FILES_LINKBASE: http://${EXTERNAL_IP}:5400
       AWS_ACCESS_KEY_ID: wukongim
-      AWS_SECRET_ACCESS_KEY: ${BUCKET_SECRET:?set BUCKET_SECRET, for example to the output of openssl rand -hex 20}
-    depends_on: [bucket]
+      AWS_SECRET_ACCESS_KEY: replaced-by-the-entrypoint
+    entrypoint:
+      - sh
+      - -ec
+      - |
+        AWS_SECRET_ACCESS_KEY=$$(cat /secret/key)
+        exec /home/app --config=/root/wukongim/wk.yaml --ignoreMissingConfig=true "$$@"
+      - sh
+    depends_on:
+      bucket: {condition: service_healthy}
     volumes:
       # Holds the data and the optional configuration file wk.yaml.
       - ./wukongim:/root/wukongim
+      - bucket-secret:/secret:ro
     ports:
       - "5100:5100" # TCP clients
       - "5200:5200" # WebSocket clients
@@ -41,13 +50,26 @@ services:
   bucket:
     image: quay.io/minio/minio:RELEASE.2025-09-07T16-13-09Z
     restart: always
-    # MinIO treats each directory in its data directory as a bucket.
-    entrypoint: ["sh", "-c", "mkdir -p /data/chat && exec minio server /data"]
+    # The first start generates the secret key. MinIO treats each directory in its data directory as a bucket.
+    entrypoint:
+      - sh
+      - -ec
+      - |
+        test -s /secret/key || cat /proc/sys/kernel/random/uuid >/secret/key
+        key=$$(cat /secret/key)
+        mkdir -p /data/chat
+        MINIO_ROOT_PASSWORD=$$key exec minio server /data
+    healthcheck:
+      test: test -s /secret/key
+      interval: 3s
     environment:
       MINIO_ROOT_USER: wukongim
-      MINIO_ROOT_PASSWORD: ${BUCKET_SECRET}
       MINIO_BROWSER: "off"
     volumes:
       - ./bucket:/data
+      - bucket-secret:/secret
     ports:
       - "9000:9000" # Uploads and downloads with signed URLs
+
+volumes:
+  bucket-secret:

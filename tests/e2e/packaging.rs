@@ -170,6 +170,14 @@ fn start_and_check_cluster(hosts: [&str; 3], variables: impl Fn(usize) -> Vec<(S
 }
 
 #[test]
+fn standalone_compose_file_needs_only_the_address_and_the_manager_token() {
+    let file = fs::read_to_string(workspace_root().join("packaging/compose.yaml")).expect("failed to read the file");
+    for name in file.split("${").skip(1).filter_map(|rest| rest.split([':', '}']).next()) {
+        assert!(["EXTERNAL_IP", "MANAGER_TOKEN"].contains(&name), "{name}");
+    }
+}
+
+#[test]
 fn compose_file_variables_form_cluster() {
     let file =
         fs::read_to_string(workspace_root().join("packaging/compose-cluster.yaml")).expect("failed to read the file");
