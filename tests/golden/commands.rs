@@ -79,7 +79,8 @@ fn command(s: &Sampler<'_>) -> Command {
             actor, op, edit: list_edit(s), hooks: build!(s, UpdateHookParams { receivers, now_ms }),
         })) },
         Targets { 0: variants!(s, TargetCommand {
-            Add { uid, registration }, Remove { user, device_id, id }, Claim { id, user, expires_ms, expired },
+            Add { uid, registration, nonce }, Remove { user, device_id, id }, Claim { id, claim, previous, expired },
+            Reserve { uid, id, nonce },
         }) },
         Notifications { 0: variants!(s, QueueCommand {
             Add { conversations, due_ms }, Finish { attempt, next_ms, retry_ms },

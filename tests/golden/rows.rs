@@ -27,7 +27,7 @@ use wukong_api::tables::conversation_settings::ConversationSettingsRow;
 use wukong_api::tables::files::{FileRow, UploadQuota};
 use wukong_api::tables::groups::GroupQuota;
 use wukong_api::tables::logouts::{Logout, Logouts, hash};
-use wukong_api::tables::notifications::{DueNotification, NotificationState, TargetUsers, UserTargets};
+use wukong_api::tables::notifications::{DueNotification, NotificationState, TargetClaim, UserTargets};
 use wukong_api::tables::profiles::Profile;
 use wukong_api::tables::reactions::{Reaction, ReactionCounts};
 use wukong_api::tables::receipts::{CountRange, ReadCounts, ReceiptRow};
@@ -217,8 +217,8 @@ fn add_meta_rows(suite: &mut Suite) {
         "setting": keys::setting(SLOT, "group", b"key") => SettingRow(s.value());
         "message-update": keys::message_update(SLOT, 6, 7) => s.value::<UpdateRow>();
         "user-targets": keys::user_targets(SLOT, hash("u"))
-            => build!(s, UserTargets { uid: "u".into(), registrations });
-        "target-users": keys::target_users(SLOT, [6; 16]) => s.value::<TargetUsers>();
+            => build!(s, UserTargets { uid: "u".into(), registrations, reserved });
+        "target-claim": keys::target_claim(SLOT, [6; 16]) => s.value::<TargetClaim>();
         "notification-state": keys::notification_state(SLOT, "u", &channel()) => s.value::<NotificationState>();
         "notification-queue": s.value::<DueNotification>().key(SLOT) => s.value::<DueNotification>();
         "deleted-sender": keys::deleted_sender(SLOT, 6, "u") => build!(s, Counter { value });

@@ -12,9 +12,12 @@ use wukong_core::api::{
     SetChannel, SetConversationSettings, SetToken, SettingsPatch, UpdateMessage,
 };
 use wukong_core::error::Refusal;
-use wukong_core::ids::{SlotId, slot_of};
+use wukong_core::ids::{CallId, SlotId, slot_of};
 use wukong_core::store::keys::table;
 use wukong_core::store::lists::ChannelFlags;
+use wukong_core::tables::logouts::hash;
+use wukong_core::tables::notifications::TargetCommand;
+use wukong_core::tables::{Command, Outcome};
 use wukong_proto::{Flags, ReasonCode};
 
 const GROUP: Chat<'static> = ("g", 2);
@@ -163,6 +166,37 @@ fn registration_does_not_outlive_a_concurrent_logout() {
 }
 
 #[test]
+fn only_one_of_two_concurrent_users_gets_an_address() {
+    let mut n = node();
+    n.hold_writes = true;
+    for (call, uid) in [(CallId(2), "ann"), (CallId(3), "cat")] {
+        n.feed_and_run(n.shard_for_key("phone"), Input::Call { call, request: register(uid, "phone").into() });
+    }
+    n.release_writes();
+    assert_eq!(std::mem::take(&mut n.responses).len(), 2);
+    send(&mut n, text("bob", "1"));
+    let sent = notify_after(&mut n, 6);
+    assert!(sent == "ann/phone:1" || sent == "cat/phone:1", "{sent}");
+}
+
+#[test]
+fn removal_of_an_address_cancels_its_unfinished_registration() {
+    let id = NotificationTarget::default().id();
+    let reserve = |nonce| TargetCommand::Reserve { uid: "ann".into(), id, nonce };
+    let add = |nonce| TargetCommand::Add { uid: "ann".into(), registration: Box::default(), nonce };
+    let remove = TargetCommand::Remove { user: hash("ann"), device_id: "".into(), id: Some(id) };
+    let mut rows = [None, None];
+    let outcomes = [reserve(1), remove, reserve(2), add(1), add(2)].map(|command| {
+        let mut applied = Command::Targets(command).apply(SlotId(0), 1, &rows);
+        if let Some((_, row)) = applied.written.pop() {
+            rows[0] = row;
+        }
+        applied.outcome
+    });
+    assert_eq!(outcomes[3..], [Outcome::Stale, Outcome::Done]);
+}
+
+#[test]
 fn reader_of_a_chat_gets_the_full_delay_for_each_message() {
     let mut n = node();
     send(&mut n, text("ann", "1"));
@@ -229,7 +263,7 @@ fn targets_are_limited_and_end_with_expiry_or_erasure() {
     send(&mut n, text("ann", "2"));
     assert_eq!(notify_after(&mut n, 6), "");
     n.idle_for_secs(5);
-    assert!(row_count(&n, table::USER_TARGETS) == 1 && row_count(&n, table::TARGET_USERS) < 51);
+    assert!(row_count(&n, table::USER_TARGETS) == 1 && row_count(&n, table::TARGET_CLAIM) < 51);
     for uid in ["bob", "eve"] {
         erase(&mut n, &RowSubject::User(uid.into()));
     }

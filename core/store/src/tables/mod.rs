@@ -386,9 +386,9 @@ tables! {
             user_targets(user: UidHash) -> notifications::UserTargets, owner: User
             .names(|row, names| names.user = Some(row.uid))
             .loss("Devices may get no push notifications until they register again");
-        /// The last users of each notification target, in the slot of its address.
-        TARGET_USERS = 0x81, "notification targets",
-            target_users(address: Md5) -> notifications::TargetUsers, owner: System;
+        /// The last user of each notification target, in the slot of its address.
+        TARGET_CLAIM = 0x81, "notification targets",
+            target_claim(address: Md5) -> notifications::TargetClaim, owner: System;
         /// The last mention and the pending push notification of each user in each channel.
         NOTIFICATION_STATE = 0x82, "notification states",
             notification_state(uid: Uid, channel: Channel) -> notifications::NotificationState, owner: User

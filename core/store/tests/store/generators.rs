@@ -30,7 +30,7 @@ use wukong_store::tables::levels::LevelCommand;
 use wukong_store::tables::lists::{ListCommand, ListEdit, ListOp};
 use wukong_store::tables::logouts::{Logout, RecordLogout};
 use wukong_store::tables::notifications::{
-    DueNotification, NewMessages, NotificationAttempt, QueueCommand, TargetCommand, TargetUsers,
+    DueNotification, NewMessages, NotificationAttempt, NotificationTarget, QueueCommand, TargetClaim, TargetCommand,
 };
 use wukong_store::tables::profiles::{ProfilePatch, SetUserProfile};
 use wukong_store::tables::reactions::SetReaction;
@@ -285,11 +285,13 @@ fn notification_commands(p: &Parts) -> Vec<Command> {
         (DueNotification { due_ms, uid: uid(), channel: channel() }, vec![id], vec![(id, seq)]);
     let attempt =
         Box::new(NotificationAttempt { entry, seq, overdue_ms: 0, needs_retry: p.flags[0], completed, ended });
-    let expired = vec![(id, TargetUsers { users: vec![(0, id)], expires_ms: seq })];
+    let claim = TargetClaim { slot: 0, user: id, nonce: due_ms, expires_ms: seq };
+    let expired = vec![(id, claim.clone())];
     vec![
-        Command::Targets(TargetCommand::Add { uid: uid(), registration: Box::default() }),
+        Command::Targets(TargetCommand::Add { uid: uid(), registration: Box::default(), nonce: 1 }),
+        Command::Targets(TargetCommand::Reserve { uid: uid(), id: NotificationTarget::default().id(), nonce: 1 }),
         Command::Targets(TargetCommand::Remove { user: id, device_id: p.text.clone(), id: p.flags[0].then_some(id) }),
-        Command::Targets(TargetCommand::Claim { id, user: (0, id), expires_ms: due_ms, expired }),
+        Command::Targets(TargetCommand::Claim { id, claim: Box::new(claim), previous: next_ms, expired }),
         Command::Notifications(QueueCommand::Add { conversations: vec![new; 2], due_ms }),
         Command::Notifications(QueueCommand::Finish { attempt, next_ms, retry_ms }),
     ]

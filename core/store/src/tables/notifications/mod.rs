@@ -7,7 +7,7 @@ mod queue;
 mod targets;
 
 pub use queue::{DueNotification, NewMessages, NotificationAttempt, NotificationState, QueueCommand};
-pub use targets::{NotificationTarget, Platform, Registration, TargetCommand, TargetId, TargetUsers, UserTargets};
+pub use targets::{NotificationTarget, Platform, Registration, TargetClaim, TargetCommand, TargetId, UserTargets};
 
 /// Maximum number of targets per user. A further one replaces the one that was renewed least recently.
 pub const TARGETS_MAX: usize = 10;

@@ -1,7 +1,7 @@
 //! The pending notifications and the mentions of each user. All times are Unix milliseconds on the steady clock.
 
 use super::TARGETS_MAX;
-use super::targets::{TargetId, remove_registrations};
+use super::targets::{TargetId, remove_targets};
 use crate::keys::{self, table};
 use crate::rows::codec::{command_type, message, oneof, row};
 use crate::rows::{CorruptRow, RowFormat};
@@ -212,7 +212,9 @@ impl SlotCommand for QueueCommand {
                     write_state(&mut written, (slot, uid, channel), &state, state.due_ms > 0);
                 }
                 if !attempt.ended.is_empty() {
-                    let rest = remove_registrations(&rows[1], |old| attempt.ended.contains(&old.version()))?;
+                    let rest = remove_targets(&rows[1], |row| {
+                        row.registrations.retain(|old| !attempt.ended.contains(&old.version()));
+                    })?;
                     written.insert(keys::user_targets(slot, hash(uid)), rest);
                 }
             }

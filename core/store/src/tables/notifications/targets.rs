@@ -1,4 +1,4 @@
-//! The targets of each user, and the users of each target.
+//! The targets of each user, and the user of each target.
 
 use super::TARGETS_MAX;
 use crate::keys::{self, table};
@@ -105,45 +105,51 @@ pub struct UserTargets {
     pub uid: Text,
     /// The registrations, oldest first.
     pub registrations: Vec<Registration>,
+    /// The target and the nonce of each unfinished registration, newest first.
+    pub reserved: Vec<(TargetId, u64)>,
 }
 
-row!(UserTargets { 1 uid, 2 registrations });
+row!(UserTargets { 1 uid, 2 registrations, 3 reserved });
 
-/// Returns a [`UserTargets`] row without some registrations, or `None` if none remains.
-pub(super) fn remove_registrations(
+/// Returns a [`UserTargets`] row after `remove` has changed it, or `None` if it is then empty.
+pub(super) fn remove_targets(
     row: &Option<Bytes>,
-    is_removed: impl Fn(&Registration) -> bool,
+    remove: impl FnOnce(&mut UserTargets),
 ) -> Result<Option<Bytes>, CorruptRow> {
     let mut row: UserTargets = decode(row)?.unwrap_or_default();
-    row.registrations.retain(|registration| !is_removed(registration));
-    Ok((!row.registrations.is_empty()).then(|| row.to_bytes()))
+    remove(&mut row);
+    Ok((!row.registrations.is_empty() || !row.reserved.is_empty()).then(|| row.to_bytes()))
 }
 
-/// The users who may have a target. The row has no uids, because an erasure cannot find it.
+/// The only user who may have a target. The row has no uid, because an erasure cannot find it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TargetUsers {
-    /// The slot number and the uid's hash of the users who have last registered the target, newest first.
-    pub users: Vec<(u16, [u8; 16])>,
+pub struct TargetClaim {
+    /// The number of the user's slot.
+    pub slot: u16,
+    /// The hash of the uid.
+    pub user: [u8; 16],
+    /// Identifies the request that has made the claim.
+    pub nonce: u64,
     /// See [`Registration::expires_ms`].
     pub expires_ms: u64,
 }
 
-row!(TargetUsers { 1 users, 2 expires_ms });
-
-/// Maximum length of [`TargetUsers::users`]. Only concurrent registrations leave a target with several users.
-const TARGET_USERS_MAX: usize = 4;
+row!(TargetClaim { 1 slot, 2 user, 3 nonce, 4 expires_ms });
 
 /// A slot command that changes targets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TargetCommand {
-    /// Adds a registration, and removes those with the same device or address (type 160). Refused for a banned user.
+    /// Adds a registration, and removes those with the same device or address (type 160). Refused for a banned user,
+    /// and stale without its reservation.
     Add {
         /// The user.
         uid: Text,
         /// The registration. An index above that of the command is reduced to it.
         registration: Box<Registration>,
+        /// The nonce of the reservation.
+        nonce: u64,
     },
-    /// Removes the registrations with this device or address (type 161).
+    /// Removes the registrations with this device or address, and the reservations of the address (type 161).
     Remove {
         /// The hash of the uid.
         user: [u8; 16],
@@ -152,23 +158,33 @@ pub enum TargetCommand {
         /// The address, if any.
         id: Option<TargetId>,
     },
-    /// Adds a user to a [`TargetUsers`] row, in the slot of the address (type 162).
+    /// Replaces a claim, in the slot of the address (type 162). Stale if another user has made a newer one.
     Claim {
         /// The target.
         id: TargetId,
-        /// The entry for [`TargetUsers::users`].
-        user: (u16, [u8; 16]),
-        /// The new expiry of the row.
-        expires_ms: u64,
+        /// The new row.
+        claim: Box<TargetClaim>,
+        /// The nonce of the claim whose user has lost the target, or 0.
+        previous: u64,
         /// The rows of other targets to delete, unless they have changed.
-        expired: Vec<(TargetId, TargetUsers)>,
+        expired: Vec<(TargetId, TargetClaim)>,
+    },
+    /// Allows one later `Add` (type 165). Refused for a banned user.
+    Reserve {
+        /// The user.
+        uid: Text,
+        /// The target.
+        id: TargetId,
+        /// See [`TargetClaim::nonce`].
+        nonce: u64,
     },
 }
 
 oneof!(TargetCommand {
-    160 Add { 1 uid, 2 registration },
+    160 Add { 1 uid, 2 registration, 3 nonce },
     161 Remove { 1 user, 2 device_id, 3 id },
-    162 Claim { 1 id, 2 user, 3 expires_ms, 4 expired },
+    162 Claim { 1 id, 2 claim, 3 previous, 4 expired },
+    165 Reserve { 1 uid, 2 id, 3 nonce },
 });
 
 impl SlotCommand for TargetCommand {
@@ -176,47 +192,62 @@ impl SlotCommand for TargetCommand {
 
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         match self {
-            Self::Add { uid, .. } => vec![keys::user_targets(slot, hash(uid)), keys::record(slot, &person_key(uid))],
+            Self::Add { uid, .. } | Self::Reserve { uid, .. } => {
+                vec![keys::user_targets(slot, hash(uid)), keys::record(slot, &person_key(uid))]
+            }
             Self::Remove { user, .. } => vec![keys::user_targets(slot, *user)],
             Self::Claim { id, expired, .. } => {
                 let ids = [id].into_iter().chain(expired.iter().map(|(id, _)| id));
-                ids.map(|id| keys::target_users(slot, *id)).collect()
+                ids.map(|id| keys::target_claim(slot, *id)).collect()
             }
         }
     }
 
     fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
+        if matches!(self, Self::Add { .. } | Self::Reserve { .. })
+            && decode::<ChannelRecord>(&rows[1])?.is_some_and(|record| record.flags.ban)
+        {
+            return Ok(ApplyResult::new(Outcome::Refused(ReasonCode::BAN), Vec::new()));
+        }
         Ok(ApplyResult::done(match self {
-            Self::Add { uid, registration } => {
-                if decode::<ChannelRecord>(&rows[1])?.is_some_and(|record| record.flags.ban) {
-                    return Ok(ApplyResult::new(Outcome::Refused(ReasonCode::BAN), Vec::new()));
+            Self::Reserve { uid, id, nonce } => {
+                let mut row = decode::<UserTargets>(&rows[0])?.unwrap_or_default();
+                row.reserved.insert(0, (*id, *nonce));
+                row.reserved.truncate(TARGETS_MAX);
+                vec![table::user_targets::put(slot, hash(uid), &UserTargets { uid: uid.clone(), ..row })]
+            }
+            Self::Add { uid, registration, nonce } => {
+                let (mut row, new) = (decode::<UserTargets>(&rows[0])?.unwrap_or_default(), &registration.target);
+                let reservation = (new.id(), *nonce);
+                if !row.reserved.contains(&reservation) {
+                    return Ok(ApplyResult::new(Outcome::Stale, Vec::new()));
                 }
-                let (mut all, new) =
-                    (decode::<UserTargets>(&rows[0])?.unwrap_or_default().registrations, &registration.target);
+                row.reserved.retain(|other| *other != reservation);
+                let mut all = row.registrations;
                 all.retain(|old| old.target.device_id != new.device_id && old.target.address != new.address);
                 all.push(Registration { index: registration.index.min(index), ..(**registration).clone() });
-                let registrations = all.split_off(all.len().saturating_sub(TARGETS_MAX));
-                vec![table::user_targets::put(slot, hash(uid), &UserTargets { uid: uid.clone(), registrations })]
+                row.registrations = all.split_off(all.len().saturating_sub(TARGETS_MAX));
+                vec![table::user_targets::put(slot, hash(uid), &row)]
             }
             Self::Remove { user, device_id, id } => {
-                let is_removed =
-                    |old: &Registration| old.target.device_id == *device_id || Some(old.target.id()) == *id;
-                vec![(keys::user_targets(slot, *user), remove_registrations(&rows[0], is_removed)?)]
+                let rest = remove_targets(&rows[0], |row| {
+                    row.registrations.retain(|old| old.target.device_id != *device_id && Some(old.target.id()) != *id);
+                    row.reserved.retain(|(target, _)| Some(*target) != *id);
+                })?;
+                vec![(keys::user_targets(slot, *user), rest)]
             }
-            Self::Claim { id, user, expires_ms, expired } => {
-                let others =
-                    decode::<TargetUsers>(&rows[0])?.unwrap_or_default().users.into_iter().filter(|old| old != user);
-                let users = [*user].into_iter().chain(others).take(TARGET_USERS_MAX).collect();
+            Self::Claim { id, claim, previous, expired } => {
+                let current = decode::<TargetClaim>(&rows[0])?;
+                if current.is_some_and(|current| current.user != claim.user && current.nonce != *previous) {
+                    return Ok(ApplyResult::new(Outcome::Stale, Vec::new()));
+                }
                 let mut written = BTreeMap::new();
                 for ((id, old), row) in expired.iter().zip(&rows[1..]) {
-                    if decode::<TargetUsers>(row)?.as_ref() == Some(old) {
-                        written.insert(keys::target_users(slot, *id), None);
+                    if decode::<TargetClaim>(row)?.as_ref() == Some(old) {
+                        written.insert(keys::target_claim(slot, *id), None);
                     }
                 }
-                written.insert(
-                    keys::target_users(slot, *id),
-                    Some(TargetUsers { users, expires_ms: *expires_ms }.to_bytes()),
-                );
+                written.insert(keys::target_claim(slot, *id), Some(claim.to_bytes()));
                 written.into_iter().collect()
             }
         }))
