@@ -99,6 +99,7 @@ fn channel_command(s: &Sampler<'_>) -> ChannelCommand {
 fn list_edit(s: &Sampler<'_>) -> ListEdit {
     build! { s, ListEdit {
         channel, list, generation, members_generation, membership_change, now_ms, uids, floor, count_max, successor,
+        scanned_version,
         op: variants!(s, ListOp { Add {}, Remove {}, Replaced {}, Set { staged_by, first, last } }),
     }}
 }

@@ -108,6 +108,8 @@ pub(super) struct ChangeListCall {
     count_max: u64,
     /// Whether the call removes members from a group with an owner, and may have to retry with a successor.
     may_remove_owner: bool,
+    /// The value for [`ListEdit::scanned_version`] in the next command.
+    scanned_version: u64,
 }
 
 impl Execute for ChangeList {
@@ -155,6 +157,7 @@ impl ChangeListCall {
             group: None,
             count_max: 0,
             may_remove_owner: false,
+            scanned_version: 0,
         }
     }
 
@@ -263,18 +266,21 @@ impl ChangeListCall {
         let roles = record.roles.as_ref().filter(|_| removes_members);
         self.may_remove_owner = roles.is_some();
         if roles.is_some_and(|roles| roles.holders.iter().all(|uid| self.next_batch(env).contains(uid))) {
-            return self.propose_with_successor(env);
+            return self.propose_with_successor(env, record.version);
         }
         self.propose_next_edit(env, None)
     }
 
     /// Proposes the next batch with the oldest remaining member as the new owner. Considers one page of members.
-    fn propose_with_successor(self, env: &mut CallEnv<'_>) -> StepResult {
+    fn propose_with_successor(mut self, env: &mut CallEnv<'_>, version: u64) -> StepResult {
         let range = keys::list_range(self.slot(env), &self.channel, self.list, self.generation, "");
         env.load(Scan::new(range, limits::LIST_PAGE_MAX)).holding_list(ListHold::UntilDeadline).then(
             move |env, page| {
                 let mut members = page.decode::<_, ListEntryRow>(|key| keys::parse_list_entry(key, &self.channel))?;
                 members.retain(|(uid, _)| self.next_batch(env).binary_search(uid).is_err());
+                if members.is_empty() && page.next.is_none() {
+                    self.scanned_version = version;
+                }
                 let oldest =
                     members.iter().min_by_key(|(uid, row)| (self.uids().binary_search(uid).is_ok(), row.since_ms));
                 self.propose_next_edit(env, oldest.map(|(uid, _)| uid.detached()))
@@ -319,6 +325,7 @@ impl ChangeListCall {
             floor: self.floor,
             count_max: self.count_max,
             successor,
+            scanned_version: core::mem::take(&mut self.scanned_version),
             membership_change: self.membership_change,
             now_ms: env.ctx.now.wall.0,
             uids,

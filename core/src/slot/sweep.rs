@@ -221,6 +221,7 @@ fn membership_edit(ctx: &Ctx, record: &ChannelRecord, obsolete: ObsoleteList, ui
         floor: 0,
         count_max: 0,
         successor: None,
+        scanned_version: 0,
         list: obsolete.list,
         op: ListOp::Replaced,
         generation: members.generation,

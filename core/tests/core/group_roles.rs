@@ -15,6 +15,7 @@ use wukong_core::api::{
 use wukong_core::error::ErrorCode::{self, ChannelNotAccessible, MemberNotFound, OwnerMustTransfer, RoleRequired};
 use wukong_core::error::Refusal;
 use wukong_core::ids::{ChannelKey, FeedKind};
+use wukong_core::store::Family;
 use wukong_core::store::access::Action;
 use wukong_core::store::hooks::MemberAction;
 use wukong_core::store::keys::table;
@@ -176,6 +177,23 @@ fn successor_who_has_just_left_is_replaced() {
     t.n.hold_writes = true;
     assert_eq!(t.race([("cat", Remove, "cat"), ("", Remove, "ann")]), [ApiResponse::Done, ApiResponse::Done]);
     assert_eq!(t.members(), "dan1");
+}
+
+#[test]
+fn owner_is_removed_after_the_other_entries_are_lost() {
+    let mut t = Team::new();
+    t.n.disk.0.retain(|(family, key), _| *family != Family::Meta || key[2] != table::MEMBERS || key.ends_with(b"ann"));
+    assert_eq!(t.members(), "ann1");
+    assert_eq!(t.edit_list(ListChange::Remove, &["ann", "bob"]), "");
+}
+
+#[test]
+fn member_who_has_just_joined_follows_the_last_owner() {
+    let mut t = Team::new();
+    t.apply("ann", Remove, "bob cat dan");
+    t.n.hold_writes = true;
+    assert_eq!(t.race([("ann", Add, "eve"), ("", Remove, "ann")]), [ApiResponse::Done, ApiResponse::Done]);
+    assert_eq!(t.members(), "eve1");
 }
 
 #[test]

@@ -346,6 +346,7 @@ mod tests {
             floor: 0,
             count_max: 0,
             successor: None,
+            scanned_version: 0,
         }))
     }
 

@@ -123,11 +123,14 @@ pub struct ListEdit {
     /// The member who becomes the owner if [`ListOp::Remove`] removes the owner and all admins. If members remain and
     /// this user is not among them, the outcome is [`Outcome::Stale`].
     pub successor: Option<Text>,
+    /// The version of the record at which the proposer found no members besides `uids`, or 0. At that version, the edit
+    /// empties the list even if the count is too high because a salvage has lost entries.
+    pub scanned_version: u64,
 }
 
 message!(ListEdit {
     1 channel, 2 list, 3 op, 4 generation, 5 members_generation, 6 membership_change, 7 now_ms, 8 uids, 9 floor,
-    10 count_max, 11 successor,
+    10 count_max, 11 successor, 12 scanned_version,
 });
 
 /// The operation of a [`ListEdit`].
@@ -322,6 +325,7 @@ impl ListEdit {
         let uses_staged = self.list == ListKind::Members && self.op == ListOp::Replaced;
         let members_generation = if uses_staged { members.staged } else { members.generation };
         record.floors.has_member_floors |= self.floor > 0;
+        let removes_all = self.scanned_version != 0 && self.scanned_version == record.version;
         let head = record.list_mut(self.list);
         let precondition_holds = match self.op {
             ListOp::Set { staged_by, first, .. } => {
@@ -351,6 +355,7 @@ impl ListEdit {
                 return ApplyResult::new(Outcome::Rejected(code), Vec::new());
             }
             ListOp::Add => (head.generation, head.count) = (generation, head.count.saturating_add(n)),
+            ListOp::Remove if removes_all => head.count = 0,
             ListOp::Remove => head.count = head.count.saturating_sub(n),
             // `Replaced` changes no list. It only writes the outbox entry below.
             ListOp::Replaced => {}
@@ -444,6 +449,7 @@ mod tests {
             uids,
             count_max: 0,
             successor: None,
+            scanned_version: 0,
         }
     }
 

@@ -191,6 +191,7 @@ fn list_commands(p: &Parts) -> Vec<Command> {
         floor: 0,
         count_max: staged_by,
         successor: ban.then(|| p.uid.clone()),
+        scanned_version: now_ms,
     };
     let edits = [ListOp::Add, ListOp::Remove, ListOp::Replaced, ListOp::Set { staged_by, first, last }].map(edit);
     let flags = ChannelFlags { large: first, ban, disband: last, send_ban, ..ChannelFlags::default() };
