@@ -42,16 +42,19 @@ impl GroupAction {
     pub fn finish(&self, env: &mut CallEnv<'_>, channel: &ChannelKey, uids: &[Text]) -> StepResult {
         let slot = env.slot_of(&channel.id);
         let hint = if uids.is_empty() { Hint::ChannelUpdated } else { Hint::MembersChanged };
-        if env.slots.leads(slot) {
-            hint_channel(env.ctx, channel, &[], &hint);
-        }
-        if self.op == GroupOp::Remove {
-            hint_users(env.ctx, channel, uids, &hint);
-        }
+        hint_group(env, channel, if self.op == GroupOp::Remove { uids } else { &[] }, &hint);
         let is_new = matches!(self.op, GroupOp::Create(_));
         let response = if is_new { ApiResponse::from(channel.clone()) } else { ApiResponse::Done };
         env.invalidate(slot, &Invalidation::FormerLeader, response)
     }
+}
+
+/// Sends `hint` to the members of a group, and to the users who were just `removed` from it.
+pub(super) fn hint_group(env: &mut CallEnv<'_>, channel: &ChannelKey, removed: &[Text], hint: &Hint) {
+    if env.slots.leads(env.slot_of(&channel.id)) {
+        hint_channel(env.ctx, channel, &[], hint);
+    }
+    hint_users(env.ctx, channel, removed, hint);
 }
 
 /// Returns the list change of a request that must stay in order with the other changes of that list.

@@ -10,7 +10,7 @@
 //! These rows may be in other slots, so they are updated through the slot's *outbox*, a stored queue of updates for
 //! other slots.
 
-use super::groups::GroupAction;
+use super::groups::{GroupAction, hint_group};
 use super::list_order::ListHold;
 use super::rows::Scan;
 use super::step::Pending;
@@ -28,6 +28,7 @@ use crate::tables::{Command, Outcome};
 use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use wukong_proto::hints::Hint;
 use wukong_proto::{ReasonCode, Text};
 
 impl Execute for SetChannel {
@@ -110,6 +111,11 @@ pub(super) struct ChangeListCall {
     may_remove_owner: bool,
     /// The value for [`ListEdit::scanned_version`] in the next command.
     scanned_version: u64,
+    /// Whether the call changes the members of a group that had an owner. Backends announce the changes of other
+    /// channels themselves.
+    sends_hints: bool,
+    /// The members of such a group whom the new member list omits.
+    omitted: Vec<Text>,
 }
 
 impl Execute for ChangeList {
@@ -158,6 +164,8 @@ impl ChangeListCall {
             count_max: 0,
             may_remove_owner: false,
             scanned_version: 0,
+            sends_hints: false,
+            omitted: Vec::new(),
         }
     }
 
@@ -259,8 +267,11 @@ impl ChangeListCall {
             _ => false,
         };
         self.members_generation = if needs_members { record.list(ListKind::Members).generation } else { 0 };
+        self.sends_hints |= self.list == ListKind::Members && record.roles.is_some();
         if !matches!(self.change, ListChange::Set(_)) {
             self.generation = record.list(self.list).generation;
+        } else if self.sends_hints {
+            return self.find_omitted(env, record.list(self.list).generation);
         }
         let removes_members = self.list == ListKind::Members && matches!(self.change, ListChange::Remove(_));
         let roles = record.roles.as_ref().filter(|_| removes_members);
@@ -269,6 +280,20 @@ impl ChangeListCall {
             return self.propose_with_successor(env, record.version);
         }
         self.propose_next_edit(env, None)
+    }
+
+    /// Finds the omitted users in one page of the current members, and then starts the replacement.
+    fn find_omitted(mut self, env: &mut CallEnv<'_>, generation: u64) -> StepResult {
+        let range = keys::list_range(self.slot(env), &self.channel, self.list, generation, "");
+        let scan = env.load(Scan::new(range, limits::LIST_PAGE_MAX)).holding_list(ListHold::UntilDeadline);
+        scan.then_result(move |env, page| {
+            // A replacement must also repair an unreadable list.
+            let members = page.and_then(|page| page.keys(|key| keys::parse_list_entry(key, &self.channel)));
+            let mut omitted = members.unwrap_or_default();
+            omitted.retain(|uid| self.uids().binary_search(uid).is_err());
+            self.omitted = omitted;
+            self.propose_next_edit(env, None)
+        })
     }
 
     /// Proposes the next batch with the oldest remaining member as the new owner. Considers one page of members.
@@ -385,6 +410,10 @@ impl ChangeListCall {
         }
         if let Some(group) = &self.group {
             return group.finish(env, &self.channel, self.uids());
+        }
+        if self.sends_hints {
+            let removed = if let ListChange::Remove(uids) = &self.change { uids } else { &self.omitted };
+            hint_group(env, &self.channel, removed, &Hint::MembersChanged);
         }
         env.invalidate(slot, &record_invalidation(self.channel), ())
     }

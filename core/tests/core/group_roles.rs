@@ -291,22 +291,43 @@ fn profile_is_merged_durable_and_erased() {
     assert_eq!(row_count(&n, table::USER_PROFILE), 0);
 }
 
-#[test]
-fn hints_reach_members_and_the_removed_user() {
+fn team_with_listeners() -> Team {
     let (mut t, mut opt_in) = (Team::new(), BytesMut::new());
     wukong_proto::encode(&Frame::Event(HintTopic::Groups.enable_event(true)), 5, &mut opt_in).unwrap();
     for (conn, uid) in [(1, "cat"), (2, "dan"), (3, "eve")] {
         t.n.log_in(0, conn, uid);
         t.n.send_bytes(conn, &opt_in);
     }
+    t
+}
+
+/// Returns the new hints of cat, dan and eve.
+fn take_hints(n: &mut Node) -> [Vec<Hint>; 3] {
+    n.advance(SECOND);
+    let parse = |frame| if let Frame::Event(event) = frame { Hint::parse(&event) } else { None };
+    [1, 2, 3].map(|conn| n.take_frames(conn).into_iter().filter_map(parse).map(|(.., hint)| hint).collect())
+}
+
+#[test]
+fn hints_reach_members_and_the_removed_user() {
+    let mut t = team_with_listeners();
     t.apply("bob", Remove, "dan");
     t.apply("bob", Update(GroupPatch::default()), "");
-    t.n.advance(SECOND);
-    for (conn, count) in [(1, 2), (2, 1), (3, 0)] {
-        let parse = |frame| if let Frame::Event(event) = frame { Hint::parse(&event) } else { None };
-        let hints = Vec::from_iter(t.n.take_frames(conn).into_iter().filter_map(parse).map(|(.., hint)| hint));
-        assert_eq!(hints, [Hint::MembersChanged, Hint::ChannelUpdated][..count]);
-    }
+    let expected = [vec![Hint::MembersChanged, Hint::ChannelUpdated], vec![Hint::MembersChanged], vec![]];
+    assert_eq!(take_hints(&mut t.n), expected);
+}
+
+#[test]
+fn backend_changes_send_hints_while_the_group_has_an_owner() {
+    let mut t = team_with_listeners();
+    let mut count_hints = |change: fn(Vec<Text>) -> ListChange, names: &[&str]| {
+        t.edit_list(change, names);
+        take_hints(&mut t.n).map(|hints| hints.len())
+    };
+    assert_eq!(count_hints(ListChange::Remove, &["dan"]), [1, 1, 0]);
+    assert_eq!(count_hints(ListChange::Add, &["eve"]), [1, 0, 1]);
+    assert_eq!(count_hints(ListChange::Set, &["dan", "eve"]), [1, 1, 1]);
+    assert_eq!(count_hints(ListChange::Add, &["cat"]), [0, 0, 0]);
 }
 
 #[test]
