@@ -11,7 +11,7 @@ use crate::api::{
 };
 use crate::channel::{hint_channel, hint_users};
 use crate::error::{ErrorCode, Refusal};
-use crate::ids::{ChannelKey, FeedKind, channel, channel_type};
+use crate::ids::{ChannelKey, FeedKind, channel, channel_type, kind};
 use crate::shard_msg::{ContactMetadata, Invalidation, ReadKind};
 use crate::store::access::{Action, Contact};
 use crate::store::lists::ListKind;
@@ -19,8 +19,8 @@ use crate::tables::groups::{GroupCommand, group_key};
 use crate::tables::lists::ListEdit;
 use crate::tables::{Command, table};
 use alloc::boxed::Box;
-use wukong_proto::Text;
 use wukong_proto::hints::Hint;
+use wukong_proto::{ReasonCode, Text};
 
 /// The number of members up to which users can extend a group.
 const MEMBERS_MAX: u64 = 500;
@@ -95,10 +95,13 @@ impl Execute for CreateGroup {
 }
 
 impl Execute for ChangeGroup {
-    /// An invitation or a new name reaches other users like a message, so the send ban and their lists apply.
+    /// An invitation or a new name reaches other users like a message, so the rules for messages apply.
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let mut pending = 0;
         if !self.actor.is_empty() && matches!(self.op, GroupOp::Create(_) | GroupOp::Add | GroupOp::Update(_)) {
+            if kind::is_visitor(&self.actor) {
+                return Err(Refusal::Reason(ReasonCode::NOT_ALLOW_SEND));
+            }
             for uid in self.uids.iter().filter(|uid| **uid != self.actor).chain([&self.actor]) {
                 if !env.ctx.is_system_uid(uid) {
                     env.check_contact(uid, &self.actor, *uid == self.actor);
@@ -174,6 +177,9 @@ impl Execute for ReadProfile {
         }
         if viewer.is_empty() || viewer == channel.id || env.ctx.is_system_uid(&channel.id) {
             return read_user_profile(env, &channel.id, true);
+        }
+        if kind::is_visitor(&viewer) {
+            return read_user_profile(env, &channel.id, false);
         }
         env.check_contact(&channel.id, &viewer, false);
         wait::CONTACT.then(move |env, (_, found)| {

@@ -274,6 +274,14 @@ fn blocks_and_bans_prevent_invitations() {
 }
 
 #[test]
+fn visitor_creates_no_group_and_sees_no_status() {
+    let mut n = node();
+    let refusal = ApiResponse::Refused(Refusal::Reason(ReasonCode::NOT_ALLOW_SEND));
+    assert_eq!(n.call(create("v___vstr", "spam", "ann")), refusal);
+    assert!(!n.request(ReadProfile { viewer: "v___vstr".into(), channel: key(("ann", 1)) }).is_reachable);
+}
+
+#[test]
 fn profile_is_merged_durable_and_erased() {
     let mut n = node();
     let set = |name: Option<&str>, avatar: Option<&str>| {
