@@ -31,9 +31,13 @@ fn check_uids(uids: &[Text], counts: RangeInclusive<usize>) -> CheckResult {
 }
 
 fn check_profile(ProfilePatch { name, avatar, extra }: &ProfilePatch) -> CheckResult {
-    [("name", name, 128), ("avatar", avatar, 1_024), ("extra", extra, 1_024)]
-        .into_iter()
-        .try_for_each(|(field, text, max)| check_length(field, text.as_ref().map_or(0, Text::len), "bytes", 0..=max))
+    [
+        ("name", name, ProfilePatch::NAME_MAX),
+        ("avatar", avatar, ProfilePatch::TEXT_MAX),
+        ("extra", extra, ProfilePatch::TEXT_MAX),
+    ]
+    .into_iter()
+    .try_for_each(|(field, text, max)| check_length(field, text.as_ref().map_or(0, Text::len), "bytes", 0..=max))
 }
 
 fn check_actor(uid: &Text) -> CheckResult {

@@ -39,6 +39,11 @@ pub struct ProfilePatch {
 message!(ProfilePatch { 1 name, 2 avatar, 3 extra });
 
 impl ProfilePatch {
+    /// Maximum length of a name in bytes.
+    pub const NAME_MAX: usize = 128;
+    /// Maximum length of the other fields in bytes.
+    pub const TEXT_MAX: usize = 1_024;
+
     pub(super) fn applied_to(&self, old: Profile) -> Profile {
         let Self { name, avatar, extra } = self.clone();
         Profile {

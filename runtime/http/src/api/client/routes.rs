@@ -16,7 +16,7 @@ use bytes::Bytes;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
 use std::collections::BTreeMap;
-use wukong_api::api::ReadChannel;
+use wukong_api::api::{ProfilePatch, ReadChannel};
 use wukong_api::error::{ErrorCode, IdError, Refusal};
 use wukong_api::ids::channel::CMD_SUFFIX;
 use wukong_api::ids::{access, channel_type, kind};
@@ -133,11 +133,15 @@ impl Fields {
         self.0.insert(name.to_owned(), value.into().to_string());
     }
 
-    /// Replaces the name and the avatar with those in the `claims` of a JWT.
+    /// Replaces the name and the avatar with those in the `claims` of a JWT. The user cannot correct a claim, so a long
+    /// name is truncated and a long URL is ignored.
     fn take_profile_from(&mut self, claims: &Value) {
-        for (field, claim) in [("name", "name"), ("avatar", "picture")] {
+        let name =
+            claims["name"].as_str().and_then(|name| name.get(..name.floor_char_boundary(ProfilePatch::NAME_MAX)));
+        let avatar = claims["picture"].as_str().filter(|url| url.len() <= ProfilePatch::TEXT_MAX);
+        for (field, claim) in [("name", name), ("avatar", avatar)] {
             self.0.remove(field);
-            if let Some(text) = claims[claim].as_str() {
+            if let Some(text) = claim {
                 self.set(field, text);
             }
         }
@@ -262,6 +266,13 @@ async fn check_channel(api: &Api, uid: &str, id: &str, kind: u8) -> Result<(), R
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn long_claims_fit_in_a_profile() {
+        let mut fields = Fields(BTreeMap::new());
+        fields.take_profile_from(&serde_json::json!({"name": "\u{609F}".repeat(50), "picture": "x".repeat(1_025)}));
+        assert_eq!(fields.into_json(), serde_json::json!({"name": "\u{609F}".repeat(42)}).to_string());
+    }
 
     #[test]
     fn rejected_reaction_is_distinguishable_from_allowed_ones() {
