@@ -6,16 +6,16 @@ use wukong_check::history::chat::ChatCall;
 use wukong_check::rng::Rng;
 use wukong_core::api::{
     ApiRequest, ApiResponse, BlockUsers, ChangeGroup, ChangeList, CreateGroup, GroupOp, GroupPatch, ListChange,
-    ProfilePatch, ReadMembers, ReadProfile, Role, SetUserProfile,
+    ProfilePatch, ReadMembers, ReadProfile, Role, SetChannel, SetUserProfile,
 };
 use wukong_core::ids::{CallId, ChannelKey};
-use wukong_core::store::lists::ListKind;
+use wukong_core::store::lists::{ChannelFlags, ChannelRecord, ListKind};
 use wukong_core::tables::groups::group_key;
 use wukong_proto::Text;
 
 /// The ID of a call is this value plus its index in `ChatHistory::role_calls`.
 const FIRST_CALL_ID: u64 = 1 << 52;
-/// The first user creates the group. The last one never leaves, so the group always needs an owner.
+/// The first user creates the group. The last one never leaves, so only a reset can leave the group without an owner.
 const USERS: [&str; 4] = ["role-a", "role-b", "role-c", "role-d"];
 const REQUEST_ID: &str = "r";
 
@@ -24,11 +24,18 @@ fn creation() -> ApiRequest {
     CreateGroup { owner, request_id: REQUEST_ID.into(), uids, patch: GroupPatch::default() }.into()
 }
 
-/// Returns a request, most often of `owner`.
-fn random_request(rng: &mut Rng, channel: ChannelKey, owner: &Text) -> ApiRequest {
+/// Returns a request, most often of the owner. The backend soon repairs a group that is disbanded or has no owner.
+fn random_request(rng: &mut Rng, channel: ChannelKey, record: &ChannelRecord) -> ApiRequest {
+    if record.flags.disband && rng.chance(600) {
+        return SetChannel { channel, flags: ChannelFlags::default() }.into();
+    }
+    let Some(owner) = record.owner() else {
+        let uids = vec![Text::from(USERS[3])];
+        return ChangeGroup { actor: Text::EMPTY, channel, op: GroupOp::SetRole(Role::Owner), uids }.into();
+    };
     let actor = if rng.chance(600) { owner.clone() } else { Text::from(*rng.pick(&USERS)) };
     let uids = vec![Text::from(*rng.pick(&USERS[..3]))];
-    let op = match rng.weighted(&[12, 6, 16, 4, 1, 1, 1, 1]) {
+    let op = match rng.weighted(&[12, 6, 16, 4, 1, 1, 1, 1, 3, 1]) {
         0 => GroupOp::Add,
         1 => GroupOp::Remove,
         2 => GroupOp::SetRole(*rng.pick(&[Role::Member, Role::Owner, Role::Admin])),
@@ -36,6 +43,12 @@ fn random_request(rng: &mut Rng, channel: ChannelKey, owner: &Text) -> ApiReques
         4 => return creation(),
         5 => return BlockUsers { uid: USERS[2].into(), uids: vec![USERS[1].into()] }.into(),
         6 => return ReadProfile { viewer: actor, channel }.into(),
+        7 => return ChangeGroup { actor, channel, op: GroupOp::Disband, uids: Vec::new() }.into(),
+        8 => {
+            let staying = USERS.into_iter().filter(|uid| *uid == USERS[3] || rng.chance(750));
+            let change = ListChange::Set(staying.map(Text::from).collect());
+            return ChangeList { channel, list: ListKind::Members, change }.into();
+        }
         _ => {
             let patch = ProfilePatch { name: Some(owner.clone()), ..ProfilePatch::default() };
             return SetUserProfile { uid: actor, patch }.into();
@@ -55,12 +68,12 @@ impl<M: SimStateMachine> World<M> {
         if running.is_empty() {
             return;
         }
-        let owner = self.history.chat.role_calls.iter().rev().find_map(|call| match &call.response {
-            Some(ApiResponse::Members(page)) => page.record.owner().cloned(),
+        let record = self.history.chat.role_calls.iter().rev().find_map(|call| match &call.response {
+            Some(ApiResponse::Members(page)) => Some(page.record.clone()),
             _ => None,
         });
-        let [first, second] = [(); 2].map(|()| match &owner {
-            Some(owner) => random_request(&mut self.chat.role_rng, channel.clone(), owner),
+        let [first, second] = [(); 2].map(|()| match &record {
+            Some(record) => random_request(&mut self.chat.role_rng, channel.clone(), record),
             None => creation(),
         });
         let (kind, started) = (channel.kind, self.now);
