@@ -99,6 +99,12 @@ async function blocking(alice, bob) {
   await waitForText(alice, "Hikers");
 }
 
+async function nestedPayloadIsHarmless(alice) {
+  await sendViaApi("mallory", "alice", {}, { payload: btoa("[".repeat(15_000) + "]".repeat(15_000)) });
+  await openConversation(alice, "mallory");
+  await sendMessage(alice, "Still here");
+}
+
 async function logoutEndsAllTabs(alice) {
   const tab = await alice.context().newPage();
   await tab.goto(testParams.pages[0]);
@@ -121,6 +127,7 @@ await withBrowser(async (open) => {
   await field(alice, "Stay logged in on this device").check();
   await setName(await logIn(alice), "Alice Wu");
 
-  for (const step of [repliesMentionsAndLinks, searchReachesOldMessages, roles, blocking, logoutEndsAllTabs])
+  for (const step of [repliesMentionsAndLinks, searchReachesOldMessages, roles, blocking, nestedPayloadIsHarmless])
     await step(alice, bob);
+  await logoutEndsAllTabs(alice);
 }, disablePolling);

@@ -40,7 +40,12 @@ export function payloadOf({ payload, streamText }: Message): Payload {
     return { type, url, name, size: typeof size === "number" ? size : 0 };
   }
   if (typeof content === "string") return text(content);
-  return text(typeof payload === "string" ? payload : (JSON.stringify(payload) ?? ""));
+  try {
+    return text(typeof payload === "string" ? payload : (JSON.stringify(payload) ?? ""));
+  } catch {
+    // Deeply nested JSON can be parsed, but overflows the stack here.
+    return text("…");
+  }
 }
 
 /** Returns a text that stands for a message in a list or a quote. */
