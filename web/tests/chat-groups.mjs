@@ -108,11 +108,16 @@ async function nestedPayloadIsHarmless(alice) {
 async function logoutEndsAllTabs(alice) {
   const tab = await alice.context().newPage();
   await tab.goto(testParams.pages[0]);
+  const session = await alice.evaluate(() => sessionStorage.session);
   await choose(tab, "Account", "Log out");
   for (const page of [tab, alice]) {
     await waitForText(page, "Start chatting");
-    assert.equal(await page.evaluate(() => localStorage.length + sessionStorage.length), 0);
+    assert.deepEqual(await page.evaluate(() => ({ ...localStorage, ...sessionStorage })), { "logouts alice": "1" });
   }
+  // A tab that was closed during the logout is restored with its session storage.
+  await tab.evaluate((value) => sessionStorage.setItem("session", value), session);
+  await tab.reload();
+  await waitForText(tab, "Start chatting");
 }
 
 await withBrowser(async (open) => {

@@ -19,7 +19,7 @@ import { HEARTBEAT_INTERVAL_MS, NAME_MAX, TYPING_INTERVAL_MS, TYPING_TIMEOUT_MS 
 import { COMMAND, type Draft, type Payload, attachment, fromDraft, inlineImage } from "./payload";
 import { Push } from "./push";
 import type { ServerSettings } from "./server";
-import { type Session, clearSession, saveSession } from "./session";
+import { type Session, clearSession, countLogout, saveSession } from "./session";
 
 interface Upload {
   to: Conversation;
@@ -80,16 +80,19 @@ export class Chat extends ChatClient {
   async logOut() {
     const { provider } = this.server;
     this.endSession();
+    countLogout(this.uid);
     provider?.forget();
     logouts.postMessage(this.uid);
     await this.push.disable();
-    if (provider) await provider.signOut(this.token.value);
+    if (provider) await provider.signOut(this.token.value, this.session.refreshToken);
     else location.assign("./");
   }
 
   private endSession() {
     this.isLoggedOut = true;
     clearSession(this.uid);
+    // The Back button can restore this page from memory, with its token.
+    addEventListener("pageshow", () => location.reload());
   }
 
   private async takeNameFromToken() {

@@ -80,9 +80,13 @@ export class IdentityProvider {
     localStorage.removeItem(SIGNED_IN);
   }
 
-  /** Leaves the page, and ends the user's session at the provider if it supports that. */
-  async signOut(idToken: string) {
-    const endpoint = (await this.discover().catch(() => undefined))?.end_session_endpoint;
+  /** Leaves the page. Revokes the refresh token and ends the session at the provider, if it supports that. */
+  async signOut(idToken: string, refreshToken?: string) {
+    const provider = await this.discover().catch(() => undefined);
+    if (refreshToken && provider?.revocation_endpoint) {
+      await oauth.revocationRequest(provider, this.client, oauth.None(), refreshToken, this.options).catch(() => {});
+    }
+    const endpoint = provider?.end_session_endpoint;
     if (endpoint) navigate(endpoint, { id_token_hint: idToken, post_logout_redirect_uri: PAGE_URL });
     else location.assign(PAGE_URL);
   }
