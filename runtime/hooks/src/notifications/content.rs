@@ -1,14 +1,11 @@
 //! Builds the content of a notification: the message's position, the badge and the preview.
 
 use super::Notifier;
-use super::limits::{BODY_BYTES_MAX, CACHED_BADGES_MAX, PREVIEW_CHARS_MAX, TIMEOUT};
+use super::limits::{BODY_BYTES_MAX, PREVIEW_CHARS_MAX, TIMEOUT};
 use serde::Serialize;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::Instant;
-use tokio::sync::OnceCell;
 use wukong_api::api::notifications::{DeviceNotification, DueNotification, NotificationTarget};
 use wukong_api::api::{CountUnread, ReadProfile};
 use wukong_api::ids::channel::{SYSTEM_UID, person_key};
@@ -44,13 +41,6 @@ impl Content {
     }
 }
 
-/// The unread totals that were counted recently. A count reads all conversations of a user.
-#[derive(Default)]
-pub(super) struct BadgeCache {
-    cleared_at: Option<Instant>,
-    badges: BTreeMap<Text, Arc<OnceCell<Option<u64>>>>,
-}
-
 /// The data that the notifications of all of a user's devices share. A failed lookup leaves its part out.
 #[derive(Default)]
 pub(super) struct Details {
@@ -60,22 +50,6 @@ pub(super) struct Details {
 }
 
 impl Notifier {
-    fn cached_badge(&self, uid: &Text) -> Arc<OnceCell<Option<u64>>> {
-        let mut cache = lock(&self.badges);
-        // A count that is younger than the delay includes the message that has caused the notification.
-        if cache.badges.len() >= CACHED_BADGES_MAX
-            || cache.cleared_at.is_none_or(|at| at.elapsed() >= self.settings.delay)
-        {
-            *cache = BadgeCache { cleared_at: Some(Instant::now()), badges: BTreeMap::new() };
-        }
-        cache.badges.entry(uid.clone()).or_default().clone()
-    }
-
-    async fn count_unread(&self, uid: Text) -> Option<u64> {
-        let _permit = self.badge_permits.acquire().await.ok()?;
-        Some(self.core.request(CountUnread { uid, include_muted: false }, TIMEOUT).await.ok()?.unread)
-    }
-
     pub(super) async fn load_details(&self, entry: &DueNotification, devices: &[DeviceNotification]) -> Details {
         let mut names = BTreeMap::new();
         for device in devices.iter().filter(|device| device.registration.target.preview) {
@@ -86,9 +60,10 @@ impl Notifier {
             let view = self.core.request(ReadProfile { viewer: Text::EMPTY, channel: channel.clone() }, TIMEOUT).await;
             *name = view.map(|view| view.profile.name).unwrap_or_default();
         }
-        let cell = self.cached_badge(&entry.uid);
-        let badge = *cell.get_or_init(|| self.count_unread(entry.uid.clone())).await;
-        Details { badge, names }
+        let (core, request) = (self.core.clone(), CountUnread { uid: entry.uid.clone(), include_muted: false });
+        let count = async move { core.request(request, TIMEOUT).await.ok().map(|total| total.unread) };
+        let badge = lock(&self.badges).get_or_start(&entry.uid, count);
+        Details { badge: badge.wait().await, names }
     }
 }
 

@@ -26,6 +26,8 @@ pub const PREVIEW_CHARS_MAX: usize = 200;
 pub const BODY_BYTES_MAX: usize = 3_000;
 /// Maximum number of concurrent counts of unread messages.
 pub const BADGE_COUNTS_MAX: usize = 16;
+/// Time from the request for a count until notifications stop waiting for it.
+pub const BADGE_WAIT: Duration = Duration::from_millis(500);
 /// Maximum number of cached counts.
 pub const CACHED_BADGES_MAX: usize = 10_000;
 /// Age at which the decision to send a notification is made again.

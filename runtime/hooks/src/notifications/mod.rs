@@ -2,6 +2,7 @@
 //!
 //! All work runs on the low-priority webhook thread, and no SEND waits for it.
 
+mod badges;
 mod content;
 mod gorush;
 mod hosts;
@@ -17,8 +18,8 @@ pub use web_push::subscription_keys;
 use crate::webhook::limits::{FILE_DESCRIPTORS_PER_CALL, HTTP_IDLE_TIMEOUT};
 use crate::webhook::{self, Address, SetupError};
 use crate::{ConfigSource, Hub, default_name};
-use content::BadgeCache;
-use limits::{ATTEMPTS_MAX, BADGE_COUNTS_MAX, SERVICE_REQUESTS_MAX, TIMEOUT};
+use badges::BadgeCache;
+use limits::{ATTEMPTS_MAX, SERVICE_REQUESTS_MAX, TIMEOUT};
 use reqwest::{Client, Url};
 use service::PushService;
 use std::collections::BTreeSet;
@@ -103,7 +104,6 @@ pub struct Notifier {
     /// The entries whose attempt is running. They are still in the queue, so a scan finds them again.
     in_flight: Mutex<BTreeSet<DueNotification>>,
     badges: Mutex<BadgeCache>,
-    badge_permits: Semaphore,
 }
 
 impl Notifier {
@@ -130,8 +130,8 @@ impl Notifier {
             key: OnceCell::new(),
             attempt_permits: Arc::new(Semaphore::new(ATTEMPTS_MAX)),
             in_flight: Mutex::default(),
-            badges: Mutex::default(),
-            badge_permits: Semaphore::new(BADGE_COUNTS_MAX),
+            // A count that is younger than the delay includes the message that has caused the notification.
+            badges: Mutex::new(BadgeCache::new(settings.delay)),
         });
         hub.register(Receiver::NOTIFICATIONS, &default_name(Receiver::NOTIFICATIONS), notifier.clone());
         hub.configure(ConfigSource::Notifications, HookConfig { feeds: vec![feed_config()], ..HookConfig::default() });
