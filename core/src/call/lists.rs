@@ -59,7 +59,17 @@ fn set_record(env: &mut CallEnv<'_>, SetChannel { channel, flags }: SetChannel, 
 impl Execute for Disband {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let command = ListCommand::Disband { channel: self.channel.clone(), now_ms: env.ctx.now.wall.0 };
-        invalidate_after(env.propose(env.slot_of(&self.channel.id), Command::Lists(command))?, self.channel)
+        let slot = env.slot_of(&self.channel.id);
+        env.propose(slot, Command::Lists(command))?.then(move |env, _| {
+            // The change is committed, so a failed load only loses the hint.
+            env.load(table::record::get(slot, &self.channel)).then_result(move |env, record| {
+                let has_owner = record.ok().flatten().is_some_and(|record| record.roles.is_some());
+                if has_owner {
+                    hint_group(env, &self.channel, &[], &Hint::ChannelUpdated);
+                }
+                env.invalidate(slot, &record_invalidation(self.channel), ())
+            })
+        })
     }
 }
 

@@ -353,3 +353,14 @@ fn webhook_reports_each_effective_change_despite_a_crash() {
         [(MemberAction::Created, "ann bob cat dan"), (MemberAction::MadeAdmin, "bob"), (MemberAction::Added, "eve")];
     assert_eq!(events, expected.map(|(action, names)| (action, uids(names))));
 }
+
+#[test]
+fn deletion_sends_a_hint_if_the_group_has_an_owner() {
+    for (member, count) in [("ann", 1), ("abe", 0)] {
+        let mut t = team_with_listeners();
+        t.edit_list(ListChange::Set, &[member, "cat"]);
+        take_hints(&mut t.n);
+        t.n.request(wukong_core::api::Disband { channel: t.key.clone() });
+        assert_eq!(take_hints(&mut t.n), [vec![Hint::ChannelUpdated; count], vec![], vec![]]);
+    }
+}
