@@ -23,11 +23,14 @@ use crate::tables::files::{
     FileCommand, FileInfo, FileLink, FileRow, FileTime, FileUsage, FoundLinks, file_id, slot_of_file,
 };
 use alloc::boxed::Box;
+use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use wukong_proto::{ReasonCode, Text};
 
-/// The number of ids at which a search ends its page, so that they fit in one command.
+/// The number of new links at which a search ends its page, so that they fit in one command.
 const LINKS_PER_PAGE: usize = 256;
+/// Maximum number of ids whose files one load looks up.
+const IDS_PER_LOAD: usize = 256;
 /// A search that ends within this many bytes without finding its file commits nothing. Otherwise requests for an unsent
 /// link, which need no token, could add a slot command to every message of the channel.
 const REREAD_BYTES_MAX: usize = 16 * 1024;
@@ -181,25 +184,57 @@ impl CheckCall {
     fn search_page(self, env: &mut CallEnv<'_>, info: FileInfo, mut found: FoundLinks) -> StepResult {
         let kind = ReadKind::Log { generation: found.generation, from: found.scanned.1, to: u64::MAX };
         env.read(env.read_job(0, found.channel.clone(), &Text::EMPTY, kind)).then(move |env, read| {
-            let mut last = if read.full { read.scanned.1 } else { read.last };
-            for record in &read.records {
-                found.links.extend(FileLink::find(self.slot, record, &record.payload));
-                if found.links.len() >= LINKS_PER_PAGE {
-                    last = record.seq;
-                    break;
-                }
-            }
+            let last = if read.full { read.scanned.1 } else { read.last };
+            let mut seen = BTreeSet::new();
+            let links = read.records.iter().flat_map(|record| FileLink::find(self.slot, record, &record.payload));
+            let links: VecDeque<_> =
+                links.filter(|link| seen.insert((link.id.clone(), link.from_uid.clone()))).collect();
             found.scanned.1 = found.scanned.1.max(last.saturating_add(1));
             let search = if last < read.last { Search::Partial } else { Search::Complete };
-            let has_message = info.message.is_some()
-                || found.links.iter().any(|link| link.id == self.id && link.from_uid == info.uploader);
+            let has_message =
+                info.message.is_some() || links.iter().any(|link| link.id == self.id && link.from_uid == info.uploader);
             let is_short = read.records.iter().map(Record::size).sum::<usize>() <= REREAD_BYTES_MAX;
             if search == Search::Complete && is_short && !has_message {
                 return self.load(env, search);
             }
-            record_links(env, found, move |env, ()| self.load(env, search))
+            self.record_new_links(env, found, links, search)
         })
     }
+
+    /// Commits `found` with those of `links` that change a file. Anybody can send invented or copied ids, so those must
+    /// neither shorten the page nor reach the slot's log.
+    fn record_new_links(
+        self,
+        env: &mut CallEnv<'_>,
+        mut found: FoundLinks,
+        mut links: VecDeque<FileLink>,
+        search: Search,
+    ) -> StepResult {
+        if links.is_empty() {
+            return record_links(env, found, move |env, ()| self.load(env, search));
+        }
+        let (slot, count) = (self.slot, links.len().min(IDS_PER_LOAD));
+        let batch = Vec::from_iter(links.drain(..count));
+        let queries = Vec::from_iter(batch.iter().map(|link| table::file::get(slot, &link.id)));
+        env.load(queries).while_leading(slot).then(move |env, rows| {
+            for (link, row) in batch.into_iter().zip(rows) {
+                if found.links.len() >= LINKS_PER_PAGE {
+                    found.scanned.1 = link.message.seq;
+                    return self.record_new_links(env, found, VecDeque::new(), Search::Partial);
+                }
+                let is_new = row.and_then(|row| row.info).is_some_and(|info| is_new_link(&found, &link, &info));
+                found.links.extend(is_new.then_some(link));
+            }
+            self.record_new_links(env, found, links, search)
+        })
+    }
+}
+
+/// Returns whether `link` can become the earliest known message of its file.
+fn is_new_link(found: &FoundLinks, link: &FileLink, info: &FileInfo) -> bool {
+    let is_earliest =
+        info.generation != found.generation || info.message.is_none_or(|known| link.message.seq <= known.seq);
+    is_earliest && !info.is_avatar && info.channel == found.channel && info.uploader == link.from_uid
 }
 
 impl Execute for ScanFiles {

@@ -5,7 +5,7 @@ use wukong_core::api::retention::{EraseRows, RowSubject};
 use wukong_core::api::{ChangeList, CheckFile, CreateFile, FileState, FileTimeouts, ListChange, RemoveFile, ScanFiles};
 use wukong_core::ids::channel::{person_key, stored_key};
 use wukong_core::store::lists::ListKind;
-use wukong_core::tables::files::slot_of_file;
+use wukong_core::tables::files::{file_id, slot_of_file};
 use wukong_core::tables::profiles::{ProfilePatch, SetUserProfile};
 use wukong_proto::ReasonCode;
 
@@ -202,4 +202,30 @@ fn repeated_link_counts_once_toward_the_limit_of_a_message() {
     let [first, last] = [1, 2].map(|random| n.request(upload(random)).0);
     n.request(SendRequest { payload: format!("{} {last}", first.repeat(100)).into(), ..message("album") });
     assert_eq!([open(&mut n, &first), open(&mut n, &last)], [available(), available()]);
+}
+
+fn send_albums(n: &mut Node, ids: &[Text]) {
+    for album in ids.chunks(100) {
+        let payload = Vec::from_iter(album.iter().map(Text::as_str)).join(" ").into();
+        n.request(SendRequest { payload, ..message(&album[0]) });
+    }
+}
+
+#[test]
+fn invented_ids_do_not_prolong_a_search() {
+    let mut n = Node::new(config(1));
+    let id = n.request(upload(0)).0;
+    let slot = slot_of_file(&id).unwrap();
+    send_albums(&mut n, &Vec::from_iter((1..=800).map(|random| file_id(slot, random))));
+    n.request(with_link(&id));
+    assert_eq!(n.request(CheckFile { id, sweep: None }), available());
+}
+
+#[test]
+fn search_that_stops_within_a_message_loses_no_link() {
+    let mut n = Node::new(config(1));
+    let ids = Vec::from_iter((0..300).map(|random| n.request(CreateFile { daily_quota: 3_000, ..upload(random) }).0));
+    send_albums(&mut n, &ids);
+    assert_eq!(n.request(CheckFile { id: ids[299].clone(), sweep: None }), FileState::Scanning);
+    assert!(ids.iter().all(|id| open(&mut n, id) == available()));
 }
