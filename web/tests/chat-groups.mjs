@@ -105,6 +105,19 @@ async function nestedPayloadIsHarmless(alice) {
   await sendMessage(alice, "Still here");
 }
 
+async function equalNamesShowTheUid(alice) {
+  for (const uid of ["sam1", "sam2"]) {
+    await api("/profile/set", { login_uid: uid, name: "Sam" });
+    await sendViaApi(uid, "alice", { type: 1, content: "It is me" });
+  }
+  await createGroup(alice, "Twins", "sam1, sam2");
+  await alice.keyboard.type("@sam");
+  for (const name of ["Sam (@sam1)", "Sam (@sam2)"]) {
+    await alice.getByRole("option", { name }).waitFor();
+    await waitForText(alice.getByRole("navigation"), name);
+  }
+}
+
 async function logoutEndsAllTabs(alice) {
   const tab = await alice.context().newPage();
   await tab.goto(testParams.pages[0]);
@@ -134,5 +147,6 @@ await withBrowser(async (open) => {
 
   for (const step of [repliesMentionsAndLinks, searchReachesOldMessages, roles, blocking, nestedPayloadIsHarmless])
     await step(alice, bob);
+  await equalNamesShowTheUid(alice);
   await logoutEndsAllTabs(alice);
 }, disablePolling);

@@ -135,8 +135,12 @@ export class Chat extends ChatClient {
     return [PERSON, GROUP].includes(channel.type) && channel.id !== SYSTEM ? this.profiles.of(channel) : undefined;
   }
 
+  /** Adds the uid to a name that another user has too, or that imitates such an addition. */
   title(channel: Channel) {
-    return this.profile(channel)?.name || nameOf(channel);
+    const name = this.profile(channel)?.name;
+    if (!name) return nameOf(channel);
+    const isAmbiguous = channel.type === PERSON && (name.includes("(@") || this.profiles.isNameShared(channel.id));
+    return isAmbiguous ? `${name} (@${channel.id})` : name;
   }
 
   userName(uid: string) {

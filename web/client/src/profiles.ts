@@ -8,11 +8,18 @@ import { TaskQueue } from "./queue.js";
 /** An omitted field keeps its value. */
 export type ProfileFields = Partial<Pick<Profile, "name" | "avatar" | "extra">>;
 
+function normalize(name: string) {
+  const visible = name.normalize("NFKC").replace(/[\s\p{Default_Ignorable_Code_Point}]/gu, "");
+  return visible.toLowerCase();
+}
+
 export class Profiles {
   /** The users whom this user has blocked. */
   blocked: string[] = [];
 
   private readonly cache = new Map<string, Profile>();
+  /** An index of `cache`, built on demand. */
+  private uidsByName?: Map<string, Set<string>>;
   /** The keys that `of` was called with since the last `expire`. */
   private readonly requested = new Set<string>();
   private readonly pending: Channel[] = [];
@@ -34,6 +41,21 @@ export class Profiles {
     return this.cache.get(key);
   }
 
+  /** Returns whether another cached user has the name of `uid` as a name or uid. Ignores case and spacing. */
+  isNameShared(uid: string) {
+    if (!this.uidsByName) {
+      this.uidsByName = new Map();
+      for (const profile of this.cache.values()) {
+        const { id, type } = toChannel(profile);
+        if (type !== PERSON) continue;
+        for (const name of [id, profile.name || id].map(normalize))
+          this.uidsByName.set(name, (this.uidsByName.get(name) ?? new Set<string>()).add(id));
+      }
+    }
+    const name = this.cache.get(channelKey({ id: uid, type: PERSON }))?.name;
+    return !!name && (this.uidsByName.get(normalize(name))?.size ?? 0) > 1;
+  }
+
   /** Reads profiles from the server. The result for a group is undefined unless the user is a member. */
   async load(channels: Channel[]) {
     const found = new Map<string, Profile>();
@@ -45,6 +67,7 @@ export class Profiles {
       }
       channels.forEach((channel) => this.cache.delete(channelKey(channel)));
       found.forEach((profile, key) => this.cache.set(key, profile));
+      this.uidsByName = undefined;
     });
     return channels.map((channel) => found.get(channelKey(channel)));
   }

@@ -109,7 +109,7 @@ export function Avatar({ chat, channel }: { chat: Chat; channel: Channel }) {
 
 /** Also shows the uid, because users choose their own names. */
 export function UserRow({ chat, uid, children }: { chat: Chat; uid: string; children?: ComponentChildren }) {
-  const name = chat.userName(uid);
+  const name = chat.profile(person(uid))?.name || uid;
   return (
     <li class="row">
       <Avatar chat={chat} channel={person(uid)} />
