@@ -93,6 +93,16 @@ impl RateLimiter {
         self.new_chats = Instant(self.new_chats.max(now).0.saturating_add(quota.new_chat_ns));
     }
 
+    /// Charges `count` new chats, which may exceed the burst. Returns `false`, and charges nothing, if the burst is
+    /// exceeded already.
+    pub fn try_add_new_chats(&mut self, now: Instant, quota: Quota, count: u8) -> bool {
+        let is_allowed = self.new_chats <= now + quota.burst;
+        if is_allowed {
+            (0..count).for_each(|_| self.add_new_chat(now, quota));
+        }
+        is_allowed
+    }
+
     /// Returns the time at which usage is back within the burst allowance, or `None` if it is within the allowance now.
     pub fn throttled_until(self, now: Instant, quota: Quota) -> Option<Instant> {
         let until = self.messages.max(self.bytes).max(self.new_chats) - quota.burst;

@@ -75,10 +75,19 @@ impl CallEnv<'_> {
 
     /// Looks up `sender` in the lists of `recipient`. The call gets the result from [`wait::CONTACT`].
     pub(super) fn check_contact(&mut self, recipient: &str, sender: &Text, is_ban_check: bool) {
+        self.send_contact_check(recipient, sender, is_ban_check, 0);
+    }
+
+    /// Looks up the bans of `uid`, and charges the user for `invitations`. The result comes from [`wait::CONTACT`].
+    pub(super) fn check_inviter(&mut self, uid: &Text, invitations: u8) {
+        self.send_contact_check(uid, uid, true, invitations);
+    }
+
+    fn send_contact_check(&mut self, recipient: &str, sender: &Text, is_ban_check: bool, invitations: u8) {
         let (leader, reply_to) =
             (self.ctx.leader_for_key(recipient), self.ctx.local_address(CheckRequester::Call(self.call)));
         let (recipient, sender) = (recipient.into(), sender.clone());
-        let request = ContactCheckRequest { reply_to, recipient, sender, cache_version: 0, is_ban_check };
+        let request = ContactCheckRequest { reply_to, recipient, sender, cache_version: 0, is_ban_check, invitations };
         self.ctx.send_to_leader(leader, ShardRequest::ContactCheck(Box::new(request)));
     }
 }

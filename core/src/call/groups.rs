@@ -102,11 +102,15 @@ impl Execute for ChangeGroup {
             if kind::is_visitor(&self.actor) {
                 return Err(Refusal::Reason(ReasonCode::NOT_ALLOW_SEND));
             }
-            for uid in self.uids.iter().filter(|uid| **uid != self.actor).chain([&self.actor]) {
+            for uid in self.uids.iter().filter(|uid| **uid != self.actor) {
                 if !env.ctx.is_system_uid(uid) {
-                    env.check_contact(uid, &self.actor, *uid == self.actor);
+                    env.check_contact(uid, &self.actor, false);
                     pending += 1;
                 }
+            }
+            if !env.ctx.is_system_uid(&self.actor) {
+                env.check_inviter(&self.actor, u8::try_from(pending).unwrap_or(u8::MAX));
+                pending += 1;
             }
         }
         change_after_lookups(env, self, pending)
@@ -122,6 +126,7 @@ fn change_after_lookups(env: &mut CallEnv<'_>, request: ChangeGroup, pending: us
     wait::CONTACT.holding_list(ListHold::UntilDeadline).then(move |env, (_, found)| {
         let is_reachable = accepts_messages(env, found)?;
         match found.ban_reason() {
+            _ if found.is_rate_limited => Err(ErrorCode::TooManyInvitations.into()),
             Some(reason) if found.is_ban_check => Err(Refusal::Reason(reason)),
             _ if !found.is_ban_check && !is_reachable => Err(ErrorCode::UserNotReachable.into()),
             _ => change_after_lookups(env, request, pending - 1),

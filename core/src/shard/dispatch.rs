@@ -172,7 +172,12 @@ impl Shard {
             }
             ShardRequest::Memberships(memberships) => outbox::on_memberships_request(ctx, slots, *memberships),
             ShardRequest::SendBan { reply_to, uid } => ban::load_send_ban(ctx, reply_to, &uid),
-            ShardRequest::ContactCheck(check) => channels.on_contact_check(ctx, slots, check),
+            ShardRequest::ContactCheck(check) => {
+                let is_rate_limited = check.invitations > 0
+                    && slots.leads(slot_of(&check.recipient, ctx.config.slots))
+                    && !users.try_charge_invitations(ctx, &check.recipient, check.invitations);
+                channels.on_contact_check(ctx, slots, check, is_rate_limited);
+            }
             ShardRequest::Invalidate { reply_to, invalidation } => {
                 if let Invalidation::Messages(ids) = &invalidation {
                     self.conns.deleted_ids.add(ctx, reply_to.shard, ids);

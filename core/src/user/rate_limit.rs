@@ -82,6 +82,15 @@ impl Users {
         self.charge(ctx, uid, conn, RateLimiter::add_new_chat);
     }
 
+    /// Charges a user for adding `count` members to a group, and returns whether that is within the limit.
+    pub fn try_charge_invitations(&mut self, ctx: &Router, uid: &Text, count: u8) -> bool {
+        let (index, quota) = (self.get_or_insert(uid), self.limiter_cache.quota);
+        self.limiter_cache.last_charge_at = ctx.now.mono;
+        let is_allowed = self.slab[index as usize].limiter.try_add_new_chats(ctx.now.mono, quota, count);
+        self.remove_if_unused(index);
+        is_allowed
+    }
+
     /// Charges a user for messages with a large fan-out. `count` is the number of online recipients times the number of
     /// messages.
     pub fn on_fan_out(&mut self, ctx: &mut Router, uid: &Text, conn: ConnRef, count: u32) {

@@ -364,3 +364,20 @@ fn deletion_sends_a_hint_if_the_group_has_an_owner() {
         assert_eq!(take_hints(&mut t.n), [vec![Hint::ChannelUpdated; count], vec![], vec![]]);
     }
 }
+
+#[test]
+fn invitations_count_as_new_chats_of_their_actor() {
+    let mut config = config(2);
+    (config.user_limits.new_chats, config.user_limits.burst) = (10, 1);
+    let mut t = Team::on(Node::new(config));
+    t.n.request(create("bob", "large", &numbered(0..30)));
+    assert_eq!(t.call("bob", Add, "eve"), refused(ErrorCode::TooManyInvitations));
+    assert_eq!(t.n.call(create("bob", "next", &numbered(0..100))), refused(ErrorCode::TooManyInvitations));
+    assert_eq!(t.members(), INITIAL);
+    t.apply("bob", Update(GroupPatch::default()), "");
+    t.apply("ann", Add, "fay");
+    t.apply("", Add, "gus");
+    t.n.idle_for_secs(3);
+    t.apply("bob", Add, &numbered(0..30));
+    assert_eq!(t.call("bob", Add, "eve"), refused(ErrorCode::TooManyInvitations));
+}

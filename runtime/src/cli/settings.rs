@@ -259,7 +259,7 @@ settings! {
         bytes_per_user: Option<u64> = "limits.bytesPerUser", BYTES, reloadable(),
             example("8MiB"), unset("64KiB with access.strict, otherwise 8MiB");
         /// Maximum sustained new chats per second from one user. A new chat is a channel whose first message is from
-        /// this user. 0 means unlimited.
+        /// this user, or a member whom this user adds to a group. 0 means unlimited.
         new_chats_per_user: Option<u32> = "limits.newChatsPerUser", NUMBER, reloadable(),
             example("100"), unset("10 with access.strict, otherwise 100");
         /// Maximum total size of client output buffers. Above it, the client with the largest buffer is disconnected.

@@ -196,6 +196,8 @@ pub struct ContactCheckRequest {
     /// Whether the channel only needs the bans of `recipient`, which is then the uid of a sender. The response echoes
     /// it.
     pub is_ban_check: bool,
+    /// The number of users whom `recipient` adds to a group. They are charged to `recipient` as new chats.
+    pub invitations: u8,
 }
 
 /// A request to run the interceptors on a message.

@@ -262,6 +262,8 @@ pub struct ContactMetadata {
     pub send_ban: bool,
     /// The `is_ban_check` of the request.
     pub is_ban_check: bool,
+    /// Whether the `invitations` of the request were refused. Nothing was looked up in that case.
+    pub is_rate_limited: bool,
 }
 
 impl ContactMetadata {

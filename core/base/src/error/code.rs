@@ -66,6 +66,8 @@ error_codes! {
     TooManyAdmins = 409, "too_many_admins", "a group can have 20 admins besides its owner; demote one first";
     TooManyGroups = 409, "too_many_groups", "a user can create 20 groups per day; try again after midnight UTC";
     TooManyBlocked = 409, "too_many_blocked", "a user can block 1000 users; unblock one first";
+    TooManyInvitations = 429, "too_many_invitations",
+        "the user has exceeded limits.newChatsPerUser, which counts each added member; try again in a few seconds";
 }
 
 impl From<ErrorCode> for super::Refusal {

@@ -115,7 +115,16 @@ impl ContactChecks {
 
 impl Channels {
     /// Serves a contact check for a recipient in one of this shard's slots.
-    pub fn on_contact_check(&mut self, ctx: &mut Router, slots: &Slots, request: Box<ContactCheckRequest>) {
+    pub fn on_contact_check(
+        &mut self,
+        ctx: &mut Router,
+        slots: &Slots,
+        request: Box<ContactCheckRequest>,
+        is_rate_limited: bool,
+    ) {
+        if is_rate_limited {
+            return respond(ctx, &request, ContactMetadata { is_rate_limited, ..ContactMetadata::default() });
+        }
         self.writes.contact_checks.on_request(ctx, slots, request);
     }
 

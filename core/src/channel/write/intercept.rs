@@ -222,6 +222,7 @@ impl Channel {
                         sender: uid.clone(),
                         cache_version,
                         is_ban_check: true,
+                        invitations: 0,
                     };
                     ctx.send_to_leader(leader, ShardRequest::ContactCheck(Box::new(request)));
                 }

@@ -221,6 +221,7 @@ impl PolicyCache {
             sender: sender.detached(),
             cache_version: ctx.contact_version(recipient),
             is_ban_check: false,
+            invitations: 0,
         };
         self.loading = Some(Vec::new());
         ctx.send_to_leader(ctx.leader_for_key(recipient), ShardRequest::ContactCheck(Box::new(request)));

@@ -278,6 +278,7 @@ fn invalid_shard_msg_resets_link() {
         sender: "alice".into(),
         cache_version: 0,
         is_ban_check: false,
+        invitations: 0,
     };
     let msgs = vec![
         peer.channel_send(|event| event.topic = oversized_text()),
