@@ -143,7 +143,7 @@ impl HealthMonitor {
         for (slot, leaderless_ticks) in &mut self.yielded {
             count_ticks(leaderless_ticks, !has_leader(ctx, slots, *slot));
         }
-        let (own, members) = (self.own_health(ctx), ctx.members.serving());
+        let (own, members) = (self.published_health(ctx), ctx.members.serving());
         count_ticks(&mut self.connected_ticks, has_started && is_linked_to_majority(ctx, &self.peers));
         count_ticks(&mut self.link_down_ticks, self.peers.is_weaker_end_of_cut_link(&own, members));
         if self.link_down_ticks > 0 && !own.stable {
@@ -223,6 +223,18 @@ impl HealthMonitor {
         }
     }
 
+    /// Returns the health by which the other nodes rank this node, which is the reporter's view. Each shard counts its
+    /// own ticks and links. If it ranked the node by those, both ends of a cut link could stay the weaker one.
+    fn published_health(&self, ctx: &Ctx) -> NodeHealth {
+        let echoed = self.peers.relayed(ctx.config.node).filter(|_| !self.is_reporter(ctx));
+        echoed.copied().unwrap_or_else(|| self.own_health(ctx))
+    }
+
+    fn is_reporter(&self, ctx: &Ctx) -> bool {
+        let reporter = self.shards.iter().position(|shard| shard.age < limits::REPORTER_SILENT_TICKS);
+        reporter == Some(usize::from(ctx.config.shard.0))
+    }
+
     /// Applies the rule to the current heartbeats and reports. The reporter also publishes the changes.
     fn update(&mut self, ctx: &mut Router, slots: &Slots) {
         let (own, admitted) = (self.own_health(ctx), ctx.members.admitted());
@@ -240,8 +252,7 @@ impl HealthMonitor {
         ctx.nodes_without_space = full.map(|report| report.own.node).collect();
         ctx.slots_without_space = Self::slots_without_space(ctx, slots);
         let previous = core::mem::replace(&mut self.status, status);
-        let reporter = self.shards.iter().position(|shard| shard.age < limits::REPORTER_SILENT_TICKS);
-        if reporter != Some(usize::from(ctx.config.shard.0)) {
+        if !self.is_reporter(ctx) {
             return;
         }
         if status != previous {

@@ -50,11 +50,15 @@ impl PeerReports {
         self.reports.values().map(|(report, _)| report)
     }
 
+    /// Returns the health of `node`, which may be this node, from the report of a node that hears from it.
+    pub fn relayed(&self, node: NodeId) -> Option<&NodeHealth> {
+        self.iter().flat_map(|report| &report.peers).find(|peer| peer.node == node)
+    }
+
     /// Returns the health of `node` from its own report, or else from the report of a node that hears from it. Returns
     /// `None` if the node is not known to be running, or is shutting down.
     fn running(&self, node: NodeId) -> Option<&NodeHealth> {
-        let relayed = || self.iter().flat_map(|report| &report.peers).find(|peer| peer.node == node);
-        self.get(node).map(|report| &report.own).or_else(relayed).filter(|health| !health.stopping)
+        self.get(node).map(|report| &report.own).or_else(|| self.relayed(node)).filter(|health| !health.stopping)
     }
 
     /// Returns whether reports arrive in both directions between this node, `me`, and `node`.

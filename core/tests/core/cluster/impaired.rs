@@ -1,13 +1,13 @@
 //! Tests that an impaired node leaves its slots and clients to the other nodes, and returns without flapping.
 
-use super::Cluster;
 use super::failover::{MS, OK};
 use super::leases::{slot_leader, sum_counter, three_node_cluster};
 use super::state::cluster_report;
+use super::{Cluster, TICK};
 use crate::jwt::connack;
 use crate::support::{SECOND, flutter_connect_frame};
 use wukong_core::api::ClusterChange;
-use wukong_core::ids::SlotId;
+use wukong_core::ids::{Incarnation, SlotId};
 use wukong_core::impairment::Impairment;
 use wukong_core::state_machine::StateMachine;
 use wukong_core::{CloseReason, Input};
@@ -101,6 +101,37 @@ fn one_end_of_cut_link_withdraws() {
         c.advance(7 * SECOND);
         assert_eq!((not_ready(&c), leaders(&c)), (vec![b], during));
     }
+}
+
+/// Delivers the frames from node `from` to shard 0 of node 0. The frames to its other shards stay delayed.
+fn deliver_to_first_shard(c: &mut Cluster, from: usize) {
+    let (node, incarnation) = (super::replica(from).node, Incarnation(c.incarnations[from]));
+    for (to, frame) in std::mem::take(&mut c.node(from).peer_frames) {
+        let shard = wukong_proto::peer::frame_shard(&frame).expect("the frame must have a header");
+        if to == super::replica(0).node && shard == 0 {
+            c.node(0).feed(0, Input::PeerFrame { node, incarnation, frame });
+        } else {
+            c.node(from).peer_frames.push_back((to, frame));
+        }
+    }
+}
+
+#[test]
+fn shards_that_disagree_on_stability_choose_the_same_end_of_cut_link() {
+    let mut c = three_node_cluster(6, 2);
+    c.advance(10 * SECOND);
+    // The reports expire only on shard 1 of node 0, so shard 0 still reports the node as stable.
+    c.delayed.extend([(1, 0), (2, 0)]);
+    for _ in 0..2_200 * MS / TICK {
+        c.advance(TICK);
+        (1..3).for_each(|from| deliver_to_first_shard(&mut c, from));
+    }
+    c.delayed.clear();
+    c.advance(SECOND);
+    c.partition(0, 1);
+    c.advance(10 * SECOND);
+    assert_eq!((impairments(&mut c, 0), impairments(&mut c, 1)), (vec![], vec![Impairment::LinkDown]));
+    assert_eq!(not_ready(&c), [1]);
 }
 
 #[test]
