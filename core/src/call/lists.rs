@@ -281,7 +281,8 @@ impl ChangeListCall {
         if !matches!(self.change, ListChange::Set(_)) {
             self.generation = record.list(self.list).generation;
         } else if self.sends_hints {
-            return self.find_omitted(env, record.list(self.list).generation);
+            let generation = record.list(self.list).generation;
+            return self.find_omitted(env, generation);
         }
         let removes_members = self.list == ListKind::Members && matches!(self.change, ListChange::Remove(_));
         let roles = record.roles.as_ref().filter(|_| removes_members);
