@@ -154,6 +154,12 @@
 # Reactions that users may set through the client API. Interceptors do not see reactions. Default: users cannot react.
 #clientApi.reactions: ["+1", "heart"]
 
+# Optional features of the client API: profiles, groups, blocking and online (docs/guide/groups.md). Default: none.
+#clientApi.features: ["profiles", "groups"]
+
+# Take a user's name and avatar from the JWT claims name and picture, so that users cannot choose them. Default: false.
+#clientApi.jwtProfiles: false
+
 # Maximum sustained requests per second from one user to this node, with a burst of five times as many. 0 means
 # unlimited. Default: 20.
 #clientApi.requestsPerUser: 20
@@ -220,8 +226,8 @@
 # change them, restart one node at a time with the new values and a higher revision. Default: 0.
 #cluster.settingsRevision: 0
 
-# Hooks that this settings revision removes: a webhook event, agent.webhook, beforeSend, tokenCheck or datasource. A
-# node that lacks one of the cluster's hooks starts only if the hook is listed here. Default: not set.
+# Hooks that this settings revision removes: a webhook event, agent.webhook, beforeSend, tokenCheck, datasource or
+# notifications. A node that lacks one of the cluster's hooks starts only if it is listed here. Default: not set.
 #cluster.removedHooks: ["msg.offline"]
 
 # Highest feature level that this node supports. With the level of an older version, new data stays usable by that
@@ -257,8 +263,9 @@
 # maximum size of a payload, but at least 64 KiB. Default: 64KiB with access.strict, otherwise 8MiB. Reloadable.
 #limits.bytesPerUser: "8MiB"
 
-# Maximum sustained new chats per second from one user. A new chat is a channel whose first message is from this user. 0
-# means unlimited. Default: 10 with access.strict, otherwise 100. Reloadable.
+# Maximum sustained new chats per second from one user. A new chat is a channel whose first message is from this user,
+# or a member whom this user adds to a group. 0 means unlimited. Default: 10 with access.strict, otherwise 100.
+# Reloadable.
 #limits.newChatsPerUser: 100
 
 # Maximum total size of client output buffers. Above it, the client with the largest buffer is disconnected. That client
@@ -326,6 +333,34 @@
 # duplicate if the sender resends the message. Default: 5m.
 #retention.pruneDelay: "5m"
 
+# ---- Attachments (docs/guide/files.md) ----
+
+# URL of the S3 bucket for attachments. The server reads AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION from
+# its environment. Default: attachments are disabled.
+#files.bucket: "https://s3.example.com/chat"
+
+# URL at which users reach the bucket. Default: files.bucket.
+#files.publicBucket: "https://files.example.com/chat"
+
+# URL at which users reach the client API. The links in messages start with it, so it must stay valid. Default:
+# external.clientApiUrl.
+#files.linkBase: "https://im.example.com/api"
+
+# Maximum size of a file. Default: 25MiB.
+#files.maxSize: "25MiB"
+
+# Maximum total size of the uploads of one user in 24 hours. Default: 500MiB.
+#files.dailyQuota: "500MiB"
+
+# Time for which an upload URL is valid. Default: 10m.
+#files.uploadTimeout: "10m"
+
+# Age at which a file that no message or profile uses is deleted. Default: 24h.
+#files.unusedTimeout: "24h"
+
+# Interval between the sweeps that delete objects from the bucket. Default: 1h.
+#files.sweepInterval: "1h"
+
 # ---- Messaging features ----
 
 # Index all messages, so that your backend can search the messages of a user. Default: false.
@@ -370,7 +405,7 @@
 #access.history: "all"
 
 # Reject the commands and system messages of clients, except those in access.clientCommands and
-# access.clientContentTypes. Default: true with access.strict or one of the two lists.
+# access.clientContentTypes. Default: true with access.strict, groups in clientApi.features, or one of the two lists.
 #access.checkContent: true
 
 # Commands that clients may send, by the cmd field of the payload. Default: typing.
@@ -514,6 +549,25 @@
 # Interval between fetches of the system accounts. Default: 1m.
 #datasource.interval: "1m"
 
+# ---- Push notifications (docs/guide/notifications.md) ----
+
+# Enables Web Push. Push services use this mailto: or https: URL to contact you. Default: not set.
+#notifications.webPushContact: "mailto:admin@example.com"
+
+# Web Push services that devices may use. A host name must resolve to a public address. An origin, such as
+# `http://ntfy:8080`, may be internal, and lets every user send requests to any path there. Default:
+# fcm.googleapis.com,*.push.services.mozilla.com,*.push.apple.com,*.notify.windows.com.
+#notifications.webPushHosts: ["fcm.googleapis.com", "*.push.services.mozilla.com", "*.push.apple.com", "*.notify.windows.com"]
+
+# Enables APNs, FCM and Huawei through the gorush server at this URL. Default: not set.
+#notifications.gorushUrl: "http://127.0.0.1:8088/api/push"
+
+# Bundle ID of your iOS app, which APNs requires. Default: not set.
+#notifications.iosTopic: "com.example.chat"
+
+# Time in which reading a message on any device prevents its notification. Default: 5s.
+#notifications.delay: "5s"
+
 # ---- Plugins (docs/guide/plugins.md) ----
 
 # Plugin directory. The server runs every executable `*.wkp` file in it. Default: rootDir/plugins, or dataDir/plugins.
@@ -574,6 +628,10 @@
 
 # Listen address of the chat page. Default: 127.0.0.1:5172, if that port is free.
 #demo.addr: "127.0.0.1:5172"
+
+# Client ID with which the chat page signs users in at the OIDC provider loginJwt.issuer. Default: users enter their
+# token.
+#demo.oidcClientId: "chat"
 
 # URL at which the chat page calls the client API. Default: the host of the chat page and the port of the client API.
 #external.clientApiUrl: "https://im.example.com/api"
