@@ -64,9 +64,22 @@ export interface components {
       plugin_no: string;
       uid: string;
     };
+    BlockRequest: {
+      login_uid: string;
+      uids: string[];
+    };
+    BlockedUsersRequest: {
+      login_uid: string;
+    };
     ChangeListRequest: {
       channel_id: string;
       channel_type: number;
+      uids: string[];
+    };
+    ChangeMembersRequest: {
+      channel_id: string;
+      channel_type: number;
+      login_uid?: string;
       uids: string[];
     };
     ChannelInfo: {
@@ -309,6 +322,16 @@ export interface components {
       subscribers?: string[];
       whitelist_only?: boolean;
     };
+    CreateGroupRequest: {
+      avatar?: string;
+      extra?: string;
+      history?: string;
+      login_uid: string;
+      name?: string;
+      post?: string;
+      request_id: string;
+      uids?: string[];
+    };
     DataInfo: {
       cluster: string;
       node_id: number;
@@ -351,6 +374,11 @@ export interface components {
           channel_id: string;
           channel_type: number;
           client_msg_no: string;
+        }
+      | {
+          channel_id: string;
+          channel_type: number;
+          version: number;
         };
     DeadLetterSummary: {
       at: string;
@@ -501,6 +529,24 @@ export interface components {
       role: number;
       uid: string;
     };
+    GroupMembersRequest: {
+      channel_id: string;
+      channel_type: number;
+      cursor?: string;
+      limit?: number;
+      login_uid?: string;
+    };
+    GroupMembersResponse: {
+      members: components["schemas"]["GroupMember"][];
+      more: boolean;
+      next_cursor: string;
+      version: number;
+    };
+    GroupParam: {
+      channel_id: string;
+      channel_type: number;
+      login_uid?: string;
+    };
     Health: {
       code: components["schemas"]["HealthCode"];
       message: string;
@@ -601,6 +647,11 @@ export interface components {
       status: string;
     };
     LargeInteger: number | string;
+    LeaveGroupRequest: {
+      channel_id: string;
+      channel_type: number;
+      login_uid: string;
+    };
     ListConversationsRequest: {
       cursor?: string;
       limit?: number;
@@ -617,6 +668,16 @@ export interface components {
     ListEntryPage: {
       items: components["schemas"]["ListEntry"][];
       next: string;
+    };
+    ListGroupsRequest: {
+      cursor?: string;
+      limit?: number;
+      login_uid: string;
+    };
+    ListGroupsResponse: {
+      groups: components["schemas"]["Profile"][];
+      more: boolean;
+      next_cursor: string;
     };
     LocateResult: {
       complete: boolean;
@@ -851,6 +912,7 @@ export interface components {
       gorush: boolean;
       web_push_key: string | null;
     };
+    NotificationConfigRequest: Record<string, never>;
     NotificationStatus: {
       enabled: boolean;
       services: components["schemas"]["PushServiceStatus"][];
@@ -859,6 +921,10 @@ export interface components {
       device_flag: number;
       online: number;
       uid: string;
+    };
+    OnlineUsersRequest: {
+      login_uid?: string;
+      uids?: string[];
     };
     OutputLine: {
       at_ms: number;
@@ -924,6 +990,10 @@ export interface components {
       name: string;
       online?: boolean;
       settings?: components["schemas"]["ConversationSettings"];
+    };
+    ProfilesRequest: {
+      channels?: components["schemas"]["ChannelParam"][];
+      login_uid?: string;
     };
     ProfilesResponse: {
       profiles: components["schemas"]["Profile"][];
@@ -1013,6 +1083,16 @@ export interface components {
       code: number;
       count: number;
       reason: string;
+    };
+    RegisterDeviceRequest: {
+      device_flag?: number;
+      device_id: string;
+      endpoint?: string;
+      keys?: components["schemas"]["SubscriptionKeys"];
+      platform: string;
+      preview?: boolean;
+      token?: string;
+      uid: string;
     };
     RemainingData: {
       conversations: number;
@@ -1236,10 +1316,27 @@ export interface components {
       channel_type: number;
       uids?: string[];
     };
+    SetProfileRequest: {
+      avatar?: string;
+      channel_id?: string;
+      channel_type?: number;
+      extra?: string;
+      history?: string;
+      login_uid?: string;
+      name?: string;
+      post?: string;
+    };
     SetReplicasRequest: {
       confirm?: boolean;
       dry_run?: boolean;
       replicas: number;
+    };
+    SetRoleRequest: {
+      channel_id: string;
+      channel_type: number;
+      login_uid?: string;
+      member_uid: string;
+      role: number;
     };
     SetRuleRequest: {
       all?: boolean;
@@ -1354,6 +1451,10 @@ export interface components {
       channel_id: string;
       channel_type?: number;
       subscribers: string[];
+    };
+    SubscriptionKeys: {
+      auth?: string;
+      p256dh?: string;
     };
     SyncByChannelsRequest: {
       channels: components["schemas"]["ChannelParam"][];
@@ -1500,6 +1601,10 @@ export interface components {
       is_partial: boolean;
       unread: number;
     };
+    UnregisterDeviceRequest: {
+      device_id: string;
+      uid: string;
+    };
     UpdateMessageRequest: {
       channel_id: string;
       channel_type: number;
@@ -1522,10 +1627,21 @@ export interface components {
       feature_level: number;
       previous_level: number;
     };
+    UploadRequest: {
+      avatar?: boolean;
+      channel_id?: string;
+      channel_type?: number;
+      content_type?: string;
+      login_uid: string;
+      name?: string;
+      size: number;
+    };
     UploadResponse: {
       expires_in: number;
       file_id: string;
-      headers: { [key: string]: string };
+      headers: {
+        [key: string]: string;
+      };
       upload_url: string;
       url: string;
     };
@@ -1636,7 +1752,10 @@ export type AppendEventResponse = components["schemas"]["AppendEventResponse"];
 export type AppendedEvent = components["schemas"]["AppendedEvent"];
 export type BatchPage = components["schemas"]["BatchPage"];
 export type BindRequest = components["schemas"]["BindRequest"];
+export type BlockRequest = components["schemas"]["BlockRequest"];
+export type BlockedUsersRequest = components["schemas"]["BlockedUsersRequest"];
 export type ChangeListRequest = components["schemas"]["ChangeListRequest"];
+export type ChangeMembersRequest = components["schemas"]["ChangeMembersRequest"];
 export type ChannelInfo = components["schemas"]["ChannelInfo"];
 export type ChannelParam = components["schemas"]["ChannelParam"];
 export type ChannelRef = components["schemas"]["ChannelRef"];
@@ -1667,6 +1786,7 @@ export type ConversationSettingsItem = components["schemas"]["ConversationSettin
 export type ConversationSettingsResponse = components["schemas"]["ConversationSettingsResponse"];
 export type CountUnreadRequest = components["schemas"]["CountUnreadRequest"];
 export type CreateChannelRequest = components["schemas"]["CreateChannelRequest"];
+export type CreateGroupRequest = components["schemas"]["CreateGroupRequest"];
 export type DataInfo = components["schemas"]["DataInfo"];
 export type DeadLetterCount = components["schemas"]["DeadLetterCount"];
 export type DeadLetterDetails = components["schemas"]["DeadLetterDetails"];
@@ -1694,6 +1814,9 @@ export type FindMessageRequest = components["schemas"]["FindMessageRequest"];
 export type FindMessagesRequest = components["schemas"]["FindMessagesRequest"];
 export type GroupInfo = components["schemas"]["GroupInfo"];
 export type GroupMember = components["schemas"]["GroupMember"];
+export type GroupMembersRequest = components["schemas"]["GroupMembersRequest"];
+export type GroupMembersResponse = components["schemas"]["GroupMembersResponse"];
+export type GroupParam = components["schemas"]["GroupParam"];
 export type Health = components["schemas"]["Health"];
 export type HealthCode = components["schemas"]["HealthCode"];
 export type HealthProblem = components["schemas"]["HealthProblem"];
@@ -1707,9 +1830,12 @@ export type ImportedMessage = components["schemas"]["ImportedMessage"];
 export type InterceptorStatus = components["schemas"]["InterceptorStatus"];
 export type LaneSummary = components["schemas"]["LaneSummary"];
 export type LargeInteger = components["schemas"]["LargeInteger"];
+export type LeaveGroupRequest = components["schemas"]["LeaveGroupRequest"];
 export type ListConversationsRequest = components["schemas"]["ListConversationsRequest"];
 export type ListEntry = components["schemas"]["ListEntry"];
 export type ListEntryPage = components["schemas"]["ListEntryPage"];
+export type ListGroupsRequest = components["schemas"]["ListGroupsRequest"];
+export type ListGroupsResponse = components["schemas"]["ListGroupsResponse"];
 export type LocateResult = components["schemas"]["LocateResult"];
 export type LocatedMessage = components["schemas"]["LocatedMessage"];
 export type LoggerSettings = components["schemas"]["LoggerSettings"];
@@ -1740,8 +1866,10 @@ export type NodeStats = components["schemas"]["NodeStats"];
 export type NodeStatus = components["schemas"]["NodeStatus"];
 export type NotReady = components["schemas"]["NotReady"];
 export type NotificationConfig = components["schemas"]["NotificationConfig"];
+export type NotificationConfigRequest = components["schemas"]["NotificationConfigRequest"];
 export type NotificationStatus = components["schemas"]["NotificationStatus"];
 export type OnlineDevice = components["schemas"]["OnlineDevice"];
+export type OnlineUsersRequest = components["schemas"]["OnlineUsersRequest"];
 export type OutputLine = components["schemas"]["OutputLine"];
 export type PassStats = components["schemas"]["PassStats"];
 export type PlannedMove = components["schemas"]["PlannedMove"];
@@ -1750,6 +1878,7 @@ export type Plugin = components["schemas"]["Plugin"];
 export type PluginBinding = components["schemas"]["PluginBinding"];
 export type PluginFile = components["schemas"]["PluginFile"];
 export type Profile = components["schemas"]["Profile"];
+export type ProfilesRequest = components["schemas"]["ProfilesRequest"];
 export type ProfilesResponse = components["schemas"]["ProfilesResponse"];
 export type PushServiceStatus = components["schemas"]["PushServiceStatus"];
 export type QuitDevicesRequest = components["schemas"]["QuitDevicesRequest"];
@@ -1765,6 +1894,7 @@ export type Ready = components["schemas"]["Ready"];
 export type ReceiptsRequest = components["schemas"]["ReceiptsRequest"];
 export type ReceiptsResponse = components["schemas"]["ReceiptsResponse"];
 export type RefusalCount = components["schemas"]["RefusalCount"];
+export type RegisterDeviceRequest = components["schemas"]["RegisterDeviceRequest"];
 export type RemainingData = components["schemas"]["RemainingData"];
 export type RemoveNodesRequest = components["schemas"]["RemoveNodesRequest"];
 export type RepairNodeRequest = components["schemas"]["RepairNodeRequest"];
@@ -1791,7 +1921,9 @@ export type SendOutcome = components["schemas"]["SendOutcome"];
 export type SendResponse = components["schemas"]["SendResponse"];
 export type SetConversationSettingsRequest = components["schemas"]["SetConversationSettingsRequest"];
 export type SetListRequest = components["schemas"]["SetListRequest"];
+export type SetProfileRequest = components["schemas"]["SetProfileRequest"];
 export type SetReplicasRequest = components["schemas"]["SetReplicasRequest"];
+export type SetRoleRequest = components["schemas"]["SetRoleRequest"];
 export type SetRuleRequest = components["schemas"]["SetRuleRequest"];
 export type SetTokenRequest = components["schemas"]["SetTokenRequest"];
 export type SetUnreadRequest = components["schemas"]["SetUnreadRequest"];
@@ -1805,6 +1937,7 @@ export type StatsSummary = components["schemas"]["StatsSummary"];
 export type Status = components["schemas"]["Status"];
 export type StoredClusterState = components["schemas"]["StoredClusterState"];
 export type SubscribersRequest = components["schemas"]["SubscribersRequest"];
+export type SubscriptionKeys = components["schemas"]["SubscriptionKeys"];
 export type SyncByChannelsRequest = components["schemas"]["SyncByChannelsRequest"];
 export type SyncCommandsRequest = components["schemas"]["SyncCommandsRequest"];
 export type SyncConversationSettingsRequest = components["schemas"]["SyncConversationSettingsRequest"];
@@ -1827,10 +1960,12 @@ export type UnfinishedChange = components["schemas"]["UnfinishedChange"];
 export type Unhealthy = components["schemas"]["Unhealthy"];
 export type UninstallRequest = components["schemas"]["UninstallRequest"];
 export type UnreadTotalResponse = components["schemas"]["UnreadTotalResponse"];
+export type UnregisterDeviceRequest = components["schemas"]["UnregisterDeviceRequest"];
 export type UpdateMessageRequest = components["schemas"]["UpdateMessageRequest"];
 export type UpdateMessageResponse = components["schemas"]["UpdateMessageResponse"];
 export type UpgradeRequest = components["schemas"]["UpgradeRequest"];
 export type UpgradeResult = components["schemas"]["UpgradeResult"];
+export type UploadRequest = components["schemas"]["UploadRequest"];
 export type UploadResponse = components["schemas"]["UploadResponse"];
 export type UpstreamNode = components["schemas"]["UpstreamNode"];
 export type UpstreamNodeList = components["schemas"]["UpstreamNodeList"];
