@@ -116,7 +116,7 @@ fn newest_message_is_notified_once_after_the_delay_and_a_crash() {
     n.request(register("ann", "sender"));
     send(&mut n, text("ann", "1"));
     let (_, requests) = send(&mut n, text("ann", "2"));
-    send(&mut n, message("ann", GROUP));
+    send(&mut n, SendRequest { flags: Flags::default(), ..text("ann", "no red dot") });
     assert_eq!(notify_after(&mut n, 3), "");
     assert_eq!(row_count(&n, table::NOTIFICATION_STATE), 1, "neither the sender nor cat needs a row");
     let mut n = n.crash_and_restart();
