@@ -233,7 +233,9 @@ impl Spec {
             Some(format!("[env: {}]", env_var(self.key))),
             Some(format!("[key: {}]", self.key)),
         ];
-        let details = details.iter().flatten().map(String::as_str);
+        // A list that is longer than a line may wrap after each comma.
+        let details =
+            details.iter().flatten().flat_map(|text| text.split_inclusive(|c| c == ',' && text.len() > HELP_WIDTH));
         [wrap(description, HELP_WIDTH), wrap(details, HELP_WIDTH)].concat().join("\n")
     }
 }
