@@ -291,7 +291,11 @@ impl<M: SimStateMachine> World<M> {
         // The retention workload, the chat workload and the registers have no intents. They check their own messages.
         let is_retention = self.scenario.retention.channels > 0 && super::retention::is_workload_record(&record);
         let is_chat = record.client_msg_no.starts_with(wukong_check::history::chat::PREFIX);
-        if is_retention || is_chat || super::registers::is_workload_record(&record) {
+        if is_retention
+            || is_chat
+            || super::registers::is_workload_record(&record)
+            || self.is_sent_notification(&record)
+        {
             return;
         }
         let location =

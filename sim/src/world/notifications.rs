@@ -23,6 +23,7 @@ use wukong_core::api::{
 };
 use wukong_core::config::{ChannelTypes, FeedConfig, HookConfig};
 use wukong_core::ids::{CallId, ChannelKey, HookId, Receiver, slot_of};
+use wukong_core::store::Record;
 use wukong_core::store::lists::ListKind;
 use wukong_proto::{Flags, Text};
 
@@ -30,6 +31,7 @@ use wukong_proto::{Flags, Text};
 const FIRST_CALL_ID: u64 = 1 << 49;
 const USERS: [&str; 3] = ["notify-a", "notify-b", PASSIVE_UID];
 const PASSIVE_UID: &str = "notify-c";
+const SENDER: &str = "notify-sender";
 const DELAY_MS: u32 = 200;
 /// The number of requests that create the group and register the passive user.
 const SETUP_STEPS: u8 = 3;
@@ -93,7 +95,7 @@ impl NotificationWorkload {
             (_, 0) => {
                 let mentioned = if self.rng.chance(300) { user } else { "" };
                 let payload = format!(r#"{{"mention":{{"uids":["{mentioned}"]}}}}"#).into();
-                let (from_uid, client_msg_no) = ("notify-sender".into(), format!("notify-{number}").into());
+                let (from_uid, client_msg_no) = (SENDER.into(), format!("notify-{number}").into());
                 let send = SendRequest { from_uid, channel_id, channel_type, client_msg_no, payload, ..<_>::default() };
                 SendRequest { flags: Flags::RED_DOT, wait: true, ..send }.into()
             }
@@ -184,6 +186,13 @@ impl<M: SimStateMachine> World<M> {
         let call = ChatCall { kind: GROUP_TYPE, uid, request, started, ended: u64::MAX, wall_ms: 0, response: None };
         self.history.notification_calls.push(call);
         Some(index)
+    }
+
+    /// Returns whether this workload has sent the message in `record`, with that payload.
+    pub(super) fn is_sent_notification(&self, record: &Record) -> bool {
+        let is_same = |send: &SendRequest| send.client_msg_no == record.client_msg_no && send.payload == record.payload;
+        let mut calls = self.history.notification_calls.iter().rev();
+        record.from_uid == SENDER && calls.any(|call| matches!(&call.request, ApiRequest::Send(send) if is_same(send)))
     }
 
     /// Starts to serve `call` if it belongs to this workload, and returns `true` in that case.
