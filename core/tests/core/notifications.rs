@@ -269,3 +269,20 @@ fn targets_are_limited_and_end_with_expiry_or_erasure() {
     }
     assert_eq!([table::USER_TARGETS, table::NOTIFICATION_STATE].map(|table| row_count(&n, table)), [0; 2]);
 }
+
+#[test]
+fn recall_keeps_the_notifications_of_other_messages() {
+    let mut n = node();
+    let [first, _, last] = ["1", "2", "3"].map(|payload| send(&mut n, text("ann", payload)).0);
+    [first, last].into_iter().for_each(|id| recall(&mut n, id));
+    assert_eq!(notify_after(&mut n, 6), "bob/phone:2");
+    mute(&mut n, NotifyLevel::Mentions, 0);
+    send(&mut n, text("cat", MENTION));
+    send(&mut n, text("cat", MENTION_ALL));
+    for expected in ["bob/phone:4@", ""] {
+        let (id, _) = send(&mut n, text("ann", MENTION));
+        recall(&mut n, id);
+        assert_eq!(notify_after(&mut n, 6), expected);
+        assert_eq!(mentions(&mut n, "bob"), [4]);
+    }
+}

@@ -19,10 +19,13 @@ use crate::store::keys::table;
 use crate::store::rows::Membership;
 use crate::tables::logouts::hash;
 use crate::tables::notifications::{DueNotification, NotificationAttempt, NotificationState};
+use alloc::collections::BTreeSet;
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use core::cmp::Reverse;
 use wukong_proto::Text;
+use wukong_proto::mentions::Mentions;
 
 /// Some messages of a user's conversation.
 #[derive(Clone, Debug)]
@@ -31,25 +34,60 @@ struct Candidates {
     channel: ChannelKey,
     membership: Membership,
     seqs: Vec<u64>,
+    /// The seq up to which no message can replace a missing one.
+    done_seq: u64,
 }
 
 impl Candidates {
-    /// Passes the messages to `next` that the user may see and has not read, in the order of `seqs`.
-    fn read_unread(self, env: &mut CallEnv<'_>, next: impl Step<Vec<Record>>) -> StepResult {
-        let Self { uid, channel, membership, mut seqs } = self;
-        seqs.retain(|seq| *seq > membership.read_seq);
-        let Some(from) = seqs.iter().copied().min() else { return next(env, Vec::new()) };
-        let job = env.job_for(Action::Receive, 0, channel.clone(), &uid, newest_read(&membership, from, 1, 0));
-        env.read(job).then(move |env, newest| {
+    /// Passes the messages to `next` that the user may see and has not read, newest first. A message that is recalled
+    /// or gone is replaced by those before it.
+    fn read_unread(mut self, env: &mut CallEnv<'_>, next: impl Step<Vec<Record>>) -> StepResult {
+        self.seqs.retain(|seq| *seq > self.membership.read_seq);
+        let Some(from) = self.seqs.iter().copied().min() else { return next(env, Vec::new()) };
+        let kind = newest_read(&self.membership, from, 1, 0);
+        env.read(env.job_for(Action::Receive, 0, self.channel.clone(), &self.uid, kind)).then(move |env, newest| {
+            let Self { uid, channel, membership, mut seqs, done_seq } = self;
             let read_to = read_position(&uid, &membership, &newest);
-            let seqs = seqs.into_iter().filter(|seq| *seq > read_to).collect();
-            let kind = ReadKind::Find { seqs, ids: Vec::new(), client_msg_nos: Vec::new(), from_uid: Text::EMPTY };
-            let job = env.job_for(Action::Receive, 0, channel, &uid, kind);
-            env.read(job).then(move |env, found| {
-                next(env, found.records.into_iter().filter(|record| !record.is_recalled()).collect())
+            seqs.retain(|seq| *seq > read_to);
+            find(env, uid.clone(), channel.clone(), seqs.clone(), move |env, mut messages: Vec<Record>| {
+                let missing = seqs.iter().filter(|seq| messages.iter().all(|message| message.seq != **seq));
+                let earlier = missing.flat_map(|&seq| seq.saturating_sub(limits::NOTIFICATION_FALLBACK_SCAN)..seq);
+                let earlier = BTreeSet::from_iter(earlier.filter(|seq| *seq > read_to.max(done_seq)));
+                let earlier = Vec::from_iter(earlier.into_iter().rev().filter(|seq| !seqs.contains(seq)));
+                find(env, uid.clone(), channel, earlier, move |env, others: Vec<Record>| {
+                    messages.extend(others.into_iter().filter(|other| !other.is_silent && other.from_uid != uid));
+                    messages.sort_by_key(|message| Reverse(message.seq));
+                    next(env, messages)
+                })
             })
         })
     }
+}
+
+fn find(
+    env: &mut CallEnv<'_>,
+    uid: Text,
+    channel: ChannelKey,
+    seqs: Vec<u64>,
+    next: impl Step<Vec<Record>>,
+) -> StepResult {
+    if seqs.is_empty() {
+        return next(env, Vec::new());
+    }
+    let kind = ReadKind::Find { seqs, ids: Vec::new(), client_msg_nos: Vec::new(), from_uid: Text::EMPTY };
+    env.read(env.job_for(Action::Receive, 0, channel, &uid, kind)).then(move |env, found| {
+        let records = found.records.into_iter();
+        next(env, records.filter(|record| !record.is_recalled()).collect())
+    })
+}
+
+/// Returns the first seq in `messages` that is the recorded mention or an earlier one. The senders' roles are unknown
+/// here, so an earlier mention of all members counts only if the backend has sent it.
+fn newest_mention(uid: &Text, recorded_seq: u64, messages: &[Record]) -> Option<u64> {
+    messages.iter().filter(|message| message.seq <= recorded_seq).find_map(|message| {
+        let Mentions { all, uids } = Mentions::parse(&message.payload);
+        (message.seq == recorded_seq || uids.contains(uid) || (all && message.by_backend)).then_some(message.seq)
+    })
 }
 
 /// Returns whether the user's settings of the conversation allow a notification.
@@ -83,7 +121,7 @@ impl Execute for PrepareNotification {
                 seqs.clear();
             }
             let attempt = NotificationAttempt { entry: self.entry, seq: state.last_seq, overdue_ms, ..<_>::default() };
-            Candidates { uid, channel, membership: membership.unwrap_or_default(), seqs }
+            Candidates { uid, channel, membership: membership.unwrap_or_default(), seqs, done_seq: state.done_seq }
                 .read_unread(env, move |env, messages| select_devices(env, attempt, state, messages))
         })
     }
@@ -94,11 +132,16 @@ impl Execute for PrepareNotification {
 fn select_devices(
     env: &mut CallEnv<'_>,
     mut attempt: NotificationAttempt,
-    state: NotificationState,
+    mut state: NotificationState,
     mut messages: Vec<Record>,
 ) -> StepResult {
     let now_ms = env.ctx.steady_ms();
     messages.retain(|message| now_ms.saturating_sub(message.steady_ms()) <= limits::NOTIFICATION_AGE_MAX_MS);
+    // If the last message was queued as a mention, the group may be so large that other messages notify nobody.
+    let needs_mention = state.mentioned_seq == state.last_seq;
+    state.mentioned_seq = newest_mention(&attempt.entry.uid, state.mentioned_seq, &messages).unwrap_or(0);
+    messages.retain(|message| !needs_mention || [state.mentioned_seq, state.first_seq].contains(&message.seq));
+    messages.sort_by_key(|message| message.seq != state.mentioned_seq);
     // The user may be reading the chat, so the newer messages get their full delay.
     if now_ms < state.last_due_ms && messages.iter().all(|message| message.seq > state.first_seq) {
         (attempt.seq, messages) = (state.first_seq, Vec::new());
@@ -146,7 +189,7 @@ fn scan_mentions(env: &mut CallEnv<'_>, uid: Text, after: Option<Bytes>, mut fou
             for (((uid, channel), state), row) in states.into_iter().zip(rows) {
                 let row = row.filter(|row| state.mentioned_seq > row.read_seq.max(row.deleted_to));
                 if let Some(membership) = row.filter(|row| grants_access(&uid, &channel, row)) {
-                    found.push(Candidates { uid, channel, membership, seqs: vec![state.mentioned_seq] });
+                    found.push(Candidates { uid, channel, membership, seqs: vec![state.mentioned_seq], done_seq: 0 });
                 }
             }
             continue_scan(env, uid, next, found)
@@ -166,9 +209,9 @@ fn continue_scan(env: &mut CallEnv<'_>, uid: Text, next: Option<Bytes>, mut foun
 /// their ids are the same in client form.
 fn check_mentions(env: &mut CallEnv<'_>, mut rest: Vec<Candidates>, mut unread: Vec<(ChannelKey, u64)>) -> StepResult {
     let Some(mention) = rest.pop() else { return respond(unread) };
-    let channel = mention.channel.clone();
+    let (uid, channel, recorded_seq) = (mention.uid.clone(), mention.channel.clone(), mention.seqs[0]);
     mention.read_unread(env, move |env, messages| {
-        unread.extend(messages.first().map(|message| (channel, message.seq)));
+        unread.extend(newest_mention(&uid, recorded_seq, &messages).map(|seq| (channel, seq)));
         check_mentions(env, rest, unread)
     })
 }
