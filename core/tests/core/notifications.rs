@@ -8,8 +8,8 @@ use wukong_core::api::hooks::{HookPayload, HookResult};
 use wukong_core::api::notifications::*;
 use wukong_core::api::retention::{ReadAppliedIndex, RowSubject};
 use wukong_core::api::{
-    ApiResponse, ChannelLocator, CursorMove, ListChange, MessageChange, NotifyLevel, QuitDevices, SendRequest,
-    SetChannel, SetConversationSettings, SetToken, SettingsPatch, UpdateMessage,
+    ApiResponse, BlockUsers, ChannelLocator, CursorMove, ListChange, MessageChange, NotifyLevel, QuitDevices,
+    SendRequest, SetChannel, SetConversationSettings, SetToken, SettingsPatch, UpdateMessage,
 };
 use wukong_core::error::Refusal;
 use wukong_core::ids::{CallId, SlotId, slot_of};
@@ -285,4 +285,13 @@ fn recall_keeps_the_notifications_of_other_messages() {
         assert_eq!(notify_after(&mut n, 6), expected);
         assert_eq!(mentions(&mut n, "bob"), [4]);
     }
+}
+
+#[test]
+fn block_cancels_a_pending_notification() {
+    let mut n = node();
+    send(&mut n, SendRequest { flags: Flags::RED_DOT, check: true, ..message("eve", ("bob", 1)) });
+    assert_eq!(notify_after(&mut n.clone(), 6), "bob/phone:1");
+    n.request(BlockUsers { uid: "bob".into(), uids: vec!["eve".into()] });
+    assert_eq!(notify_after(&mut n, 6), "");
 }

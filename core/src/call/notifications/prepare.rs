@@ -9,12 +9,12 @@ use crate::call::conversations::grants_access;
 use crate::call::step::Step;
 use crate::call::unread::{newest_read, read_position};
 use crate::call::user_scan::user_scan;
-use crate::call::{CallEnv, Execute, StepResult, limits, respond};
+use crate::call::{CallEnv, Execute, StepResult, limits, respond, wait};
 use crate::error::Refusal;
-use crate::ids::ChannelKey;
+use crate::ids::{ChannelKey, kind};
 use crate::shard_msg::ReadKind;
 use crate::store::Record;
-use crate::store::access::Action;
+use crate::store::access::{Action, Contact};
 use crate::store::keys::table;
 use crate::store::rows::Membership;
 use crate::tables::logouts::hash;
@@ -122,9 +122,29 @@ impl Execute for PrepareNotification {
             }
             let attempt = NotificationAttempt { entry: self.entry, seq: state.last_seq, overdue_ms, ..<_>::default() };
             Candidates { uid, channel, membership: membership.unwrap_or_default(), seqs, done_seq: state.done_seq }
-                .read_unread(env, move |env, messages| select_devices(env, attempt, state, messages))
+                .read_unread(env, move |env, messages| drop_blocked(env, attempt, state, messages))
         })
     }
+}
+
+/// Drops the direct messages of a sender whom the user has blocked since. Blocks do not apply to the backend.
+fn drop_blocked(
+    env: &mut CallEnv<'_>,
+    attempt: NotificationAttempt,
+    state: NotificationState,
+    mut messages: Vec<Record>,
+) -> StepResult {
+    let is_direct = kind::is_two_party(attempt.entry.channel.kind);
+    let blockable = messages.iter().find(|m| is_direct && !m.by_backend && !env.ctx.is_system_uid(&m.from_uid));
+    let Some(message) = blockable else { return select_devices(env, attempt, state, messages) };
+    env.check_contact(&attempt.entry.uid, &message.from_uid, false);
+    wait::CONTACT.then(move |env, (_, found)| {
+        if found.retry_later {
+            return Err(Refusal::Busy);
+        }
+        messages.retain(|message| message.by_backend || found.contact() != Contact::Denied);
+        select_devices(env, attempt, state, messages)
+    })
 }
 
 /// Responds with the first of the unread `messages` that each device needs. The read of the channel can take seconds,
