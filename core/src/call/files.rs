@@ -6,6 +6,7 @@
 //! A sweep revokes an unlinked file only if the file was old before the search read the end of the log. So a message
 //! that is stored in time keeps its file, however late the search is.
 
+use super::groups::require_no_send_ban;
 use super::rows::{RawGet, Scan};
 use super::step::Step;
 use super::{CORRUPT, CallEnv, Execute, StepResult, limits, live_generation, resolve_channel, respond};
@@ -41,7 +42,8 @@ impl Execute for CreateFile {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let uid = self.locator.login_uid.clone();
         if self.locator.channel_id.is_empty() {
-            return charge_and_create(env, self, channel::person_key(&uid), 0, 0);
+            let own = channel::person_key(&uid);
+            return require_no_send_ban(env, &uid, move |env, ()| charge_and_create(env, self, own, 0, 0));
         }
         let channel = resolve_channel(&uid, &self.locator.channel_id, self.locator.channel_type)?;
         let slot = env.led_slot_of(&channel.id)?;

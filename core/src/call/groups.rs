@@ -119,9 +119,7 @@ impl Execute for ChangeGroup {
 
 fn change_after_lookups(env: &mut CallEnv<'_>, request: ChangeGroup, pending: usize) -> StepResult {
     if pending == 0 {
-        let (change, count_max) = (member_change(&request), if request.actor.is_empty() { 0 } else { MEMBERS_MAX });
-        let action = GroupAction { actor: request.actor, op: request.op };
-        return ChangeListCall::atomic(change, count_max, Some(Box::new(action))).start(env);
+        return change_unless_denied(env, request);
     }
     wait::CONTACT.holding_list(ListHold::UntilDeadline).then(move |env, (_, found)| {
         let is_reachable = accepts_messages(env, found)?;
@@ -131,6 +129,45 @@ fn change_after_lookups(env: &mut CallEnv<'_>, request: ChangeGroup, pending: us
             _ if !found.is_ban_check && !is_reachable => Err(ErrorCode::UserNotReachable.into()),
             _ => change_after_lookups(env, request, pending - 1),
         }
+    })
+}
+
+/// An admin or owner on the group's deny list may only leave.
+fn change_unless_denied(env: &mut CallEnv<'_>, request: ChangeGroup) -> StepResult {
+    let is_leaving = request.op == GroupOp::Remove && request.uids.iter().all(|uid| *uid == request.actor);
+    if is_leaving || request.actor.is_empty() || matches!(request.op, GroupOp::Create(_)) {
+        return change_members(env, request);
+    }
+    let slot = env.led_slot_of(&request.channel.id)?;
+    let record = env.load(table::record::get(slot, &request.channel)).while_leading(slot);
+    record.holding_list(ListHold::UntilDeadline).then(move |env, record| {
+        let list = *record.unwrap_or_default().list(ListKind::Denied);
+        if list.count == 0 {
+            return change_members(env, request);
+        }
+        let entry = table::denied::get(slot, &request.channel, list.generation, &request.actor);
+        let rows = env.load((table::record::get(slot, &request.channel), entry)).while_leading(slot);
+        rows.holding_list(ListHold::UntilDeadline).then(move |env, (record, entry)| match entry {
+            // The entries of a replaced list may already be deleted.
+            _ if record.unwrap_or_default().list(ListKind::Denied).generation != list.generation => Err(Refusal::Busy),
+            Some(_) => Err(Refusal::Reason(ReasonCode::IN_BLACKLIST)),
+            None => change_members(env, request),
+        })
+    })
+}
+
+fn change_members(env: &mut CallEnv<'_>, request: ChangeGroup) -> StepResult {
+    let (change, count_max) = (member_change(&request), if request.actor.is_empty() { 0 } else { MEMBERS_MAX });
+    let action = GroupAction { actor: request.actor, op: request.op };
+    ChangeListCall::atomic(change, count_max, Some(Box::new(action))).start(env)
+}
+
+/// Runs `next` unless the user, whose slot this shard leads, has a send ban.
+pub(super) fn require_no_send_ban(env: &mut CallEnv<'_>, uid: &Text, next: impl Step<()>) -> StepResult {
+    let slot = env.led_slot_of(uid)?;
+    env.load(table::record::get(slot, &channel::person_key(uid))).while_leading(slot).then(move |env, record| {
+        let is_banned = record.is_some_and(|record| record.flags.send_ban);
+        if is_banned { Err(Refusal::Reason(ReasonCode::SEND_BAN)) } else { next(env, ()) }
     })
 }
 
@@ -170,7 +207,16 @@ impl Execute for ReadMembers {
 
 impl Execute for SetUserProfile {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
-        env.propose(env.slot_of(&self.uid), Command::Profile(Box::new(self)))?.then_respond(())
+        let (slot, uid) = (env.led_slot_of(&self.uid)?, self.uid.clone());
+        env.load(table::user_profile::get(slot, &uid)).while_leading(slot).then(move |env, old| {
+            // Despite a ban, a moderator must be able to clear a field, and an app to repeat the profile at login.
+            let (old, new) = (old.unwrap_or_default(), &self.patch);
+            let fields = [(&new.name, old.name), (&new.avatar, old.avatar), (&new.extra, old.extra)];
+            let adds_text = fields.iter().any(|(new, old)| new.iter().any(|new| !new.is_empty() && new != old));
+            let command = Command::Profile(Box::new(self));
+            let store = move |env: &mut CallEnv<'_>, ()| env.propose(slot, command)?.then_respond(());
+            if adds_text { require_no_send_ban(env, &uid, store) } else { store(env, ()) }
+        })
     }
 }
 

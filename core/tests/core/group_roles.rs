@@ -9,8 +9,8 @@ use wukong_core::api::Role::{Admin, Member, Owner};
 use wukong_core::api::hooks::HookItem;
 use wukong_core::api::retention::RowSubject;
 use wukong_core::api::{
-    ApiRequest, ApiResponse, Authorize, BlockUsers, ChangeGroup, ChannelLocator, CreateGroup, GroupOp, GroupPatch,
-    ListChange, ProfilePatch, ReadMembers, ReadProfile, SendRequest, SetChannel, SetUserProfile,
+    ApiRequest, ApiResponse, Authorize, BlockUsers, ChangeGroup, ChangeList, ChannelLocator, CreateFile, CreateGroup,
+    GroupOp, GroupPatch, ListChange, ProfilePatch, ReadMembers, ReadProfile, SendRequest, SetChannel, SetUserProfile,
 };
 use wukong_core::error::ErrorCode::{self, ChannelNotAccessible, MemberNotFound, OwnerMustTransfer, RoleRequired};
 use wukong_core::error::Refusal;
@@ -19,7 +19,7 @@ use wukong_core::store::Family;
 use wukong_core::store::access::Action;
 use wukong_core::store::hooks::MemberAction;
 use wukong_core::store::keys::table;
-use wukong_core::store::lists::ChannelFlags;
+use wukong_core::store::lists::{ChannelFlags, ListKind};
 use wukong_proto::hints::{Hint, HintTopic};
 use wukong_proto::{Frame, ReasonCode, Text};
 
@@ -380,4 +380,32 @@ fn invitations_count_as_new_chats_of_their_actor() {
     t.n.idle_for_secs(3);
     t.apply("bob", Add, &numbered(0..30));
     assert_eq!(t.call("bob", Add, "eve"), refused(ErrorCode::TooManyInvitations));
+}
+
+#[test]
+fn denied_admin_can_only_leave() {
+    let mut t = Team::new();
+    t.n.request(ChangeList { channel: t.key.clone(), list: ListKind::Denied, change: ListChange::Add(uids("bob")) });
+    for (op, names) in [(Add, "eve"), (Remove, "cat"), (Update(GroupPatch::default()), "")] {
+        assert_eq!(t.call("bob", op, names), ApiResponse::Refused(Refusal::Reason(ReasonCode::IN_BLACKLIST)));
+    }
+    t.apply("ann", Add, "eve");
+    t.apply("bob", Remove, "bob");
+}
+
+fn set_profile(name: &str, avatar: &str) -> SetUserProfile {
+    let patch = ProfilePatch { name: Some(name.into()), avatar: Some(avatar.into()), extra: None };
+    SetUserProfile { uid: "ann".into(), patch }
+}
+
+#[test]
+fn send_ban_prevents_a_new_name_or_avatar() {
+    let (mut n, banned) = (node(), ApiResponse::Refused(Refusal::Reason(ReasonCode::SEND_BAN)));
+    n.request(set_profile("Ann", "https://host/a"));
+    n.request(SetChannel { channel: key(("ann", 1)), flags: ChannelFlags { send_ban: true, ..<_>::default() } });
+    assert_eq!(n.call(set_profile("Spam", "")), banned);
+    let mut file = CreateFile { is_avatar: true, size: 1, daily_quota: 9, ..<_>::default() };
+    (file.locator.login_uid, file.content_type) = ("ann".into(), "image/png".into());
+    assert_eq!(n.call(file), banned);
+    n.request(set_profile("Ann", ""));
 }
