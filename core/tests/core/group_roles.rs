@@ -409,3 +409,11 @@ fn send_ban_prevents_a_new_name_or_avatar() {
     assert_eq!(n.call(file), banned);
     n.request(set_profile("Ann", ""));
 }
+
+#[test]
+fn profile_rejects_scripts_and_control_characters() {
+    let mut n = node();
+    for (name, avatar) in [("A\nB", ""), ("", "javascript:x"), ("", " Data:x"), ("", "https://host/\n")] {
+        assert!(matches!(n.call(set_profile(name, avatar)), ApiResponse::Refused(Refusal::Invalid(_))), "{avatar}");
+    }
+}

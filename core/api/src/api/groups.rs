@@ -31,6 +31,12 @@ fn check_uids(uids: &[Text], counts: RangeInclusive<usize>) -> CheckResult {
 }
 
 fn check_profile(ProfilePatch { name, avatar, extra }: &ProfilePatch) -> CheckResult {
+    if let Some(control) = name.as_ref().and_then(|name| name.chars().find(|c| c.is_control())) {
+        return Err(Refusal::Invalid(format!("name has the control character {control:?}; remove it").into()));
+    }
+    if let Some(url) = avatar.as_deref().filter(|url| !ProfilePatch::is_avatar_url(url)) {
+        return Err(Refusal::Invalid(format!("avatar must be an http(s) URL or a path, not \"{url:.40}\"").into()));
+    }
     [
         ("name", name, ProfilePatch::NAME_MAX),
         ("avatar", avatar, ProfilePatch::TEXT_MAX),

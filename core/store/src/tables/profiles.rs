@@ -44,6 +44,13 @@ impl ProfilePatch {
     /// Maximum length of the other fields in bytes.
     pub const TEXT_MAX: usize = 1_024;
 
+    /// Returns whether `url` has no control characters, and no scheme other than `http` or `https`.
+    #[must_use]
+    pub fn is_avatar_url(url: &str) -> bool {
+        let is_http = |scheme: &str| scheme.eq_ignore_ascii_case("http") || scheme.eq_ignore_ascii_case("https");
+        !url.contains(char::is_control) && url.split_once(':').is_none_or(|(scheme, _)| is_http(scheme))
+    }
+
     pub(super) fn applied_to(&self, old: Profile) -> Profile {
         let Self { name, avatar, extra } = self.clone();
         Profile {

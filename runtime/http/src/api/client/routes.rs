@@ -133,12 +133,14 @@ impl Fields {
         self.0.insert(name.to_owned(), value.into().to_string());
     }
 
-    /// Replaces the name and the avatar with those in the `claims` of a JWT. The user cannot correct a claim, so a long
-    /// name is truncated and a long URL is ignored.
+    /// Replaces the name and the avatar with those in the `claims` of a JWT. The user cannot correct a claim, so an
+    /// invalid name is repaired and an invalid URL is ignored.
     fn take_profile_from(&mut self, claims: &Value) {
-        let name =
-            claims["name"].as_str().and_then(|name| name.get(..name.floor_char_boundary(ProfilePatch::NAME_MAX)));
-        let avatar = claims["picture"].as_str().filter(|url| url.len() <= ProfilePatch::TEXT_MAX);
+        let name = claims["name"].as_str().map(|name| name.replace(char::is_control, " "));
+        let name = name.as_deref().and_then(|name| name.get(..name.floor_char_boundary(ProfilePatch::NAME_MAX)));
+        let avatar = claims["picture"]
+            .as_str()
+            .filter(|url| url.len() <= ProfilePatch::TEXT_MAX && ProfilePatch::is_avatar_url(url));
         for (field, claim) in [("name", name), ("avatar", avatar)] {
             self.0.remove(field);
             if let Some(text) = claim {
