@@ -56,6 +56,9 @@ pub fn expand_slot(repository: &Repository, manifest: &Manifest, slot: SlotId, s
                 with_updates.insert(row.key_suffix()?);
             } else if row.family == Family::Meta && row.key[2] == table::REPLACEMENTS {
                 with_replacements.insert(row.key_suffix()?);
+            } else if row.family == Family::Meta && row.key[2] == table::USER_TARGETS {
+                // A device that has logged out since the backup must get no previews. The others register again.
+                continue;
             }
             sink(row.family, &row.key, &row.value)?;
         }

@@ -123,12 +123,13 @@ fn every_table_is_restored_and_erased_with_its_owner() {
     world.write(1, &[meta_rows(), channel_rows()].concat());
     let (RestoredRows(restored), _) = world.back_up(&[1, 2], AcceptedLoss::Nothing, SLOT).unwrap();
     for (family, key, row) in meta_rows() {
-        assert_eq!(restored.get(&(family as u8, key.to_vec())), Some(&row), "{key:?}");
+        let expected = (key[2] != table::USER_TARGETS).then_some(&row);
+        assert_eq!(restored.get(&(family as u8, key.to_vec())), expected, "{key:?}");
     }
     for table in TABLES {
         let (id, name) = (table.table_id.unwrap_or_default(), table.name);
         let is_local = match table.family {
-            Family::Meta => NOT_BACKED_UP.contains(&id),
+            Family::Meta => NOT_BACKED_UP.contains(&id) || id == table::USER_TARGETS,
             Family::Raft => table.owner == Owner::System || LOCAL_PROGRESS.contains(&id),
             _ => false,
         };
