@@ -68,6 +68,16 @@ services:
     volumes:
       - ./bucket:/data
       - bucket-secret:/secret
+
+  # Clients reach the bucket only through this proxy. Do not publish the bucket's own port.
+  bucket-proxy:
+    image: docker.io/library/nginx:stable-alpine
+    restart: always
+    depends_on:
+      # nginx resolves the bucket's address only when it starts.
+      bucket: {condition: service_healthy, restart: true}
+    volumes:
+      - ./nginx-bucket.conf:/etc/nginx/nginx.conf:ro
     ports:
       - "9000:9000" # Uploads and downloads with signed URLs
 

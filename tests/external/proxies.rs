@@ -18,7 +18,7 @@ use wukong_tests::support::{Cluster, Options, Server, TempDir, browser};
 const ACCOUNTS: &str = "ann:hers:* olaf:his:[clusterchannel:r,channels:r]";
 
 /// Starts nginx with `config`, changed to use one worker process and to write only to `dir`.
-fn start_nginx(dir: &Path, config: &str, port: &Port) -> Daemon {
+pub fn start_nginx(dir: &Path, config: &str, port: &Port) -> Daemon {
     let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path {kind};"));
     let config = config.replace("worker_processes auto;", "").replace("http {", &format!("http {{ {}", paths.concat()));
     fs::write(dir.join("nginx.conf"), config).unwrap();

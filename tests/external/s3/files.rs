@@ -8,9 +8,9 @@ use wukong_client::{Channel, Login, UserApi};
 use wukong_tests::support::{Api, Cluster, HttpResponse, Options, Server, TIMEOUT, jwt, wait_for, wait_until};
 
 const LINK_BASE: &str = "https://chat.test";
-const CONTENT: &str = "the bytes of a file";
+pub const CONTENT: &str = "the bytes of a file";
 
-fn options(minio: &Minio) -> Options {
+pub fn options(minio: &Minio) -> Options {
     minio.file_options(Options::default().arg(jwt::FLAG).env("WK_CLIENTAPI_ADDR", "127.0.0.1:0"), LINK_BASE)
 }
 
@@ -19,12 +19,12 @@ fn client_addr(server: &Server) -> String {
 }
 
 /// Repeats a request while the store starts or a leader changes.
-fn post(server: &Server, path: &str, body: &Value) -> Value {
+pub fn post(server: &Server, path: &str, body: &Value) -> Value {
     let attempt = || Some(server.api().post(path, body)).filter(|response| response.status == 200);
     wait_for(&format!("{path} {body}"), TIMEOUT, attempt).json()
 }
 
-fn fetch(method: &str, url: &str, headers: &[(&str, &str)], body: &str) -> HttpResponse {
+pub fn fetch(method: &str, url: &str, headers: &[(&str, &str)], body: &str) -> HttpResponse {
     let rest = url.strip_prefix("http://").unwrap();
     let (addr, path) = rest.split_at(rest.find('/').unwrap());
     Api::new(addr).request(method, path, headers, body)
@@ -36,7 +36,7 @@ fn as_user(uid: &str, mut body: Value) -> Value {
     body
 }
 
-fn file_of(uid: &str, content_type: &str) -> Value {
+pub fn file_of(uid: &str, content_type: &str) -> Value {
     as_user(uid, json!({"size": CONTENT.len(), "content_type": content_type, "name": "é 1.x"}))
 }
 
@@ -50,14 +50,14 @@ fn upload(server: &Server, file: &Value) -> String {
 }
 
 /// Returns the ID of the message.
-fn send(server: &Server, uid: &str, link: &str) -> Value {
+pub fn send(server: &Server, uid: &str, link: &str) -> Value {
     let payload = STANDARD.encode(json!({"type": 2, "url": link}).to_string());
     let message = json!({"from_uid": uid, "channel_id": "bob", "channel_type": 1, "payload": payload});
     post(server, "/message/send", &message)["data"]["message_idstr"].take()
 }
 
 /// Follows a link without a token.
-fn open(server: &Server, link: &str, headers: &[(&str, &str)]) -> HttpResponse {
+pub fn open(server: &Server, link: &str, headers: &[(&str, &str)]) -> HttpResponse {
     let (api, path) = (Api::new(&client_addr(server)), link.strip_prefix(LINK_BASE).unwrap());
     let response = wait_for("a leader", TIMEOUT, || Some(api.get(path)).filter(|response| response.status != 503));
     response.header("location").map(|url| fetch("GET", url, headers, "")).unwrap_or(response)

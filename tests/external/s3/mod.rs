@@ -3,6 +3,7 @@
 mod files;
 mod messenger;
 mod minio;
+mod proxy;
 
 use minio::Minio;
 use serde_json::json;
