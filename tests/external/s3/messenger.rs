@@ -16,6 +16,7 @@ fn group_with_photos_and_notifications_survives_a_node_failure() {
         .arg(jwt::FLAG)
         .arg(CHAT_FEATURES)
         .arg("--client-api-reactions=👍")
+        .arg("--hint-commands")
         .arg("--manager-on")
         .arg("--manager-addr=127.0.0.1:0")
         .arg("--web-push-contact=mailto:ops@example.com")
