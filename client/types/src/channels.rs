@@ -47,6 +47,7 @@ pub struct ChannelSettings {
     pub allow_comments: bool,
     /// The messages that future members can read: `all`, or `joined` for those sent after they joined. If omitted, the
     /// channel keeps its value. Default: the setting `access.history`.
+    #[schema(pattern = "^(all|joined)?$")]
     pub history: String,
 }
 

@@ -303,8 +303,10 @@ pub struct SetConversationSettingsRequest {
     #[serde(rename = "..conversation")]
     pub conversation: ConversationParam,
     /// The messages that cause a notification: `all`, `mentions` or `none`.
+    #[schema(pattern = "^(all|mentions|none)$")]
     pub notify: Option<String>,
     /// The time until which no message causes a notification, in Unix seconds. 0 ends the mute.
+    #[schema(maximum = 253402300799u64)]
     pub mute_until: Option<u64>,
     /// Whether apps show the conversation first.
     pub pinned: Option<bool>,

@@ -18,8 +18,10 @@ pub struct ProfileChange {
     /// Any text of the app, with at most 1,024 bytes.
     pub extra: Option<String>,
     /// For a group, the members who may send: `all` or `admins`. A new group has `all`.
+    #[schema(pattern = "^(all|admins)$")]
     pub post: Option<String>,
     /// For a group, the messages that future members can read: `all` or `joined`. A new group has `joined`.
+    #[schema(pattern = "^(all|joined)?$")]
     pub history: Option<String>,
 }
 
@@ -139,7 +141,7 @@ pub struct SetRoleRequest {
     /// The member who gets the role.
     pub member_uid: Required,
     /// 0 member, 1 owner, 2 admin. A previous owner becomes an admin.
-    #[schema(required)]
+    #[schema(required, maximum = 2)]
     pub role: Option<u8>,
 }
 

@@ -150,7 +150,7 @@ pub struct MessageRange {
     #[serde(rename = "..channel")]
     pub channel: ChannelParam,
     /// The seq at which reading starts (inclusive). -1 means 0.
-    #[schema(value_type = i64)]
+    #[schema(value_type = i64, minimum = -1)]
     pub start_message_seq: StartSeq,
     /// The seq at which reading stops (exclusive). If both bounds are set, each seq in the page that has no message for
     /// the user gets a placeholder with `is_deleted` 1. Placeholders do not count toward `limit`.

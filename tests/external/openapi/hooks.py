@@ -20,15 +20,18 @@ SEMANTIC_ERRORS = [
     "person channel|two-party channels|command channel|sync_once|^check |^invalid channel_id|^channel_type is required",
     "^specify |^select messages| or .* is required|requires from_uid|must be consecutive|^message \\d+: |^each message",
     "^the request specifies|^offset \\+ limit|^pagination is limited|^with channel_id|is reserved for",
+    # The route supports only some of the channel types that the shared schema allows.
+    "^channel_type must be 2 |^channel_type 1 has no send ban",
     # A request needs one of `message_id` and `message_idstr`.
     "^message_id is required",
     # A value must come from an earlier response or from `wukongim backup`.
-    "^after must be|^a dead letter id must be|^ranges is invalid",
+    "^after must be|^a dead letter id must be|^ranges is invalid|omit it to get a new one$",
     "^cursor must be the next_cursor|^update_cursor |^expected_(version|content_epoch) must be a decimal string",
     # A schema cannot express a limit in bytes, or the range of a number in a string.
     r"\d+ bytes|has the invalid message id|a string with its digits",
     # Some identifiers cannot be blank or contain certain characters.
     "at least one non-(empty|blank) uid|must not contain @|^a plugin number must",
+    "^name has the control character|^avatar must be",
     # A search has limits on the fields of its `payload`.
     "^payload must have at most|^the search text must have",
     # The route changes a cluster, and names its nodes and stores.

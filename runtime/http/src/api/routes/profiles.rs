@@ -118,7 +118,8 @@ pub(super) async fn profiles_of(api: &Api, viewer: &Text, channels: &[ChannelKey
 /// Returns the profiles of users, and of the groups in which the reader is a member.
 #[utoipa::path(post, path = "/profile/get")]
 async fn get_profiles(api: ApiState, Body(body): Body<ProfilesRequest>) -> HandlerResult<ProfilesResponse> {
-    let channels = Vec::from_iter(body.channels.0.into_iter().map(ChannelParam::into_key));
+    let channels = body.channels.0.into_iter().map(|channel| channel.require_type().map(ChannelParam::into_key));
+    let channels = channels.collect::<Result<Vec<_>, _>>()?;
     let profiles = profiles_of(&api, &Text::from(body.login_uid), &channels).await?;
     Ok(Json::new(&ProfilesResponse { profiles }))
 }
