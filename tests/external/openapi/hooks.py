@@ -20,6 +20,7 @@ SEMANTIC_ERRORS = [
     "person channel|two-party channels|command channel|sync_once|^check |^invalid channel_id|^channel_type is required",
     "^specify |^select messages| or .* is required|requires from_uid|must be consecutive|^message \\d+: |^each message",
     "^the request specifies|^offset \\+ limit|^pagination is limited|^with channel_id|is reserved for",
+    "^at least one of |^channel_id is required with",
     # The route supports only some of the channel types that the shared schema allows.
     "^channel_type must be 2 |^channel_type 1 has no send ban",
     # A request needs one of `message_id` and `message_idstr`.
