@@ -187,7 +187,12 @@ async fn flood_link(bench: Arc<Bench>, api: Api, path: String) -> anyhow::Result
 async fn prepare_edit(bench: &Bench, uid: &str) -> Value {
     let mut conn = bench.log_in(uid, 0).await.unwrap();
     conn.send("editor", 1, "first", &text_payload("hello")).unwrap();
-    let Event::SendAck(ack) = conn.next().await.unwrap() else { panic!("expected a SENDACK") };
+    // Other hostile users already send to the user's group.
+    let ack = loop {
+        if let Event::SendAck(ack) = timeout(REQUEST_TIMEOUT, conn.next()).await.unwrap().unwrap() {
+            break ack;
+        }
+    };
     let mut edit = first_edit(&ack.message_id.to_string());
     (edit["channel_id"], edit["channel_type"]) = (json!("editor"), json!(1));
     edit["payload"] = payload(&"x".repeat(LARGE_TEXT_BYTES)).into();
