@@ -201,6 +201,8 @@ fn backlog_of_a_hung_service_stays_on_disk() {
         let server = start_with_backlog(&service, options().env("WK_LIMITS_MESSAGESPERUSER", "0"), 500, 40);
         let expected = if is_hung { 32 } else { 20_000 };
         wait_until("the first attempts", || service.state.lock().unwrap().calls.len() >= expected);
+        // Neither measurement includes the first attempts, whose end a hung service does not show.
+        std::thread::sleep(Duration::from_secs(if is_hung { 8 } else { 0 }));
         let login = Login { token: jwt::token("ann"), ..Login::new("ann") };
         let mut conn = Connection::connect(&server.tcp(), &login).unwrap();
         let mut latencies = Vec::from_iter((0..30).flat_map(|_| measure_sendacks(&mut conn)));

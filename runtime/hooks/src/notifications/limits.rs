@@ -13,6 +13,10 @@ pub const SERVICE_WAIT: Duration = Duration::from_secs(1);
 pub const OVERLOADED_USERS_MAX: usize = 16;
 /// Length of that pause.
 pub const SERVICE_PAUSE: Duration = Duration::from_secs(10);
+/// Interval between the retries of the notifications that an unavailable service has missed.
+pub const RETRY_SPACING: Duration = Duration::from_millis(20);
+/// Maximum time over which those retries are spread. Further retries share the same period.
+pub const RETRY_SPREAD_MAX: Duration = Duration::from_secs(600);
 /// Timeout of a request to a push service or to a shard.
 pub const TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size in bytes of a push service's response.

@@ -1,14 +1,16 @@
 //! Limits the requests to one push service, so that its failure does not delay the others, and counts their results.
 
 use super::hosts::WebPushHost;
-use super::limits::{OVERLOADED_USERS_MAX, RESPONSE_BYTES_MAX, SERVICE_PAUSE, SERVICE_WAIT, TIMEOUT};
+use super::limits::{
+    OVERLOADED_USERS_MAX, RESPONSE_BYTES_MAX, RETRY_SPACING, RETRY_SPREAD_MAX, SERVICE_PAUSE, SERVICE_WAIT, TIMEOUT,
+};
 use crate::webhook::describe_error;
 use bytes::Bytes;
 use reqwest::{Client, RequestBuilder};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Mutex;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 use wukong_client::http::read_body;
@@ -67,6 +69,8 @@ struct ServiceState {
     status: PushServiceStatus,
     last_request_at: Option<Instant>,
     paused_at: Option<Instant>,
+    /// The time of the retry that was scheduled last.
+    last_retry_at: Option<Instant>,
     /// The users whose requests have found the service overloaded since its last success or pause.
     overloaded_users: BTreeSet<Text>,
     log: LogLimiter<()>,
@@ -112,6 +116,19 @@ impl PushService {
         self.is_available().then_some(permit)
     }
 
+    /// Returns the minimum backoff of one more notification that this service has missed. Retrying a whole backlog at
+    /// once would delay the SENDs of this node, and overload the service again.
+    pub fn schedule_retry(&self, now: Instant) -> Duration {
+        if self.is_available() {
+            return Duration::ZERO;
+        }
+        let mut state = lock(&self.state);
+        let backoff = state.last_retry_at.map(|at| (at + RETRY_SPACING).saturating_duration_since(now));
+        let backoff = backoff.filter(|backoff| *backoff < RETRY_SPREAD_MAX).unwrap_or_default();
+        state.last_retry_at = Some(now + backoff);
+        backoff
+    }
+
     /// Sends a request, and returns the body of a successful response.
     pub async fn exchange(&self, request: RequestBuilder) -> Result<Bytes, SendError> {
         let mut response = request.timeout(TIMEOUT).send().await.map_err(|error| {
@@ -154,5 +171,21 @@ impl PushService {
             state.overloaded_users.clear();
             state.paused_at = Some(Instant::now());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_unavailable_service_spreads_its_retries() {
+        let tls = wukong_client::tls::client_config(false).unwrap();
+        let service = PushService::new(None, wukong_client::http::client_builder(tls).build().unwrap(), 1);
+        let now = Instant::now();
+        assert_eq!([now; 2].map(|now| service.schedule_retry(now)), [Duration::ZERO; 2]);
+        let _hung_request = service.permits.try_acquire().unwrap();
+        let backoffs = Vec::from_iter((0..30_001).map(|_| service.schedule_retry(now).as_millis()));
+        assert_eq!([0, 1, 29_999, 30_000].map(|n| backoffs[n]), [0, 20, 599_980, 0]);
     }
 }

@@ -79,8 +79,11 @@ impl Notifier {
     pub(super) async fn poll_slot(self: Arc<Self>, slot: SlotId) {
         // The starts of the last full scan and of the last scan. `None` after a failure or a change of the leader.
         let mut scans: Option<(Instant, Instant)> = None;
+        let interval = self.settings.delay.clamp(POLL_INTERVAL.0, POLL_INTERVAL.1);
+        // Simultaneous scans of all slots would delay SENDs.
+        sleep(interval * u32::from(slot.0) / u32::from(SLOTS)).await;
         loop {
-            sleep(self.settings.delay.clamp(POLL_INTERVAL.0, POLL_INTERVAL.1)).await;
+            sleep(interval).await;
             let now = Instant::now();
             let (full_at, overdue_ms_max) = match scans.filter(|(full_at, _)| now - *full_at < FULL_SCAN_INTERVAL) {
                 Some((full_at, last_at)) => (full_at, (now - last_at + SCAN_OVERLAP).as_millis() as u64),
@@ -141,7 +144,13 @@ impl Notifier {
             match result {
                 Some(Ok(()) | Err(SendError::Rejected(_))) => attempt.completed.push(device.registration.target.id()),
                 Some(Err(SendError::Expired)) => attempt.ended.push(device.registration.version()),
-                Some(Err(SendError::Failed(_) | SendError::Overloaded(_))) | None => attempt.needs_retry = true,
+                Some(Err(SendError::Failed(_) | SendError::Overloaded(_))) | None => {
+                    let service = self.service_of(&device.registration.target);
+                    let backoff = service.map(|service| service.schedule_retry(Instant::now())).unwrap_or_default();
+                    // The core derives the backoff from this field.
+                    attempt.overdue_ms = attempt.overdue_ms.max(backoff.as_millis() as u64);
+                    attempt.needs_retry = true;
+                }
             }
         }
         Ok(attempt)
