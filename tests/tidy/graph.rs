@@ -4,7 +4,6 @@ use serde_json::Value;
 
 /// The crates of this repository, without their `wukong-` prefix, each with the crates that it may depend on. The
 /// permission is transitive: if `a` may depend on `b`, and `b` on `c`, then `a` may depend on `c`.
-/// docs/internals/architecture.md has the same table.
 const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("proto", &[]),
     ("types", &["proto"]),
