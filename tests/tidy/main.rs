@@ -192,6 +192,16 @@ fn book_lists_every_document() {
 }
 
 #[test]
+fn documentation_is_within_word_budget() {
+    let (words, limit) = (text::markdown_words(tree::text_files()), text::MARKDOWN_WORDS_MAX);
+    assert!(
+        words <= limit,
+        "the Markdown files have {words} words, but the limit is {limit}; delete history, and replace repeated facts \
+         with links"
+    );
+}
+
+#[test]
 fn source_lines_fit_120_columns() {
     assert_clean(
         "A line of source code is longer than 120 columns.",

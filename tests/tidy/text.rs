@@ -9,6 +9,8 @@ use std::path::Path;
 pub const WARN_LINES: usize = 800;
 /// A source file with more lines than this fails the test.
 pub const LINES_MAX: usize = 1_000;
+/// The maximum number of words in all Markdown files together.
+pub const MARKDOWN_WORDS_MAX: usize = 170_000;
 
 /// A rule violation at one line of a file.
 #[derive(Debug)]
@@ -30,6 +32,11 @@ pub fn longer_than(files: &[File], limit: usize) -> Vec<(String, usize)> {
         files.iter().map(|f| (f.path.clone(), f.text.lines().count())).filter(|(_, lines)| *lines > limit).collect();
     long.sort_by_key(|(_, lines)| std::cmp::Reverse(*lines));
     long
+}
+
+/// Returns the number of words in the Markdown files among `files`. As in `wc -w`, whitespace separates words.
+pub fn markdown_words(files: &[File]) -> usize {
+    files.iter().filter(|file| file.path.ends_with(".md")).map(|file| file.text.split_whitespace().count()).sum()
 }
 
 /// Reports the lines of a source file that have more than 120 characters. Documents and data files are exempt.
@@ -146,6 +153,12 @@ mod tests {
         let files = [file("short.rs", "x\n"), file("a.rs", &"x\n".repeat(801)), file("b.rs", &"x\n".repeat(1_001))];
         assert_eq!(longer_than(&files, WARN_LINES), [("b.rs".to_owned(), 1_001), ("a.rs".to_owned(), 801)]);
         assert_eq!(longer_than(&files, LINES_MAX).len(), 1);
+    }
+
+    #[test]
+    fn only_markdown_words_are_counted() {
+        let files = [file("a.md", "one  two\nthree\n"), file("docs/b.md", "four"), file("c.rs", "fn c() {}")];
+        assert_eq!(markdown_words(&files), 4);
     }
 
     #[test]
