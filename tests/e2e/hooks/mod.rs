@@ -1,5 +1,4 @@
-//! Tests the calls from a real server to a backend over HTTP and gRPC (docs/guide/hooks.md, and items 1 to 5 of the
-//! checklist in backend-integration 10).
+//! Tests the calls from a real server to a backend over HTTP and gRPC (docs/guide/hooks.md, backend-integration 1).
 
 mod cluster;
 mod edits;

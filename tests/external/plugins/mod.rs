@@ -1,4 +1,4 @@
-//! Tests plugins as real processes (backend-integration section 10, checklist items 6 to 10).
+//! Tests plugins as real processes (backend-integration 3 to 5).
 //!
 //! This module covers the plugin API. `lifecycle` covers startup, failures and shutdown, and `cluster` covers several
 //! nodes.
