@@ -11,7 +11,7 @@ use crate::sys;
 pub struct Channel {
     /// The ID of the group, or the other user's uid in a person channel.
     pub id: String,
-    /// The channel type: 1 person, 2 group. See section 2.6 of `docs/spec/http-api.md` for the other types.
+    /// The channel type: 1 person, 2 group. See section 6.4 of `docs/spec/wire-protocol.md` for the other types.
     pub kind: u8,
 }
 

@@ -1,5 +1,5 @@
 //! Tests that the HTTP API returns the status codes, headers and bodies that existing backends expect
-//! (docs/spec/http-api.md, sections 2 and 20).
+//! (docs/spec/http-api.md, section 2).
 
 use serde_json::{Value, json};
 use wukong_client::blocking::Connection;

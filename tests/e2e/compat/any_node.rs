@@ -1,4 +1,4 @@
-//! Tests that a backend gets the same responses from every node of a cluster (http-api 20).
+//! Tests that a backend gets the same responses from every node of a cluster (http-api 3).
 
 use super::world::{base64, merge_fields};
 use serde_json::{Value, json};

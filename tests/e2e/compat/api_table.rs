@@ -20,7 +20,7 @@ pub enum CompatStatus {
 
 /// One row of a compatibility table.
 pub struct CompatEntry {
-    /// The section number or item number in the spec.
+    /// The section number in the spec, or the number of the item in its table.
     pub id: &'static str,
     /// The text that describes the route, requirement or defect.
     pub title: &'static str,
@@ -559,7 +559,7 @@ pub const OTHER_ROUTES: &[CompatEntry] = &[
     ),
 ];
 
-/// The items of the acceptance checklist (http-api 20).
+/// The items of the acceptance checklist.
 pub const CHECKLIST: &[CompatEntry] = &[
     entry(
         "1",
@@ -658,7 +658,7 @@ pub const CHECKLIST: &[CompatEntry] = &[
     ),
 ];
 
-/// The defects of upstream's HTTP API (http-api 19).
+/// The defects of upstream's HTTP API.
 pub const API_DEFECTS: &[CompatEntry] = &[
     entry(
         "1",

@@ -13,7 +13,7 @@ const INTRO: &str = "\
 
 This page compares this server with upstream WuKongIM v2.2.5, and lists the tests that verify each item. Use it to check
 whether an existing backend will work unchanged. Section numbers refer to the
-[HTTP API specification](../spec/http-api.md), which describes each route in detail.
+[HTTP API specification](../spec/http-api.md), which has the rules of each route.
 
 | Status | Meaning |
 |---|---|
@@ -74,7 +74,7 @@ fn write_semantic_defects(out: &mut String) {
     let _ = writeln!(out, "\n## Upstream message processing defects\n");
     let _ = writeln!(
         out,
-        "These problems can occur in upstream (section 13 of the [semantics specification](../spec/semantics.md)).\n\
+        "These problems can occur in upstream.\n\
          The last column lists the tests that would fail if this server had the same problem.\n\n\
          {covered} of {total} defects are covered by such a test.\n"
     );
@@ -110,7 +110,7 @@ fn render_document() -> String {
     write_table(
         &mut out,
         "Acceptance checklist",
-        "Section 20 of the HTTP API specification lists these requirements.",
+        "Backends and tools that were written for upstream rely on these requirements.",
         "No. | Requirement",
         CHECKLIST,
     );
@@ -118,7 +118,7 @@ fn render_document() -> String {
         &mut out,
         "Upstream HTTP API defects",
         "Callers of upstream's API can encounter these problems. This server fixes those marked Better, and keeps\n\
-         those marked Same because backends depend on them. Section 19 of the HTTP API specification has the details.",
+         those marked Same because backends depend on them.",
         "No. | Upstream defect",
         API_DEFECTS,
     );
@@ -181,7 +181,7 @@ fn tables_cover_every_numbered_spec_item() {
     let numbers = |entries: &[CompatEntry]| {
         entries.iter().map(|entry| entry.id.parse::<usize>().expect("the id is a number")).collect::<Vec<_>>()
     };
-    // The counts come from http-api 20, http-api 19 and semantics 13. Update them when a spec gets a new item.
+    // Update a count when its table gets a new item.
     assert_eq!(numbers(CHECKLIST), (1..=14).collect::<Vec<_>>());
     assert_eq!(numbers(API_DEFECTS), (1..=27).collect::<Vec<_>>());
     assert_eq!(

@@ -1,7 +1,7 @@
 //! Tests that the real server is compatible with backends that were written for upstream WuKongIM.
 //!
 //! The modules `api_table` and `semantic_defects` contain tables that map the routes, requirements and upstream defects
-//! in docs/spec to their tests. The module `document` generates docs/reference/compatibility.md from those tables.
+//! to their tests. The module `document` generates docs/reference/compatibility.md from those tables.
 
 mod any_node;
 mod api_table;
