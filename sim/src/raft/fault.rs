@@ -163,7 +163,7 @@ impl Cluster {
 
     /// Called after `PeerUp` for `peer` has woken a quiesced group (an idle group whose timers were stopped). Reports a
     /// violation if the wakeup was unnecessary, because `peer` was already up to date and quiesced. See invariant I30
-    /// and mutant M35 in docs/spec/cluster-and-raft.md.
+    /// in docs/spec/cluster-and-raft.md, and mutant M35.
     fn check_wakeup(&mut self, n: NodeNo, g: GroupNo, peer: Replica, peer_quiesced: bool) {
         self.coverage.hit("woken from quiescence");
         let Some(live) = self.nodes[n].groups[g].as_ref() else { return };
