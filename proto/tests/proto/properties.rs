@@ -185,7 +185,7 @@ fn any_frame() -> impl Strategy<Value = Frame> {
 /// Returns `frame` as it should be after a round trip in protocol `version`. Fields that the version lacks are reset,
 /// and values that the version cannot encode are adjusted.
 ///
-/// This function follows the table in wire-protocol 3. It is independent of the codec, so it uses literal setting bits:
+/// This function follows wire-protocol 3 and 4. It is independent of the codec, so it uses literal setting bits:
 /// 0x02 is `STREAM`, 0x04 is `LEGACY_STREAM` and 0x08 is `TOPIC`.
 fn normalize_for_version(frame: Frame, version: u8) -> Frame {
     let has_stream_fields = matches!(version, 2..=4);
