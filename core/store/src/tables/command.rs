@@ -28,7 +28,7 @@ const VERSION: u16 = 1;
 
 /// The definition of one slot command, or of an enum of related commands.
 pub(super) trait SlotCommand: Sized {
-    /// Returns the command's type number on disk. A command that is listed in semantics 8.4 has the number given there.
+    /// Returns the command's type number on disk (semantics 8.4).
     fn kind(&self) -> u16;
 
     /// Returns the feature level that has introduced the command. Below that level, it cannot be proposed.
