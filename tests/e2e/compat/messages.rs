@@ -302,10 +302,12 @@ fn command_to_subscriber_list_is_delivered_and_survives_crash() {
     assert_eq!((recv.channel_id.as_str(), recv.channel_type), ("systemcmdonline", 8));
     eve.expect_no_event();
     assert_eq!(w.post("/message/sync", json!({"uid": "bob"})).as_array().map(Vec::len), Some(1));
-    // The stored command survives a crash. After the restart, bob's sync returns both that command and a new one that
-    // is sent to the same subscribers.
     drop((ann, eve));
     w.server.restart();
+    // Sync first, because another send would store the list of recipients again.
+    for (uid, count) in [("ann", 1), ("bob", 1), ("eve", 0)] {
+        assert_eq!(w.post("/message/sync", json!({"uid": uid})).as_array().map(Vec::len), Some(count), "{uid}");
+    }
     w.post("/message/send", body(0));
     assert_eq!(w.post("/message/sync", json!({"uid": "bob"})).as_array().map(Vec::len), Some(2));
     assert_eq!(w.sync_conversations("bob", json!({})), [json!(null); 0]);
