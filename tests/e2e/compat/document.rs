@@ -1,8 +1,9 @@
-//! Generates the page docs/reference/compatibility.md from the tables in `api_table` and `semantic_defects`. The tests
+//! Generates the page docs/reference/compatibility.md from the tables in the other modules of this directory. The tests
 //! check that the page is up to date, and that every test, file and mutant (deliberately injected bug) that the page
 //! cites exists.
 
-use super::api_table::{API_DEFECTS, CHECKLIST, CompatEntry, CompatStatus, OTHER_ROUTES, P0_ROUTES};
+use super::api_checklist::{API_DEFECTS, CHECKLIST};
+use super::api_table::{CompatEntry, CompatStatus, OTHER_ROUTES, P0_ROUTES};
 use super::semantic_defects::{Coverage, SEMANTIC_DEFECTS};
 use std::fmt::Write;
 use std::fs;

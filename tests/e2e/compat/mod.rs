@@ -1,9 +1,10 @@
 //! Tests that the real server is compatible with backends that were written for upstream WuKongIM.
 //!
-//! The modules `api_table` and `semantic_defects` contain tables that map the routes, requirements and upstream defects
+//! The modules `api_table`, `api_checklist` and `semantic_defects` map the routes, requirements and upstream defects
 //! to their tests. The module `document` generates docs/reference/compatibility.md from those tables.
 
 mod any_node;
+mod api_checklist;
 mod api_table;
 mod channels;
 mod conversation_list;
