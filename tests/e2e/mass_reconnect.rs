@@ -9,6 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 use wukong_client::blocking::Connection;
 use wukong_client::{Event, Login};
+use wukong_tests::support::monitor::series;
 use wukong_tests::support::{Options, Server, SetOnDrop, TIMEOUT, wait_for};
 
 const SUCCESS: u8 = 1;
@@ -130,8 +131,9 @@ fn run_writer(addr: &str, n: usize, phase: &Phase, acked: &AtomicU32) {
     }
 }
 
-/// Stops the server with `stop_server` while the writers are sending, and starts it again. Returns the readers' logs.
-fn restart_under_load(stop_server: fn(&mut Server)) -> Vec<ReaderLog> {
+/// Stops the server with `stop_server` while the writers are sending, and starts it again. Returns the readers' logs,
+/// and how often the new process read messages from a log to push them.
+fn restart_under_load(stop_server: fn(&mut Server)) -> (Vec<ReaderLog>, f64) {
     // Disable the per-user rate limits, because a few writers generate the load of thousands of users.
     let mut server = Server::start(Options::default().arg("--messages-per-user=0").arg("--bytes-per-user=0"));
     let members: Vec<String> = (0..READERS).map(|n| uid("reader", n)).collect();
@@ -195,6 +197,9 @@ fn restart_under_load(stop_server: fn(&mut Server)) -> Vec<ReaderLog> {
         + server.api().channel_messages("reader0", "g", GROUP, 1).len();
     // `stored` includes the final message (`last`), which `acked` does not count. So `stored` must be strictly greater.
     assert!(stored > acked.load(SeqCst) as usize, "{stored} stored, {acked:?} acknowledged");
+    let page = server.metrics();
+    let log_reads: f64 =
+        series(&page).filter(|(name, _)| name.starts_with("wukongim_pushes_from_log_total")).map(|(_, n)| n).sum();
     assert_eq!(server.sigterm().code(), Some(0));
     let logs: Vec<ReaderLog> = logs.into_iter().map(|t| t.into_inner().unwrap()).collect();
     let sum = |field: fn(&ReaderLog) -> usize| logs.iter().map(field).sum::<usize>();
@@ -208,13 +213,13 @@ fn restart_under_load(stop_server: fn(&mut Server)) -> Vec<ReaderLog> {
     for reader in &logs {
         assert!(reader.close_errors.is_empty(), "the server closed a reader's connection: {:?}", reader.close_errors);
     }
-    logs
+    (logs, log_reads)
 }
 
 #[test]
 #[ignore = "slow: load test with 2,400 messages of 12 KiB"]
 fn graceful_shutdown_causes_no_redelivery() {
-    let logs = restart_under_load(|server| assert_eq!(server.sigterm().code(), Some(0), "{}", server.log_tail()));
+    let (logs, _) = restart_under_load(|server| assert_eq!(server.sigterm().code(), Some(0), "{}", server.log_tail()));
     for reader in &logs {
         assert_eq!((reader.dup_flagged, reader.duplicates), (0, 0));
     }
@@ -223,6 +228,9 @@ fn graceful_shutdown_causes_no_redelivery() {
 #[test]
 #[ignore = "slow: load test with 2,400 messages of 12 KiB"]
 fn redelivery_after_crash_does_not_disconnect_readers() {
-    let logs = restart_under_load(Server::kill9);
+    let (logs, log_reads) = restart_under_load(Server::kill9);
+    // Redelivery races with the logins, so a reader may see none of it. `core/tests/core/restart_redelivery.rs`
+    // controls that order.
+    assert!(log_reads > 0.0, "the server redelivered nothing");
     assert!(logs.iter().all(|r| !r.before_restart.is_empty() && !r.after_restart.is_empty()));
 }
