@@ -2,7 +2,7 @@
 //! *throttled* instead of rejected: the server pauses reading from the user's connection. Other users are not affected.
 
 use crate::support::*;
-use wukong_core::api::{ApiResponse, ChangeList, ChangeSystemUids, ListChange};
+use wukong_core::api::{ApiRequest, ApiResponse, ChangeList, ChangeSystemUids, ListChange, SendRequest};
 use wukong_core::config::{AddressLimits, ShardLimits, UserLimits};
 use wukong_core::conn::limits::PINGS_PER_SECOND;
 use wukong_core::ids::{ChannelKey, ConnId};
@@ -321,10 +321,28 @@ fn throttled_connection_gets_one_send_per_second_and_pongs() {
 fn system_uids_are_not_rate_limited() {
     let mut n = node_with_user_limits(1, UserLimits { messages: 1, new_chats: 1, ..UNLIMITED });
     let uids = vec!["alice".into()];
-    let change = wukong_core::api::ApiRequest::ChangeSystemUids(ChangeSystemUids { add: true, uids });
+    let change = ApiRequest::ChangeSystemUids(ChangeSystemUids { add: true, uids });
     assert_eq!(n.call(change), wukong_core::api::ApiResponse::Done);
     send_many(&mut n, ALICE, &|i| format!("peer {}", i % 20), 0..300, "hello");
     assert_eq!((count_acks(&mut n, ALICE), wants_bytes(&n, 0, ALICE)), (300, true));
+}
+
+#[test]
+fn api_messages_are_neither_rate_limited_nor_charged_to_their_sender() {
+    let mut n = node_with_user_limits(1, UserLimits { messages: 5, bytes: 100, new_chats: 2, ..UNLIMITED });
+    n.advance(SECOND);
+    for from in ["____system", "alice"] {
+        for i in 0..30 {
+            let (from_uid, channel_id, payload) = (from.into(), format!("peer{i}").into(), "hello".into());
+            let send = SendRequest { from_uid, channel_id, channel_type: 1, payload, wait: true, ..Default::default() };
+            let response = n.call(ApiRequest::Send(send.into()));
+            assert!(matches!(&response, ApiResponse::Sent(sent) if sent.reason == ReasonCode::SUCCESS), "{response:?}");
+        }
+    }
+    send_many(&mut n, ALICE, &|_| "bob".into(), 0..4, "hello");
+    assert_eq!((count_acks(&mut n, ALICE), wants_bytes(&n, 0, ALICE)), (4, true));
+    send_many(&mut n, ALICE, &|_| "bob".into(), 4..30, "hello");
+    assert!(!wants_bytes(&n, 0, ALICE), "the user's own messages must be limited");
 }
 
 #[test]
