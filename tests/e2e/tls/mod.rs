@@ -5,3 +5,4 @@ mod cluster;
 mod ports;
 mod reload;
 mod self_signed;
+mod session;
