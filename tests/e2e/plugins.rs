@@ -1,4 +1,4 @@
-//! Tests a server without plugins. The tests with plugins need Python and are in `external/plugins`.
+//! Tests a server without working plugins. The other plugin tests need Python and are in `external/plugins`.
 
 use wukong_tests::support::Options;
 use wukong_tests::support::plugins::World;
@@ -17,4 +17,14 @@ fn server_without_plugins_works_and_creates_no_plugin_files() {
     );
     w.wait_for_log("plugin.socketPath");
     assert_eq!(w.connect("ann").send_to_bob("hi"), 1);
+}
+
+#[test]
+fn restart_backoff_of_failing_plugin_doubles() {
+    let w = World::start(Options::default(), &[]);
+    w.install("broken", "#!/bin/sh\nexit 3\n");
+    w.wait_for_log("file=broken.wkp backoff=4s");
+    let log = w.server.log();
+    let backoffs: Vec<&str> = log.split("file=broken.wkp backoff=").skip(1).take(3).map(|rest| &rest[..2]).collect();
+    assert_eq!(backoffs, ["1s", "2s", "4s"]);
 }

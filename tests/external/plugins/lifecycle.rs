@@ -69,6 +69,21 @@ fn hung_plugin_fails_only_one_of_many_waiting_messages() {
 
 #[test]
 #[ignore = "needs Python 3"]
+fn plugin_that_responds_to_other_messages_survives_a_timeout() {
+    let w = World::start(Options::default(), &[("a", 0)]);
+    let (mut ann, mut cid) = (w.connect("ann"), w.connect("cid"));
+    let ignored = std::thread::spawn(move || ann.send_to_bob("no response"));
+    wait_until("the timeout", || {
+        assert_eq!(cid.send_to_bob("reason 4"), 4);
+        ignored.is_finished()
+    });
+    assert_eq!(ignored.join().unwrap(), 15);
+    assert_eq!(cid.send_to_bob("reason 4"), 4, "the plugin must still check messages");
+    assert_eq!(w.processes("a"), (1, 1));
+}
+
+#[test]
+#[ignore = "needs Python 3"]
 fn excess_plugin_output_is_dropped() {
     let w = World::start(Options::default(), &[("a", 0)]);
     assert_eq!(w.connect("ann").send_to_bob("print"), 1);

@@ -48,6 +48,8 @@ class Probe(Plugin):
             os._exit(3)
         if command == f"hang {self.no}":
             os.kill(os.getpid(), signal.SIGSTOP)
+        if command == "no response":
+            threading.Event().wait()
         if command == "print":
             os.write(1, b"noise\n" * 100_000)
         request = b"WUKONG" + bytes([REQUEST]) + sized(">I", bytes(8) + sized("<H", b"/cluster/config") + bytes(4))
