@@ -169,6 +169,26 @@ async function hooks(page, { alice, backend }) {
   await waitForText(page, "webhook: status 500");
 }
 
+async function dropAndRetryAll(page, { alice, backend }) {
+  const deadLetters = card(page, "Dead letters");
+  backend.rejectText = "reminder-";
+  const rows = [];
+  for (const n of [0, 1, 2]) {
+    const { messageSeq } = await alice("bob", "Please pay.", `reminder-${n}`);
+    rows.push(row(deadLetters, `alice ↔ bob #${messageSeq}`));
+    await rows[n].waitFor();
+  }
+  backend.rejectText = "";
+  page.once("dialog", (dialog) => dialog.accept());
+  await clickButton(rows[0], "Drop");
+  await rows[0].waitFor({ state: "detached" });
+  await clickButton(deadLetters, "Retry all");
+  const isDelivered = (n) => backend.accepted.some((call) => call.includes(`reminder-${n}`));
+  await waitUntil("the retried dead letters to reach the backend", () => [1, 2].every(isDelivered));
+  await waitForText(deadLetters, /^None$/);
+  assert.ok(!isDelivered(0), "a dropped dead letter must not be delivered");
+}
+
 async function plugins(page) {
   await clickLink(page, "Plugins");
   await page.getByLabel("Node", { exact: true }).selectOption("Node 2");
@@ -209,6 +229,18 @@ async function moderation(page, { alice }) {
   }
 }
 
+/** A real transfer is too short to observe, so the page gets a modified response. */
+async function slotDuringTransfer(page) {
+  const slots = await api("/cluster/slots");
+  const json = slots.map((slot) => (slot.id === 0 ? { ...slot, leader_id: 1, moving_to: 2 } : slot));
+  await page.route("**/cluster/slots*", (route) => route.fulfill({ json }));
+  await clickLink(page, "Cluster");
+  await waitForText(page, "1 transferring leadership");
+  await page.getByRole("radio", { name: "0 1 →", exact: true }).waitFor();
+  await waitForText(card(page, "Slot 0"), "1 → 2");
+  await page.unroute("**/cluster/slots*");
+}
+
 async function cluster(page) {
   await clickLink(page, "Cluster");
   await waitForText(page, "Nodes ready: 3 of 3. Slots: 0 leaderless, 0 transferring leadership, 0 under-replicated.");
@@ -235,8 +267,9 @@ await withBrowser(async (open) => {
       () => {},
     );
   });
-  const pages = [overview, delivery, channels, users, messages, hooks, plugins];
-  for (const visit of [...pages, deliveryWithoutTimeline, moderation, cluster]) await visit(page, fixture);
+  const pages = [overview, delivery, channels, users, messages, hooks, dropAndRetryAll, plugins];
+  for (const visit of [...pages, deliveryWithoutTimeline, moderation, slotDuringTransfer, cluster])
+    await visit(page, fixture);
 
   const { paths } = await api("/openapi.json");
   assert.deepEqual(

@@ -205,3 +205,16 @@ fn disabled_timeline_is_reported_as_error() {
         assert_eq!(server.api().get(invalid_path).status, 400, "{invalid_path}");
     }
 }
+
+#[test]
+fn timeline_shows_message_withheld_from_client_that_does_not_read() {
+    let server = Server::start(options());
+    create_group(&server, json!(["ann", "bob"]));
+    let _bob = connect(&server, "bob");
+    let message = json!({"from_uid": "ann", "channel_id": "g", "channel_type": 2, "payload": "eHh4".repeat(100_000)});
+    let withheld = json!({"step": "withheld", "uid": "bob", "device_id": "bob-phone", "reason": "lagging"});
+    wait_for("a withheld message", MONITOR_TIMEOUT, || {
+        assert_eq!(server.api().post("/message/send", &message).status, 200);
+        has_step(&server.api().get("/timeline?limit=2000&uid=bob").json(), &withheld).then_some(())
+    });
+}

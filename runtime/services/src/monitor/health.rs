@@ -158,6 +158,17 @@ impl HealthProblem {
     }
 }
 
+/// The state of a node's storage, as far as the health checks need it.
+#[derive(Default)]
+struct DiskStatus {
+    is_full: bool,
+    /// 0 if the free space is unknown.
+    free_bytes: u64,
+    reserve_bytes: u64,
+    is_corrupt: bool,
+    is_stalled: bool,
+}
+
 impl Monitor {
     /// Returns the problems that this node detects in its own metrics.
     ///
@@ -169,55 +180,64 @@ impl Monitor {
         recent: Option<&Sample>,
         not_ready_reason: Option<&str>,
     ) -> Vec<HealthProblem> {
-        let nonzero = |count: u64| (count > 0).then_some(count);
-        let storage = self.storage.upgrade();
-        let (disk_full, free) = storage.as_ref().map_or((false, 0), |storage| storage.space_status());
-        let is_disk_low = !disk_full && free > 0 && free / 2 < self.reserve_bytes;
-        let p99 = recent.and_then(|sample| quantile(&sample.sendack, 0.99));
-        let system_errors = recent.and_then(|sample| sample.refusal_reasons.get(&ReasonCode::SYSTEM_ERROR.0).copied());
-        let clock = Some(metrics.shards.clock).filter(|clock| clock.state != ClockState::Starting).unwrap_or_default();
-        let offset_ms = clock.offset_ms.unsigned_abs();
-        // Each check yields `Some(count)` if the problem is present. The count is 0 for a problem that has none.
-        let checks = [
-            (HealthCode::DiskFull, disk_full.then_some(0)),
-            (HealthCode::RaftAlarm, metrics.shards.by_name.get("raft_alarms").copied().and_then(nonzero)),
-            // A node that has failed the store check knows no leaders, even if all slots have one.
-            (
-                HealthCode::SlotsLeaderless,
-                nonzero(metrics.slots_leaderless).filter(|_| !metrics.health.has_failed_store_check()),
-            ),
-            (HealthCode::ShardStuck, (!metrics.shards.is_complete).then_some(0)),
-            (HealthCode::DataCorrupt, storage.as_ref().filter(|storage| storage.corruption_errors() > 0).map(|_| 0)),
-            (HealthCode::WritesStalled, storage.filter(|storage| storage.gauges().writes_stopped > 0).map(|_| 0)),
-            (HealthCode::SendsFailing, system_errors),
-            (
-                HealthCode::UnderReplicated,
-                metrics.shards.by_name.get("slots_under_replicated").copied().and_then(nonzero),
-            ),
-            (HealthCode::ClockSkew, (offset_ms > CLOCK_OFFSET_MAX_MS).then_some((offset_ms + 500) / 1_000)),
-            (HealthCode::ClockJumped, nonzero(clock.jump_ms / 1_000)),
-            (HealthCode::InterceptorFailing, nonzero(metrics.open_breakers)),
-            // Report a failing hook receiver only while events are pending. Without events, the receiver may never be
-            // called again, so the failure might never be cleared. The pending events may belong to another receiver.
-            (HealthCode::HookFailing, metrics.hooks_waiting.and_then(nonzero).filter(|_| metrics.is_hook_failing)),
-            (HealthCode::DiskLow, is_disk_low.then_some(free >> 20)),
-            (HealthCode::Slow, p99.filter(|ms| *ms > SLOW_P99_MS).map(|ms| ms as u64)),
-        ];
-        let node = self.node_id;
-        let problems = checks.into_iter().filter_map(|(code, count)| Some(HealthProblem::new(code, node, count?)));
-        let impaired = metrics.health.problem();
-        let impaired = impaired.map(|reason| HealthProblem::new(HealthCode::Impaired, node, 0).with_reason(&reason));
-        // A planned change is no outage, even if it involves most of the nodes.
-        let is_planned = matches!(metrics.member, MemberState::Joining | MemberState::Leaving);
-        let not_ready_code = if is_planned { HealthCode::JoiningOrLeaving } else { HealthCode::NotServing };
-        not_ready_reason
-            .map(|reason| HealthProblem::new(not_ready_code, node, 0).with_reason(reason))
-            .into_iter()
-            .chain(impaired)
-            .chain(problems)
-            .chain(metrics.jwks_problem.map(|(code, count)| HealthProblem::new(code, node, count)))
-            .collect()
+        let disk = self.storage.upgrade().map_or_else(DiskStatus::default, |storage| {
+            let (is_full, free_bytes) = storage.space_status();
+            let (is_corrupt, is_stalled) = (storage.corruption_errors() > 0, storage.gauges().writes_stopped > 0);
+            DiskStatus { is_full, free_bytes, reserve_bytes: self.reserve_bytes, is_corrupt, is_stalled }
+        });
+        run_checks(self.node_id, metrics, &disk, recent, not_ready_reason)
     }
+}
+
+fn run_checks(
+    node: u64,
+    metrics: &NodeMetrics,
+    disk: &DiskStatus,
+    recent: Option<&Sample>,
+    not_ready_reason: Option<&str>,
+) -> Vec<HealthProblem> {
+    let nonzero = |count: u64| (count > 0).then_some(count);
+    let is_disk_low = !disk.is_full && disk.free_bytes > 0 && disk.free_bytes / 2 < disk.reserve_bytes;
+    let p99 = recent.and_then(|sample| quantile(&sample.sendack, 0.99));
+    let system_errors = recent.and_then(|sample| sample.refusal_reasons.get(&ReasonCode::SYSTEM_ERROR.0).copied());
+    let clock = Some(metrics.shards.clock).filter(|clock| clock.state != ClockState::Starting).unwrap_or_default();
+    let offset_ms = clock.offset_ms.unsigned_abs();
+    // Each check yields `Some(count)` if the problem is present. The count is 0 for a problem that has none.
+    let checks = [
+        (HealthCode::DiskFull, disk.is_full.then_some(0)),
+        (HealthCode::RaftAlarm, metrics.shards.by_name.get("raft_alarms").copied().and_then(nonzero)),
+        // A node that has failed the store check knows no leaders, even if all slots have one.
+        (
+            HealthCode::SlotsLeaderless,
+            nonzero(metrics.slots_leaderless).filter(|_| !metrics.health.has_failed_store_check()),
+        ),
+        (HealthCode::ShardStuck, (!metrics.shards.is_complete).then_some(0)),
+        (HealthCode::DataCorrupt, disk.is_corrupt.then_some(0)),
+        (HealthCode::WritesStalled, disk.is_stalled.then_some(0)),
+        (HealthCode::SendsFailing, system_errors),
+        (HealthCode::UnderReplicated, metrics.shards.by_name.get("slots_under_replicated").copied().and_then(nonzero)),
+        (HealthCode::ClockSkew, (offset_ms > CLOCK_OFFSET_MAX_MS).then_some((offset_ms + 500) / 1_000)),
+        (HealthCode::ClockJumped, nonzero(clock.jump_ms / 1_000)),
+        (HealthCode::InterceptorFailing, nonzero(metrics.open_breakers)),
+        // Report a failing hook receiver only while events are pending. Without events, the receiver may never be
+        // called again, so the failure might never be cleared. The pending events may belong to another receiver.
+        (HealthCode::HookFailing, metrics.hooks_waiting.and_then(nonzero).filter(|_| metrics.is_hook_failing)),
+        (HealthCode::DiskLow, is_disk_low.then_some(disk.free_bytes >> 20)),
+        (HealthCode::Slow, p99.filter(|ms| *ms > SLOW_P99_MS).map(|ms| ms as u64)),
+    ];
+    let problems = checks.into_iter().filter_map(|(code, count)| Some(HealthProblem::new(code, node, count?)));
+    let impaired = metrics.health.problem();
+    let impaired = impaired.map(|reason| HealthProblem::new(HealthCode::Impaired, node, 0).with_reason(&reason));
+    // A planned change is no outage, even if it involves most of the nodes.
+    let is_planned = matches!(metrics.member, MemberState::Joining | MemberState::Leaving);
+    let not_ready_code = if is_planned { HealthCode::JoiningOrLeaving } else { HealthCode::NotServing };
+    not_ready_reason
+        .map(|reason| HealthProblem::new(not_ready_code, node, 0).with_reason(reason))
+        .into_iter()
+        .chain(impaired)
+        .chain(problems)
+        .chain(metrics.jwks_problem.map(|(code, count)| HealthProblem::new(code, node, count)))
+        .collect()
 }
 
 /// Whether a node or cluster accepts messages: `ok` without problems, `degraded` if a majority of the nodes accepts
@@ -257,5 +277,67 @@ impl Health {
             _ => HealthState::Down,
         };
         Self { state, code, message, problems }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use wukong_api::histograms::BOUNDS_US;
+
+    /// Applies `change` to a healthy node, and returns the code and the count of each problem.
+    fn problems(change: impl FnOnce(&mut NodeMetrics, &mut DiskStatus, &mut Sample)) -> Vec<(HealthCode, u64)> {
+        let mut metrics = NodeMetrics::default();
+        metrics.shards.is_complete = true;
+        let mut disk = DiskStatus { free_bytes: 200 << 20, reserve_bytes: 100 << 20, ..DiskStatus::default() };
+        let mut recent = Sample::default();
+        change(&mut metrics, &mut disk, &mut recent);
+        run_checks(1, &metrics, &disk, Some(&recent), None).iter().map(|found| (found.code, found.count)).collect()
+    }
+
+    #[test]
+    fn each_disk_fault_is_one_problem() {
+        assert!(problems(|_, _, _| ()).is_empty());
+        assert!(problems(|_, disk, _| disk.free_bytes = 0).is_empty());
+        assert_eq!(problems(|_, disk, _| disk.free_bytes -= 1), [(HealthCode::DiskLow, 199)]);
+        assert_eq!(problems(|_, disk, _| (disk.is_full, disk.free_bytes) = (true, 1)), [(HealthCode::DiskFull, 0)]);
+        assert_eq!(problems(|_, disk, _| disk.is_corrupt = true), [(HealthCode::DataCorrupt, 0)]);
+        assert_eq!(problems(|_, disk, _| disk.is_stalled = true), [(HealthCode::WritesStalled, 0)]);
+    }
+
+    #[test]
+    fn each_fault_of_shards_slots_and_hooks_is_one_problem() {
+        assert_eq!(problems(|node, _, _| node.shards.is_complete = false), [(HealthCode::ShardStuck, 0)]);
+        assert_eq!(problems(|node, _, _| node.slots_leaderless = 2), [(HealthCode::SlotsLeaderless, 2)]);
+        let behind = problems(|node, _, _| node.shards.by_name = [("slots_under_replicated", 3)].into());
+        assert_eq!(behind, [(HealthCode::UnderReplicated, 3)]);
+        assert_eq!(problems(|node, _, _| node.open_breakers = 4), [(HealthCode::InterceptorFailing, 4)]);
+        let failing = |count| problems(|node, _, _| (node.is_hook_failing, node.hooks_waiting) = (true, Some(count)));
+        assert!(failing(0).is_empty());
+        assert_eq!(failing(5), [(HealthCode::HookFailing, 5)]);
+    }
+
+    #[test]
+    fn only_system_errors_and_latency_above_one_second_are_problems_of_sending() {
+        let refused = |reason: ReasonCode| problems(|_, _, recent| recent.refusal_reasons = [(reason.0, 6)].into());
+        assert!(refused(ReasonCode::RATE_LIMIT).is_empty());
+        assert_eq!(refused(ReasonCode::SYSTEM_ERROR), [(HealthCode::SendsFailing, 6)]);
+        let one_second = BOUNDS_US.binary_search(&1_000_000).unwrap();
+        assert!(problems(|_, _, recent| recent.sendack.buckets[one_second] = 1).is_empty());
+        let slow = problems(|_, _, recent| recent.sendack.buckets[one_second + 1] = 1);
+        assert!(matches!(slow[..], [(HealthCode::Slow, 1_001..)]), "{slow:?}");
+    }
+
+    #[test]
+    fn cluster_is_down_only_without_a_majority() {
+        let health = |codes: [(HealthCode, u64); 2]| {
+            Health::new(3, codes.iter().map(|&(code, node)| HealthProblem::new(code, node, 0)).collect())
+        };
+        let one_down = health([(HealthCode::Slow, 1), (HealthCode::NodeUnreachable, 2)]);
+        assert!(matches!((one_down.state, one_down.code), (HealthState::Degraded, HealthCode::NodeUnreachable)));
+        let same_node = health([(HealthCode::DiskFull, 1), (HealthCode::NotServing, 1)]);
+        assert!(matches!(same_node.state, HealthState::Degraded));
+        let two_down = health([(HealthCode::DiskFull, 1), (HealthCode::NodeUnreachable, 2)]);
+        assert!(matches!(two_down.state, HealthState::Down));
     }
 }

@@ -100,6 +100,7 @@ pub struct MonitorConfig<'a> {
 }
 
 /// The metrics of the shards, the cluster and the hooks that the health checks and the history use.
+#[derive(Default)]
 pub struct NodeMetrics {
     /// The metrics of the shards.
     pub shards: ShardTotals,
