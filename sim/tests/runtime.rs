@@ -23,6 +23,20 @@ fn generated_plans_pass_and_are_deterministic() {
     assert!(sum.starts > 12 && sum.link_stats.downs > 0, "{sum:?}");
 }
 
+#[test]
+fn overlapping_faults_on_one_target_are_merged() {
+    let mut longest_ms = 0;
+    for seed in 0..1_000 {
+        let faults = Plan::generate(seed).faults;
+        for (i, fault) in faults.iter().enumerate() {
+            let end = fault.at + fault.duration;
+            assert!(faults[i + 1..].iter().all(|later| later.kind != fault.kind || later.at > end), "seed {seed}");
+            longest_ms = fault.duration.as_millis().max(longest_ms);
+        }
+    }
+    assert!(longest_ms > 9_000, "some merged fault must last longer than any single fault");
+}
+
 /// Regression: a shard message was dropped because its stream between two nodes had just broken, but the metrics
 /// attributed the drop to a full queue.
 #[test]

@@ -140,7 +140,7 @@ impl Plan {
             })
             .collect();
         faults.sort_by_key(|f| f.at);
-        faults
+        merge_overlapping(faults)
     }
 
     fn generate_fault_kind(&self, rng: &mut Rng) -> FaultKind {
@@ -154,4 +154,18 @@ impl Plan {
             _ => FaultKind::Isolate { node },
         }
     }
+}
+
+/// Merges overlapping faults of the same kind and target, because the end of one would also end the others. `faults`
+/// must be sorted by start time.
+fn merge_overlapping(faults: Vec<Fault>) -> Vec<Fault> {
+    let mut merged: Vec<Fault> = Vec::new();
+    for fault in faults {
+        match merged.iter_mut().find(|earlier| earlier.kind == fault.kind && fault.at <= earlier.at + earlier.duration)
+        {
+            Some(earlier) => earlier.duration = earlier.duration.max(fault.at + fault.duration - earlier.at),
+            None => merged.push(fault),
+        }
+    }
+    merged
 }
