@@ -97,6 +97,8 @@ pub struct ShardConfig {
     /// The cluster state that this node expects to find in the cluster slot (see [`Self::cluster_slot`]). It holds the
     /// cluster's identity and shared settings. `None` means that there is no cluster slot.
     pub state: Option<ClusterState>,
+    /// The highest settings revision with which this node has run a hook that `state` neither has nor removes, if any.
+    pub dropped_hook_revision: Option<u64>,
     /// The feature levels at the start of the process. They take precedence over the level in `state`.
     pub levels: FeatureLevels,
     /// The time after startup for which the node opens no link unless all other nodes have checked its store. Without
@@ -197,6 +199,7 @@ impl Default for ShardConfig {
             state: None,
             levels: FeatureLevels::default(),
             store_check_wait: Duration::ZERO,
+            dropped_hook_revision: None,
             accept_rollback: false,
             seq_skip: SeqSkip::default(),
             content_epoch: 0,

@@ -200,7 +200,10 @@ impl Ctx {
                 now.mono,
             ),
             is_store_verified: config.is_standalone(),
-            are_settings_verified: config.cluster_slot().and(config.state.as_ref()).is_none_or(|s| !s.may_omit_hook()),
+            are_settings_verified: config
+                .cluster_slot()
+                .and(config.state.as_ref())
+                .is_none_or(|s| !s.may_omit_hook() && config.dropped_hook_revision.is_none()),
             linked_plugin_version: 0,
             feature_level: config.levels.stored,
             pools: pools::Pools::new(config.queue_divisor),

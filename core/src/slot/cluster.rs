@@ -33,6 +33,8 @@ pub struct ClusterSlot {
     id: SlotId,
     /// The cluster state from this node's configuration.
     local: ClusterState,
+    /// A copy of `ShardConfig::dropped_hook_revision`.
+    dropped_hook_revision: Option<u64>,
     /// The cluster state stored in this node's replica of the slot, or `None` if none has been loaded.
     stored: Option<ClusterState>,
     /// The supported levels that this node's replica of the slot has recorded.
@@ -61,6 +63,7 @@ impl ClusterSlot {
         let mut slot = Self {
             id,
             local: ClusterState { level: ctx.config.levels.supported, ..local },
+            dropped_hook_revision: ctx.config.dropped_hook_revision,
             stored: None,
             node_levels: NodeLevels::default(),
             level_error: None,
@@ -130,12 +133,23 @@ impl ClusterSlot {
             || (!has_events && (1..=slots.applied_index(self.id)).contains(&leader_last_index))
     }
 
-    /// Returns whether this node is admitted, and its replica cannot have missed a revision that adds a hook. A corrupt
-    /// replica is treated as in [`Self::is_admitted`].
+    /// Returns whether this node is admitted, and its replica cannot have missed a revision that adds a hook.
     #[must_use]
     pub fn has_all_hooks(&self, slots: &Slots) -> bool {
         let is_new_revision = self.stored.as_ref().is_some_and(|stored| stored.revision < self.local.revision);
-        self.is_admitted(slots) && (!is_new_revision || self.is_current || slots.has_stopped(self.id))
+        self.is_admitted(slots)
+            && (!is_new_revision || self.is_current || slots.has_stopped(self.id))
+            && !self.may_need_dropped_hook(slots)
+    }
+
+    /// Returns whether the cluster may have stored a hook that this node has run and now lacks. A revision is stored
+    /// only after all nodes have run it, so this covers the hooks that a lagging or corrupt replica does not show.
+    fn may_need_dropped_hook(&self, slots: &Slots) -> bool {
+        let Some(revision) = self.dropped_hook_revision else { return false };
+        let Some(stored) = &self.stored else { return true };
+        // The revisions of the linked nodes prove nothing here, because those nodes may be rolled back too.
+        let is_recent = stored.revision >= revision || (self.in_flight() == 0 && self.has_caught_up(slots));
+        !is_recent || self.local.check_hooks(stored).is_err()
     }
 
     /// Reloads the cluster state and the topology after a possible change. The reload follows any load in flight.

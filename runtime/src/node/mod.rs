@@ -9,6 +9,7 @@ mod client_api;
 mod console;
 mod error;
 mod file_budget;
+mod hook_history;
 mod links;
 mod metrics;
 mod reload;

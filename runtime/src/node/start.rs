@@ -9,8 +9,8 @@ use super::file_budget::FileBudget;
 use super::links::{LinkParts, Links, follow_topology};
 use super::tls_ports::TlsPorts;
 use super::{
-    ExternalAddrs, ListenAddrs, Node, NodeConfig, StartError, advertise, bootstrap, chat_page, metrics, rollback,
-    shard_caches,
+    ExternalAddrs, ListenAddrs, Node, NodeConfig, StartError, advertise, bootstrap, chat_page, hook_history, metrics,
+    rollback, shard_caches,
 };
 use crate::recorder::{Recorder, RecordingStateMachine};
 use std::io;
@@ -135,6 +135,10 @@ pub(super) async fn start(
     let is_topology_confirmed = membership.as_ref().is_some_and(|(_, _, result)| result.is_topology_confirmed);
     let running_nodes = membership.as_ref().map_or_else(Vec::new, |(_, _, result)| result.running_nodes.clone());
     let accept_rollback = rollback::take_acceptance(&dir, topology.as_ref(), is_topology_confirmed)?;
+    let dropped_hook_revision = match &expected_state {
+        Some(state) => hook_history::record(dir.path(), state.revision, &state.settings)?,
+        None => None,
+    };
     // The running nodes have accepted the settings by now, so a forgotten `search.on` does not delete the index.
     if index.is_none() {
         Index::delete(&dir);
@@ -284,6 +288,7 @@ pub(super) async fn start(
             zone: config.peers.as_ref().map(|peers| peers.zone.clone()).unwrap_or_default(),
             cluster: cluster_identity.map_or(0, |cluster_identity| cluster_identity.cluster),
             state: expected_state.clone(),
+            dropped_hook_revision,
             levels,
             store_check_wait: wukong_api::limits::STORE_CHECK_WAIT,
             accept_rollback,

@@ -8,6 +8,7 @@
 //! INCARNATION    the incarnation; incremented durably before the node does anything else (cluster-and-raft P8)
 //! floor          the highest RocksDB sequence number that is known to be synced (synced_seq.rs)
 //! PLUGINS        plugin configuration and bindings, if there are any
+//! HOOKS          the hooks with which a cluster node has run, if there are any
 //! RESTORING      names the backup that is being restored (docs/operations/backup.md)
 //! RESTORED       replaces RESTORING when the restore is complete; removed at the first start
 //! RESTORE_INFO   the restore epoch and the skipped seqs, if the data was ever restored
@@ -51,6 +52,8 @@ const IDENTITY_COPY_FILE: &str = "IDENTITY.copy";
 const INCARNATION_FILE: &str = "INCARNATION";
 /// The name of the file in the data directory that stores plugin configuration and bindings.
 pub const PLUGINS_FILE: &str = "PLUGINS";
+/// The file with the hooks that a cluster node has run.
+pub const HOOKS_FILE: &str = "HOOKS";
 /// The file with the last response of `loginJwt.jwksUrl`.
 pub const JWKS_FILE: &str = "JWKS";
 /// The name of the marker file that exists while a restore is incomplete. A server does not start while it exists.
@@ -70,13 +73,14 @@ pub(crate) const SYNCED_SEQ_FILE: &str = "floor";
 /// The database directories of upstream WuKongIM v2, relative to its data directory.
 const UPSTREAM_DB_DIRS: [&str; 2] = ["db/wukongimdb", "cluster/logdb"];
 /// The top-level files that the server creates in a data directory.
-const OWN_FILES: [&str; 8] = [
+const OWN_FILES: [&str; 9] = [
     "LOCK",
     IDENTITY_FILE,
     IDENTITY_COPY_FILE,
     INCARNATION_FILE,
     SYNCED_SEQ_FILE,
     PLUGINS_FILE,
+    HOOKS_FILE,
     JWKS_FILE,
     RESTORE_INFO_FILE,
 ];

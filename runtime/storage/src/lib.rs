@@ -54,7 +54,8 @@ pub use compaction_steps::CompactionError;
 pub use corruption::OnCorruption;
 pub use dir::{DataDir, Identity};
 pub use dir::{
-    JWKS_FILE, PLUGINS_FILE, RESTORE_FORMAT, RESTORE_INFO_FILE, RESTORED_FILE, RESTORING_FILE, store_created_ms,
+    HOOKS_FILE, JWKS_FILE, PLUGINS_FILE, RESTORE_FORMAT, RESTORE_INFO_FILE, RESTORED_FILE, RESTORING_FILE,
+    store_created_ms,
 };
 pub use engine::compact::CompactionSummary;
 pub use engine::shard::ShardStore;

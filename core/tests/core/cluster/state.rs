@@ -192,6 +192,11 @@ fn hook_that_replica_has_missed_prevents_leadership() {
     assert_eq!([leader, lagging[0], 3].map(|n| cluster_report(&mut c, n).stored.unwrap().revision), [1, 0, 0]);
     lagging.iter().for_each(|n| c.crash(*n));
     c.delayed.clear();
+    let mut rolled_back = c.clone();
+    rolled_back.config.dropped_hook_revision = Some(1);
+    restart_with_state(&mut rolled_back, &lagging, state(0, HOOK_NOT_SET));
+    rolled_back.advance(SECOND * 6);
+    assert_eq!(lagging.map(|n| led_slot_count(&mut rolled_back, n)), [0, 0]);
     for (revision, value) in [(2, HOOK_REMOVED), (1, HOOK_NOT_SET), (2, HOOK_NOT_SET)] {
         restart_with_state(&mut c, &lagging, state(revision, value));
         c.advance(SECOND * 6);
@@ -213,6 +218,24 @@ fn follower_of_cluster_slot_leads_slots_before_its_revision_is_stored() {
     restart_with_state(&mut c, &[0, 1], hook_state(5, HOOK_NOT_SET));
     c.advance(SECOND * 90);
     assert_eq!([0, 1].map(|n| led_slot_count(&mut c, n)), [1, 1]);
+}
+
+#[test]
+fn node_that_has_dropped_an_unstored_hook_leads_unless_its_cluster_state_is_corrupt() {
+    let mut c = Cluster::with_config(3, 2, |config| config.state = Some(hook_state(1, HOOK_NOT_SET)));
+    c.advance(SECOND * 3);
+    c.config.dropped_hook_revision = Some(2);
+    restart_with_state(&mut c, &[0, 1], hook_state(1, HOOK_NOT_SET));
+    c.advance(SECOND * 90);
+    assert_eq!([0, 1].map(|n| led_slot_count(&mut c, n)), [1, 1]);
+    let key = (Family::Meta, keys::singleton(SlotId(2), keys::table::CLUSTER).to_vec());
+    for n in [0, 1] {
+        c.crash(n);
+        c.disks[n].0.get_mut(&key).unwrap()[5] ^= 1;
+    }
+    restart_with_state(&mut c, &[0, 1], hook_state(1, HOOK_NOT_SET));
+    c.advance(SECOND * 20);
+    assert_eq!([0, 1].map(|n| led_slot_count(&mut c, n)), [0, 0]);
 }
 
 /// Returns the number of regular slots that node `n` leads.
