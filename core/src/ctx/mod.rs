@@ -28,7 +28,7 @@ use crate::config::{BootInfo, ShardConfig, TimerKind};
 use crate::error::StoreFault;
 use crate::histograms::Histograms;
 use crate::ids::{Address, HookId, Incarnation, NodeId, OpId, ShardId, SlotSet, StoreId};
-use crate::ids::{Feed, ShardAddr, SlotId};
+use crate::ids::{Feed, ShardAddr, SlotId, slot_of};
 use crate::impairment::Impairments;
 use crate::input::Completion;
 use crate::instrument::{Instruments, Site};
@@ -137,6 +137,8 @@ pub struct Ctx {
     pub space_low: bool,
     /// The bytes of channel entries that this shard has accepted from other nodes since disk space ran low.
     low_space_bytes: u64,
+    /// The moving slots whose leader may exceed the usual limit of these bytes, because a transfer has not helped.
+    pub collecting_slots: SlotSet,
     /// The slots in which the voters that have disk space are not a quorum, according to the other nodes' reports.
     pub slots_without_space: SlotSet,
     /// The other nodes that report low disk space.
@@ -221,6 +223,7 @@ impl Ctx {
             halted: false,
             space_low: false,
             low_space_bytes: 0,
+            collecting_slots: SlotSet::default(),
             slots_without_space: SlotSet::default(),
             nodes_without_space: Vec::new(),
             impairments: Impairments::default(),
@@ -574,7 +577,7 @@ impl Ctx {
             return false;
         }
         // Deletions and moves free disk space. They need the slots, and the epoch markers that activate a channel.
-        let (true, Group::Channel { .. }, Message::Items { items, .. } | Message::LogItems { items, .. }) =
+        let (true, Group::Channel { channel, .. }, Message::Items { items, .. } | Message::LogItems { items, .. }) =
             (self.space_low, group, message)
         else {
             return true;
@@ -582,7 +585,10 @@ impl Ctx {
         let size =
             |item: &Item| if let Item::Entry(entry) = item { entry.size() + limits::ENTRY_INDEX_BYTES } else { 0 };
         let bytes: usize = items.iter().map(size).sum();
-        let is_admitted = bytes == 0 || self.has_space_for_entries();
+        let is_recovery = matches!(message, Message::LogItems { .. });
+        let is_admitted = bytes == 0
+            || self.has_space_for_entries()
+            || (is_recovery && self.has_space_to_collect(slot_of(&channel.id, self.config.slots)));
         if is_admitted {
             self.count_entry_bytes(bytes);
         }
@@ -598,6 +604,12 @@ impl Ctx {
     /// number of bytes, so that messages that were already accepted can commit.
     pub fn has_space_for_entries(&self) -> bool {
         !self.space_low || self.low_space_bytes <= limits::LOW_SPACE_ENTRIES_BYTES / u64::from(self.config.shards)
+    }
+
+    /// Returns whether the leader of `slot` may store entries that it lacks beyond [`Self::has_space_for_entries`].
+    pub fn has_space_to_collect(&self, slot: SlotId) -> bool {
+        self.collecting_slots.contains(slot)
+            && self.low_space_bytes <= limits::LOW_SPACE_COLLECT_BYTES / u64::from(self.config.shards)
     }
 
     /// Counts `bytes` toward the limit of [`Self::has_space_for_entries`].

@@ -14,7 +14,7 @@ use crate::api::{ApiRequest, ApiResponse, TransferSlot};
 use crate::cluster::bulk_sync::SyncEnv;
 use crate::ctx::TimerState;
 use crate::error::Refusal;
-use crate::ids::{CallId, Epoch, NodeId, ShardAddr, SlotId};
+use crate::ids::{CallId, Epoch, NodeId, ShardAddr, SlotId, SlotSet};
 use crate::impairment::Fitness;
 use crate::map::{BTreeMap, BTreeSet};
 use crate::raft::config::Replica;
@@ -87,6 +87,8 @@ pub(super) struct Transfers {
     backoff: BTreeMap<(SlotId, NodeId), Instant>,
     /// The slots for which a target has hung since this node became their leader.
     had_hung_target: BTreeSet<SlotId>,
+    /// The slots that this node has tried to transfer because it cannot store entries that it lacks.
+    lacked_space: BTreeSet<SlotId>,
     /// Slots that an operator moved to this node. Rebalancing skips them.
     pinned: BTreeSet<SlotId>,
     /// During shutdown, the time at which client connections are closed even if this shard still leads slots. `None`
@@ -291,8 +293,11 @@ impl Shard {
     }
 
     /// Transfers each moving slot to a voter whose entries this node lacks and cannot store, even if it is full too.
+    /// If the slot returns, that voter lacks entries too, so this node uses more of its reserve instead.
     fn transfer_for_full_disk(&mut self) {
         if self.ctx.has_space_for_entries() {
+            self.transfers.lacked_space.clear();
+            self.ctx.collecting_slots = SlotSet::default();
             return;
         }
         for slot in (0..self.ctx.config.slots).map(SlotId) {
@@ -305,7 +310,12 @@ impl Shard {
                 && !self.transfers.active.contains_key(&slot)
                 && let Some(to) = self.choose_successor(slot, is_candidate)
             {
-                self.start_transfer(slot, to, TransferCause::StalledSync);
+                if !self.transfers.lacked_space.insert(slot) {
+                    self.ctx.collecting_slots.insert(slot);
+                }
+                if !self.ctx.has_space_to_collect(slot) {
+                    self.start_transfer(slot, to, TransferCause::StalledSync);
+                }
             }
         }
     }

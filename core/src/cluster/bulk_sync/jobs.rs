@@ -175,7 +175,8 @@ fn lacks_space_to_compare(env: &SyncEnv, slot: SlotId) -> bool {
 fn has_space_for_copy(env: &SyncEnv, slot: SlotId) -> bool {
     let placement = env.ctx.config.topology.as_ref().and_then(|topology| topology.placement(slot));
     let is_old_voter = placement.is_some_and(|placement| placement.moving_from.contains(&env.ctx.replica()));
-    !env.ctx.space_low || (is_old_voter && env.ctx.has_space_for_entries())
+    let may_collect = env.slots.leads(slot) && env.ctx.has_space_to_collect(slot);
+    !env.ctx.space_low || (is_old_voter && (env.ctx.has_space_for_entries() || may_collect))
 }
 
 /// Returns whether this replica of the slot is running and in the requester's epoch.

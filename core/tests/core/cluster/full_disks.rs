@@ -95,6 +95,25 @@ fn lost_replica_is_replaced_while_a_full_voter_is_behind() {
 }
 
 #[test]
+fn move_completes_if_each_full_voter_lacks_a_message_of_the_other() {
+    let mut c = start_with_full_voter(&[]);
+    // The leader accepts these messages before it learns of the second full disk.
+    fill_disk(&mut c, 1);
+    send_large(&mut c, "u1", 1);
+    // Node 2 starts counting again, so it accepts one message more than node 1.
+    c.feed_all_shards(2, &Input::DiskSpace { low: false });
+    fill_disk(&mut c, 2);
+    send_large(&mut c, "u2", LIMIT);
+    c.advance(15 * SECOND);
+    assert_eq!([0, 1, 2].map(|n| count_rows(&mut c, n)), [2 * LIMIT + 1, 2 * LIMIT, 2 * LIMIT]);
+    c.crash(0);
+    c.advance(10 * SECOND);
+    c.start_move(SLOT, 0, 3);
+    c.wait_for(240, |c| c.has_voters(SLOT, &[1, 2, 3]));
+    assert_eq!(count_rows(&mut c, 3), 2 * LIMIT + 1);
+}
+
+#[test]
 fn full_voter_that_is_behind_does_not_count_for_the_new_majority() {
     let mut c = start_with_full_voter(&["u0"]);
     c.crash(1);
