@@ -202,6 +202,24 @@ fn restored_dedup_finds_later_of_imported_duplicate_msg_nos() {
     assert_eq!(send(&restored.api(), 0, "n", b"x").seq, 3);
 }
 
+fn write_manifest(file: &Path, manifest: &Value) {
+    let (text, mut crc) = (format!("{manifest}\n"), flate2::Crc::new());
+    crc.update(text.as_bytes());
+    fs::write(file, format!("{text}crc {:08x}\n", crc.sum())).unwrap();
+}
+
+#[test]
+fn older_backup_needs_an_explicit_seq_skip() {
+    let (repository, _, server) = setup();
+    repository.back_up(&server);
+    let ((file, mut manifest), dir) = (repository.manifest(), repository.dir.path().join("restored"));
+    manifest["taken_ms"] = json!(manifest["taken_ms"].as_u64().unwrap() - 16 * 60_000);
+    write_manifest(&file, &manifest);
+    repository.assert_fails("restore", Some(&dir), "needs --seq-skip N");
+    assert!(!dir.exists());
+    repository.run_ok("restore --seq-skip 5000", Some(&dir));
+}
+
 #[test]
 fn restored_server_assigns_ids_above_reserved_range_and_keeps_downtime() {
     let (repository, expected, server) = setup();
@@ -211,9 +229,7 @@ fn restored_server_assigns_ids_above_reserved_range_and_keeps_downtime() {
     manifest["reserved_ms"] = json!(manifest["reserved_ms"].as_i64().unwrap() + hour_ms);
     assert_eq!(manifest["downtime"]["total_ms"], 0);
     manifest["downtime"] = json!({"total_ms": hour_ms, "end_ms": manifest["taken_ms"]});
-    let (text, mut crc) = (format!("{manifest}\n"), flate2::Crc::new());
-    crc.update(text.as_bytes());
-    fs::write(file, format!("{text}crc {:08x}\n", crc.sum())).unwrap();
+    write_manifest(&file, &manifest);
     let restored = repository.restore();
     // The bits of a message ID above the lowest 22 are a timestamp in milliseconds.
     assert!(send(&restored.api(), 0, "new", b"x").id >> 22 > (expected.groups[0][0].id >> 22) + hour_ms);

@@ -45,7 +45,7 @@ fn old_backup_restores_and_serves() {
         check_data(&mut server);
 
         let mut skipping = Server::new(fixture.options());
-        repository.run_ok("restore", Some(&skipping.data_dir()));
+        repository.run_ok("restore --seq-skip 1000", Some(&skipping.data_dir()));
         skipping.launch();
         fixture.check_sends(&skipping.api(), 1_000);
         // The old repository accepts a new backup, and a prune leaves both backups intact.

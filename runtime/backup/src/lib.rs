@@ -52,7 +52,7 @@ pub use formats::visit_formats;
 pub use recovery::{AcceptedLoss, RecoveryReport, create_backup_from_dirs};
 pub use repository::{Identities, Manifest, Recipients, Repository, Reuse};
 pub use restore::restore;
-pub use restore_info::{RestoreHistory, RestoreInfo, SEQ_SKIP_DEFAULT, SEQ_SKIP_MAX};
+pub use restore_info::{RestoreHistory, RestoreInfo, SEQ_SKIP_MAX, default_seq_skip};
 pub use salvage::{LossReport, salvage};
 pub use snapshots::{BackupRpc, BackupSnapshots, ReadRequest, SnapshotRequest};
 pub use source::ServerClient;

@@ -4,18 +4,39 @@
 //! `restore` writes the file, the first start completes it, and each backup copies its [`RestoreHistory`]. A node that
 //! joins a cluster copies the file from a member.
 
+use crate::repository::Manifest;
 use crate::{Error, Result};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 use wukong_api::config::SeqSkip;
 use wukong_api::ids::StoreId;
 use wukong_storage::{RESTORE_INFO_FILE, file, store_created_ms};
+use wukong_util::clock::wall_ms;
 
 /// The number of seqs that each channel skips after a restore, unless the operator specifies another number.
-pub const SEQ_SKIP_DEFAULT: u64 = 1_000;
+const SEQ_SKIP_DEFAULT: u64 = 1_000;
+/// The age of a backup in minutes up to which the default applies. It then covers one message per second and channel.
+const SEQ_SKIP_DEFAULT_MINUTES: u64 = 15;
 /// The maximum number of seqs that one restore skips. The iOS SDK stores seq × 1000 in 32 bits, so a channel has only
 /// about 4.29 million usable seqs.
 pub const SEQ_SKIP_MAX: u64 = 100_000;
+
+/// Returns the number of seqs to skip if the operator has specified none.
+///
+/// # Errors
+/// Fails unless the backup is recent. Only the operator can know how many messages were sent after it.
+pub fn default_seq_skip(manifest: &Manifest) -> Result<u64> {
+    if wall_ms().abs_diff(manifest.taken_ms) <= SEQ_SKIP_DEFAULT_MINUTES * 60_000 {
+        return Ok(SEQ_SKIP_DEFAULT);
+    }
+    Err(Error::Usage(format!(
+        "backup {} is not from the last {SEQ_SKIP_DEFAULT_MINUTES} minutes, so it needs --seq-skip N. Choose N above \
+         the number of messages that the busiest channel has received since, plus the skip of any restore since, or \
+         clients will miss new messages. If in doubt, use {SEQ_SKIP_MAX}. All nodes need the same N, which is \
+         {SEQ_SKIP_DEFAULT} on a node that was restored without the option",
+        manifest.name
+    )))
+}
 
 /// The combined effect of all restores that the data has gone through. Both values are 0 if there was none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
