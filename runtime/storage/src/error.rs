@@ -12,7 +12,8 @@ use wukong_api::ids::NodeId;
 /// without the log entries that it acknowledged after the copy was made.
 pub const DATA_LOSS_REMEDY: &str = "On a cluster node, keep the data directory and never replace it with an older \
      copy. Run `wukongim cluster repair ID` while the node is running, or `wukongim cluster replace ID` if it cannot \
-     start. On a standalone node, restore the last backup";
+     start. On a standalone node, restore the last backup. If the server still starts, first stop it and save \
+     its readable data with `wukongim backup REPOSITORY --data-dir DIR --accept-loss`";
 
 /// The reason why a data directory or its database cannot be opened. `Display` prints the cause and the remedy.
 #[derive(Debug, thiserror::Error)]
