@@ -141,6 +141,9 @@ fn empty_node_waits_for_replace_and_old_copy_never_returns() {
     cluster.nodes[0].wait_for_log("If the directory is lost, run `wukongim cluster replace 1 --store ");
     let readiness = cluster.nodes[0].api().get("/readyz");
     assert!(readiness.status == 503 && readiness.body.contains("waiting to join"), "{readiness:?}");
+    wait_until("the remedy in the status", || {
+        cluster.status(1)["nodes"][0]["error"].to_string().contains("wukongim cluster replace 1 --store ")
+    });
     let (_, advice) = run_cluster_command(&cluster.nodes[0], "replace 1");
     assert!(advice.trim_end().ends_with("Use --http to run it on another member."), "{advice}");
     wait_until("the replacement", || run_cluster_command(&cluster.nodes[1], "replace 1").0 == Some(0));

@@ -59,6 +59,14 @@ pub fn describe_problem(status: ClockStatus) -> Option<String> {
     })
 }
 
+/// Returns whether a change from the state `from` is a normal step of a start: the first nodes to respond agree with
+/// this clock, but are no majority yet.
+#[must_use]
+pub fn is_awaiting_peers(from: ClockState, status: ClockStatus) -> bool {
+    (from, status.state) == (ClockState::Starting, ClockState::Unconfirmed)
+        && status.offset_ms.unsigned_abs() <= CLOCK_OFFSET_MAX_MS
+}
+
 /// Returns the wall time in milliseconds since the Unix epoch, or 0 if the system clock is set before it.
 #[inline]
 #[must_use]
@@ -104,5 +112,18 @@ impl Tick {
     #[inline]
     fn nanos_since(self, start: Self) -> u64 {
         u64::try_from(self.0.saturating_duration_since(start.0).as_nanos()).unwrap_or(u64::MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unconfirmed_clock_is_normal_only_at_a_start_without_skew() {
+        let status = ClockStatus { state: ClockState::Unconfirmed, ..ClockStatus::default() };
+        assert!(is_awaiting_peers(ClockState::Starting, status));
+        assert!(!is_awaiting_peers(ClockState::Trusted, status));
+        assert!(!is_awaiting_peers(ClockState::Starting, ClockStatus { offset_ms: -3_600_000, ..status }));
     }
 }

@@ -5,13 +5,13 @@ use super::{Cluster, ClusterRpc, RPCS_PER_CLASS_MAX, RemoteNode};
 use crate::inbox::Control;
 use crate::peers::{RemotePeer, RpcTransportError};
 use crate::rpc;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, Semaphore};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
-use wukong_api::bootstrap::{ClusterJoinError, Member, NodeInfo};
+use wukong_api::bootstrap::{BootstrapState, ClusterJoinError, Member, NodeInfo};
 use wukong_api::ids::NodeId;
 use wukong_api::store::limits::BOOTSTRAP_LISTEN_TIME;
 use wukong_api::store::rows::Replica;
@@ -52,6 +52,8 @@ pub(super) struct Members {
     /// The node RPC clients for the other admitted nodes.
     pub remote_nodes: BTreeMap<NodeId, Arc<RemoteNode>>,
     announced: BTreeMap<NodeId, AnnouncedAddr>,
+    /// The unlinked stores whose node has last responded from a new data directory.
+    missing_stores: BTreeSet<Replica>,
     /// Whether the log has reported a node of another cluster.
     has_logged_other_cluster: bool,
 }
@@ -97,6 +99,11 @@ impl Cluster {
     /// Returns whether `store` is this node's store or is linked.
     pub(super) fn is_running(&self, store: Replica) -> bool {
         store == self.info.member.replica() || self.link(store.node).is_some_and(|link| link.store == store.store)
+    }
+
+    /// Returns whether the node of `store` is running with a new data directory instead of that store.
+    pub fn is_store_missing(&self, store: Replica) -> bool {
+        lock(&self.members).missing_stores.contains(&store)
     }
 
     /// Handles the info of another node, which has proved that it knows the cluster secret.
@@ -165,12 +172,20 @@ impl Cluster {
             sleep(ANNOUNCE_INTERVAL).await;
             in_flight.retain(|_, task| !task.is_finished());
             let topology = self.topology();
-            for record in topology.nodes.iter().filter(|record| !self.is_running(record.replica)) {
-                let (cluster, node) = (self.clone(), record.replica.node);
+            let unlinked = Vec::from_iter(topology.nodes.iter().filter(|record| !self.is_running(record.replica)));
+            lock(&self.members).missing_stores.retain(|store| unlinked.iter().any(|record| record.replica == *store));
+            for record in unlinked {
+                let (cluster, store, node) = (self.clone(), record.replica, record.replica.node);
                 let addr = self.peer_addr(&lock(&self.members), record);
                 let announce = async move {
                     // The dial loop reports why the node is unreachable.
-                    if let Ok(info) = cluster.exchange_info(node, &addr).await {
+                    let info = cluster.exchange_info(node, &addr).await.ok();
+                    if info.as_ref().is_some_and(|i| i.state == BootstrapState::Free && i.member.replica() != store) {
+                        lock(&cluster.members).missing_stores.insert(store);
+                    } else {
+                        lock(&cluster.members).missing_stores.remove(&store);
+                    }
+                    if let Some(info) = info {
                         cluster.on_node_info(info);
                     }
                 };

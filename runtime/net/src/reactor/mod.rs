@@ -599,6 +599,9 @@ impl Reactor {
                 self.log_refusal(*conn, RefusalCause::InvalidHandshake, (*description).to_owned())
             }
             Observation::ClockChanged { from, status } => match wukong_util::clock::describe_problem(*status) {
+                Some(_) if wukong_util::clock::is_awaiting_peers(*from, *status) => {
+                    tracing::info!("waiting for a majority of the nodes to confirm the clock")
+                }
                 Some(problem) => tracing::warn!(state = ?status.state, %problem, "the clock is not trusted"),
                 None if *from == wukong_api::clock::ClockState::Starting => {}
                 None => tracing::info!("the clock is trusted; deletion by age has resumed"),

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use wukong_api::error::Refusal;
 use wukong_api::ids::NodeId;
 use wukong_api::status::{ClusterReport, MemberState, SlotReport};
-use wukong_api::store::topology::{NodeRecord, NodeState};
+use wukong_api::store::topology::{ChangeError, NodeRecord, NodeState};
 use wukong_net::cluster::{ClusterRpc, ProcessInfo};
 use wukong_types::cluster::{
     ChangeProgress, ClusterMember, ClusterSlot, ClusterStatus, NodeDetails, NodeStatus, SlotLeader, StoredClusterState,
@@ -88,6 +88,9 @@ async fn query_node(api: &Api, record: &NodeRecord) -> Result<ProcessInfo, Strin
     };
     if cluster.link(node).is_some() {
         return cluster.call(node, &ClusterRpc::ProcessInfo).await.map_err(|error| error.msg);
+    }
+    if cluster.is_store_missing(record.replica) {
+        return Err(format!("running with an empty data directory; {}", ChangeError::StoreMismatch(record.replica)));
     }
     let last_error = cluster.peers.status().into_iter().find(|peer| peer.node == node).and_then(|peer| peer.last_error);
     Err(last_error.unwrap_or_else(|| "the node has not connected to this node".to_owned()))
