@@ -5,8 +5,9 @@
 //! receive messages again. Changes that do not conflict run concurrently. Most changes wait only until the earlier
 //! change is proposed, so that conflicting changes still share commits.
 
+use super::CallEnv;
 use crate::api::{ChangeList, ListChange};
-use crate::ids::ChannelKey;
+use crate::ids::{ChannelKey, Epoch};
 use crate::map::BTreeMap;
 use crate::store::lists::ListKind;
 use alloc::collections::VecDeque;
@@ -50,8 +51,8 @@ impl PendingChange {
 pub(super) struct ListOrder {
     /// The changes by channel and call number.
     changes: BTreeMap<ChannelKey, BTreeMap<u64, PendingChange>>,
-    /// The channel of each call in `changes`.
-    channels: BTreeMap<u64, ChannelKey>,
+    /// The channel of each call in `changes`, and the epoch in which the call arrived.
+    channels: BTreeMap<u64, (ChannelKey, Option<Epoch>)>,
     /// The calls whose wait has ended, and that must now be started.
     pub unblocked: VecDeque<u64>,
 }
@@ -60,9 +61,14 @@ fn latest_conflict(changes: &BTreeMap<u64, PendingChange>, call: u64, change: &P
     changes.range(..call).rev().find(|(_, earlier)| earlier.conflicts_with(change)).map(|(call, _)| *call)
 }
 
+fn led_epoch(env: &CallEnv<'_>, channel: &ChannelKey) -> Option<Epoch> {
+    env.slots.authority_epoch(env.slot_of(&channel.id))
+}
+
 impl ListOrder {
     /// Records the change of a new call. Returns `true` if the call must wait until it appears in `unblocked`.
-    pub fn add(&mut self, call: u64, request: &ChangeList) -> bool {
+    pub fn add(&mut self, env: &CallEnv<'_>, request: &ChangeList) -> bool {
+        let call = env.call;
         let mut change = match &request.change {
             ListChange::Set(_) => ListChange::Set(alloc::vec::Vec::new()),
             other => other.clone(),
@@ -73,13 +79,19 @@ impl ListOrder {
         let pending = PendingChange { list: request.list, change, blocked_by: None };
         let blocked_by = latest_conflict(changes, call, &pending);
         changes.insert(call, PendingChange { blocked_by, ..pending });
-        self.channels.insert(call, request.channel.clone());
+        self.channels.insert(call, (request.channel.clone(), led_epoch(env, &request.channel)));
         blocked_by.is_some()
+    }
+
+    /// Returns whether this shard was elected again since the running call arrived. Another leader may then have
+    /// applied later changes.
+    pub fn is_overtaken(&self, env: &CallEnv<'_>) -> bool {
+        self.channels.get(&env.call).is_some_and(|(channel, epoch)| led_epoch(env, channel) > *epoch)
     }
 
     /// Records that `call` will propose no further command. Does nothing if the call has no pending change.
     pub fn finish(&mut self, call: u64) {
-        let Some(channel) = self.channels.remove(&call) else { return };
+        let Some((channel, _)) = self.channels.remove(&call) else { return };
         let Some(changes) = self.changes.get_mut(&channel) else { return };
         changes.remove(&call);
         let mut from = call;

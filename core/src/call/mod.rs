@@ -324,11 +324,11 @@ impl Calls {
         let call = self.last_call;
         env.call = call;
         let result = match request {
-            ApiRequest::ChangeList(change) if self.list_order.add(call, &change) => {
+            ApiRequest::ChangeList(change) if self.list_order.add(env, &change) => {
                 let unblocked = wait::UNBLOCKED.holding_list(ListHold::UntilDeadline);
                 change.check().and_then(|()| unblocked.then(move |env, ()| change.start(env)))
             }
-            request if groups::ordered_change(&request).is_some_and(|change| self.list_order.add(call, &change)) => {
+            request if groups::ordered_change(&request).is_some_and(|change| self.list_order.add(env, &change)) => {
                 wait::UNBLOCKED.holding_list(ListHold::UntilDeadline).then(move |env, ()| execute(env, request))
             }
             request => execute(env, request),
@@ -404,6 +404,7 @@ impl Calls {
         let is_load = matches!(input, CallInput::Rows(_));
         let result = match input {
             CallInput::Aborted(refusal) => Err(refusal),
+            _ if self.list_order.is_overtaken(env) => Err(Refusal::Timeout),
             input => next.resume(env, input),
         };
         if is_load && result.as_ref().err() == Some(&CORRUPT) {

@@ -7,6 +7,10 @@
 //!
 //! Before this shard transfers the leadership of a slot, it *drains* the slot: it waits until the requests that it is
 //! serving have finished.
+//!
+//! The network can delay a list change until its caller has given up and made another change through another node. The
+//! leader therefore queues a list change from another node, and then *probes* the requester. If the requester still
+//! waits, every change that the caller makes after a timeout is queued behind this one. This needs no clock.
 
 use super::Router;
 use super::limits;
@@ -14,7 +18,7 @@ use crate::api::RetryPolicy;
 use crate::ids::{ShardAddr, SlotId};
 use crate::instrument::Site;
 use crate::map::{BTreeMap, BTreeSet};
-use crate::shard_msg::{LeaderRequest, LeaderResponse, RejectReason, RequestId, ShardMsg, ShardResponse};
+use crate::shard_msg::{LeaderRequest, LeaderResponse, Notification, RejectReason, RequestId, ShardMsg, ShardResponse};
 use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -45,6 +49,8 @@ pub struct InboundRequests {
     waiting_calls: BTreeSet<(SlotId, u64)>,
     /// Numbers of the requests that the shard tries to start at the end of the current turn (event loop iteration).
     recheck: BTreeSet<u64>,
+    /// The deadlines of the probes that have no reply, by request number.
+    probes: BTreeMap<u64, Instant>,
     last_number: u64,
 }
 
@@ -53,7 +59,7 @@ impl InboundRequests {
     pub fn in_flight(&self) -> [(&'static str, usize); 2] {
         [
             ("accepted inbound requests", self.accepted.len()),
-            ("queued inbound requests", self.waiting_calls.len() + self.recheck.len()),
+            ("queued inbound requests", self.waiting_calls.len() + self.recheck.len() + self.probes.len()),
         ]
     }
 
@@ -82,12 +88,13 @@ impl InboundRequests {
     }
 
     /// Returns the request if it is ready to start. Returns `None` if it has already started, or still waits for a
-    /// leadership confirmation or for an earlier API call.
+    /// leadership confirmation, a probe or an earlier API call.
     pub fn get_startable(&self, number: u64) -> Option<&LeaderRequest> {
         let leader_request =
             self.accepted.get(&number).filter(|entry| !entry.unconfirmed)?.leader_request.as_deref()?;
-        (!leader_request.request.is_call() || self.first_call(leader_request.slot) == Some(number))
-            .then_some(leader_request)
+        let is_next_call =
+            || self.first_call(leader_request.slot) == Some(number) && !self.probes.contains_key(&number);
+        (!leader_request.request.is_call() || is_next_call()).then_some(leader_request)
     }
 
     /// Returns whether a request for `slot` has started and not finished. Considers only API calls if `is_call` is
@@ -123,6 +130,7 @@ impl InboundRequests {
     fn remove(&mut self, number: u64) -> Option<InboundRequest> {
         // If the request is a waiting API call, this removes it from the queue so that the next call can start.
         self.start(number);
+        self.probes.remove(&number);
         self.accepted.remove(&number)
     }
 
@@ -174,6 +182,7 @@ impl Router {
             inbound.waiting_calls.insert((leader_request.slot, number));
         }
         let retry_policy = leader_request.request.retry_policy();
+        let needs_probe = leader_request.request.is_list_change() && !self.ctx.is_local(from);
         inbound.accepted.insert(
             number,
             InboundRequest {
@@ -187,7 +196,27 @@ impl Router {
             },
         );
         self.arm_requests_timer(deadline);
+        if needs_probe {
+            let probe_deadline = self.ctx.now.mono + limits::REQUEST_PROBE_TIMEOUT;
+            self.inbound_requests.probes.insert(number, probe_deadline);
+            self.arm_requests_timer(probe_deadline);
+            self.notify(from, Notification::RequestProbe { id, number });
+        }
         Some(number)
+    }
+
+    /// Lets the request `number` start if its requester `from` still waits for it, and rejects it otherwise.
+    pub fn on_probe_reply(&mut self, from: ShardAddr, number: u64, is_awaited: bool) {
+        let inbound = &mut self.inbound_requests;
+        let is_requester = inbound.accepted.get(&number).is_some_and(|entry| entry.from == from);
+        if !is_requester || inbound.probes.remove(&number).is_none() {
+            return;
+        }
+        if is_awaited {
+            inbound.recheck(number);
+        } else {
+            self.finish_request(number, Err(RejectReason::Busy));
+        }
     }
 
     /// Sends `result` to the requester. Does nothing if the request was already completed or its link went down.
@@ -208,6 +237,13 @@ impl Router {
 
     /// Rejects the requests whose deadline has passed.
     pub(super) fn expire_inbound_requests(&mut self) {
+        while let Some((&number, &deadline)) = self.inbound_requests.probes.first_key_value() {
+            if deadline > self.ctx.now.mono {
+                self.arm_requests_timer(deadline);
+                break;
+            }
+            self.finish_request(number, Err(RejectReason::Busy));
+        }
         while let Some((number, entry)) = self.inbound_requests.accepted.first_key_value() {
             if entry.deadline > self.ctx.now.mono {
                 return self.arm_requests_timer(entry.deadline);

@@ -16,7 +16,9 @@ use crate::ids::{ShardAddr, SlotId, SlotLeader};
 use crate::link::shard_msg::ShardLinkFault;
 use crate::map::{BTreeMap, BTreeSet};
 use crate::route::Route;
-use crate::shard_msg::{LeaderRequest, LeaderResponse, RejectReason, RequestId, ShardMsg, ShardRequest, ShardResponse};
+use crate::shard_msg::{
+    LeaderRequest, LeaderResponse, Notification, RejectReason, RequestId, ShardMsg, ShardRequest, ShardResponse,
+};
 use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -311,6 +313,13 @@ impl Router {
         }
         self.advance_queue(key);
         result.ok()
+    }
+
+    /// Tells the leader `from` whether the request `id`, which it knows as `number`, is still pending.
+    pub fn on_request_probe(&mut self, from: ShardAddr, id: RequestId, number: u64) {
+        let pending = self.outbound_requests.pending.get(&id.number);
+        let is_awaited = pending.is_some_and(|pending| pending.attempt == id.attempt);
+        self.notify(from, Notification::RequestProbeReply { number, is_awaited });
     }
 
     /// Makes a request that met corrupt data wait for the slot's next leader.

@@ -110,6 +110,8 @@ impl Shard {
                 Notification::Hint(hint) => channels.distribute_event(ctx, slots, &hint.channel.clone(), *hint),
                 // The router has handled it, in order with the pushes of its batch.
                 Notification::ReleaseUids { .. } => {}
+                Notification::RequestProbe { id, number } => ctx.on_request_probe(from, id, number),
+                Notification::RequestProbeReply { number, is_awaited } => ctx.on_probe_reply(from, number, is_awaited),
                 Notification::NewChat { conn, uid } => users.on_new_chat(ctx, &uid, conn),
                 Notification::FanOut { conn, uid, count } => users.on_fan_out(ctx, &uid, conn, count),
             },

@@ -2,7 +2,7 @@
 //! `request_kinds.rs` declares the rules of each kind of request.
 
 use super::{ShardRequest, ShardResponse};
-use crate::api::ApiResponse;
+use crate::api::{ApiRequest, ApiResponse};
 use crate::route::Route;
 use serde::{Deserialize, Serialize};
 use wukong_base::error::{Refusal, StoreFault};
@@ -62,6 +62,12 @@ impl ShardRequest {
     /// Returns whether this is a forwarded API request.
     pub const fn is_call(&self) -> bool {
         matches!(self, Self::Call { .. })
+    }
+
+    /// Returns whether this is a forwarded change of a member, deny or allow list.
+    pub fn is_list_change(&self) -> bool {
+        let Self::Call { request, .. } = self else { return false };
+        matches!(**request, ApiRequest::ChangeList(_) | ApiRequest::ChangeGroup(_) | ApiRequest::BlockUsers(_))
     }
 }
 

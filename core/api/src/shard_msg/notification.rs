@@ -205,6 +205,20 @@ pub enum Notification {
         /// The list's [`Uids::id`](super::Uids::id).
         id: u64,
     },
+    /// Slot leader to requester: asks whether the requester still waits for the response to a request.
+    RequestProbe {
+        /// The requester's id for the request.
+        id: super::RequestId,
+        /// The leader's number for the request.
+        number: u64,
+    },
+    /// Requester to slot leader: the reply to a [`Self::RequestProbe`].
+    RequestProbeReply {
+        /// The leader's number for the request.
+        number: u64,
+        /// `false` if the requester has given up.
+        is_awaited: bool,
+    },
 }
 
 /// The part of a shard's state on which topology changes depend. A report replaces the shard's previous one.

@@ -6,10 +6,10 @@ use wukong_core::Counters;
 use wukong_core::Input;
 use wukong_core::api::{
     ApiRequest, ApiResponse, Authorize, ChangeList, ChannelLocator, ConversationChannels, ListChange, MessageSync,
-    OnlineStatus, ReadChannel, SendRequest,
+    OnlineStatus, ReadChannel, SendRequest, TransferSlot,
 };
 use wukong_core::error::Refusal;
-use wukong_core::ids::{CallId, ChannelKey};
+use wukong_core::ids::{CallId, ChannelKey, SlotId};
 use wukong_core::store::lists::ListKind;
 use wukong_proto::{ReasonCode, Text};
 
@@ -229,4 +229,73 @@ fn large_calls_beyond_link_capacity_are_rejected_without_link_reset() {
             (450, link_count)
         );
     }
+}
+
+fn remove_bob_request() -> ApiRequest {
+    ChangeList { channel: team_channel(), list: ListKind::Members, change: ListChange::Remove(vec!["bob".into()]) }
+        .into()
+}
+
+fn add_bob(c: &mut Cluster, n: usize) {
+    assert_eq!(call(c, n, add_members_request(vec!["bob".into()])), ApiResponse::Done);
+}
+
+fn member_count(c: &mut Cluster, n: usize) -> u64 {
+    match call(c, n, ReadChannel { channel: team_channel() }.into()) {
+        ApiResponse::Channel(Some(record)) => record.list(ListKind::Members).count,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn delayed_list_change_does_not_undo_change_after_its_timeout() {
+    let (mut c, leader, follower) = cluster_with_leader();
+    add_bob(&mut c, follower);
+    c.delayed.insert((follower, leader));
+    start_call(&mut c, follower, remove_bob_request());
+    // Only the follower's time passes. Its link stays up, as if the runtime had not reset it yet.
+    c.node(follower).now.mono.0 += 10 * SECOND;
+    c.node(follower).run_until_idle();
+    assert_eq!(std::mem::take(&mut c.node(follower).responses), [ApiResponse::Refused(Refusal::Timeout)]);
+    c.node(follower).link_resets.clear();
+    add_bob(&mut c, leader);
+    c.delayed.clear();
+    c.advance(2 * SECOND);
+    assert_eq!(member_count(&mut c, leader), 1);
+}
+
+#[test]
+fn list_change_of_silent_requester_is_rejected_and_unblocks_later_calls() {
+    let (mut c, leader, follower) = cluster_with_leader();
+    add_bob(&mut c, follower);
+    c.delayed.insert((leader, follower));
+    start_call(&mut c, follower, remove_bob_request());
+    c.advance(TICK);
+    let started_at = c.time;
+    assert_eq!(member_count(&mut c, leader), 1);
+    assert!(c.time - started_at < 2 * SECOND);
+}
+
+#[test]
+fn stalled_list_change_does_not_undo_change_of_another_leader() {
+    let (mut c, leader, follower) = cluster_with_leader();
+    let transfer = |c: &mut Cluster, to: usize| {
+        let request = TransferSlot { slot: SlotId(0), to: super::replica(to).node };
+        assert_eq!(call(c, follower, request.into()), ApiResponse::Done);
+        c.advance(SECOND / 2);
+    };
+    add_bob(&mut c, leader);
+    c.advance(SECOND);
+    c.node(leader).hold_loads = true;
+    start_call(&mut c, leader, remove_bob_request());
+    c.run_until_idle();
+    let stalled_load = c.node(leader).loads.pop_back().expect("the call must load the record");
+    c.node(leader).hold_loads = false;
+    transfer(&mut c, follower);
+    assert_eq!(c.node(leader).responses, [ApiResponse::Refused(Refusal::Timeout)]);
+    add_bob(&mut c, follower);
+    transfer(&mut c, leader);
+    c.node(leader).loads.push_back(stalled_load);
+    c.advance(SECOND);
+    assert_eq!(member_count(&mut c, follower), 1);
 }

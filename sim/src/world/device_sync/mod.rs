@@ -129,8 +129,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Lets the chats continue whose abandoned attempts have ended. Such an attempt could otherwise undo a later action
-    /// (KI-27). Returns whether the cluster has recovered from all faults so far.
+    /// Lets the chats continue whose abandoned attempts have ended. Such an attempt could still take effect.
+    /// Returns whether the cluster has recovered from all faults so far.
     fn poll_abandoned_actions(&mut self) -> bool {
         let now = self.now;
         // The fault window of a corrupt node has no end, but that node delays no call.
