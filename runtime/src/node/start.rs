@@ -214,7 +214,8 @@ pub(super) async fn start(
         Retention::new(shards_handle.clone(), SLOTS, config.shards, Arc::downgrade(&storage), search.clone());
     hub.runtime().spawn(retention.clone().run_periodically(config.retention.interval));
     let notifier_files = file_budget.hooks * config.notifications.file_descriptors() / hook_files.max(1);
-    webhook::start(&hub, &config.webhooks, file_budget.hooks - notifier_files, config.shards)
+    webhook::start(&hub, &config.webhooks, file_budget.hooks - notifier_files, config.shards, &config.data_dir)
+        .await
         .map_err(StartError::Webhooks)?;
     let notifier =
         Notifier::start(&hub, shards_handle.clone(), &config.notifications, &config.webhooks, notifier_files)

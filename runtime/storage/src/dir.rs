@@ -56,6 +56,8 @@ pub const PLUGINS_FILE: &str = "PLUGINS";
 pub const HOOKS_FILE: &str = "HOOKS";
 /// The file with the last response of `loginJwt.jwksUrl`.
 pub const JWKS_FILE: &str = "JWKS";
+/// The file with the last system accounts from the data source.
+pub const SYSTEM_UIDS_FILE: &str = "SYSTEM_UIDS";
 /// The name of the marker file that exists while a restore is incomplete. A server does not start while it exists.
 pub const RESTORING_FILE: &str = "RESTORING";
 /// The name of the marker file that exists from the end of a restore until the first server start.
@@ -73,7 +75,7 @@ pub(crate) const SYNCED_SEQ_FILE: &str = "floor";
 /// The database directories of upstream WuKongIM v2, relative to its data directory.
 const UPSTREAM_DB_DIRS: [&str; 2] = ["db/wukongimdb", "cluster/logdb"];
 /// The top-level files that the server creates in a data directory.
-const OWN_FILES: [&str; 9] = [
+const OWN_FILES: [&str; 10] = [
     "LOCK",
     IDENTITY_FILE,
     IDENTITY_COPY_FILE,
@@ -82,6 +84,7 @@ const OWN_FILES: [&str; 9] = [
     PLUGINS_FILE,
     HOOKS_FILE,
     JWKS_FILE,
+    SYSTEM_UIDS_FILE,
     RESTORE_INFO_FILE,
 ];
 

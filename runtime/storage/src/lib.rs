@@ -55,7 +55,7 @@ pub use corruption::OnCorruption;
 pub use dir::{DataDir, Identity};
 pub use dir::{
     HOOKS_FILE, JWKS_FILE, PLUGINS_FILE, RESTORE_FORMAT, RESTORE_INFO_FILE, RESTORED_FILE, RESTORING_FILE,
-    store_created_ms,
+    SYSTEM_UIDS_FILE, store_created_ms,
 };
 pub use engine::compact::CompactionSummary;
 pub use engine::shard::ShardStore;

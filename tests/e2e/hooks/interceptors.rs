@@ -229,3 +229,14 @@ fn datasource_system_uids_bypass_permission_checks() {
     assert_eq!((call.head.uri.to_string(), call.body), ("/source".into(), json!({"cmd": "getSystemUIDs", "data": {}})));
     assert_eq!(w.server.log().matches("datasource request failed").count(), 2);
 }
+
+#[test]
+fn datasource_system_uids_survive_restart_during_outage() {
+    let mut w = World::new("--datasource-addr=http://ADDR/source --datasource-interval=50ms");
+    w.create_group("g", &["ann"]);
+    w.respond_with(|_| json_reply(json!(["robot"])));
+    w.wait_for_log("system accounts from datasource count=1");
+    w.respond_with(|_| Reply::Error);
+    w.server.restart();
+    assert_eq!(send_text(&mut w.connect("robot", 0), "g", 2, Flags(0), "notice").reason, ReasonCode::SUCCESS);
+}

@@ -40,6 +40,8 @@ pub const BATCH_SIZE_MAX: u32 = 5_000;
 pub const NOTIFY_CONCURRENCY: u32 = 4;
 /// Timeout for a request to the data source.
 pub const DATASOURCE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum time by which the first request to the data source delays the start of the node.
+pub const DATASOURCE_START_WAIT: Duration = Duration::from_secs(2);
 /// Backoff after the first failed request to the data source. It doubles after each further failure, up to
 /// `datasource.interval`.
 pub const DATASOURCE_BACKOFF_MIN: Duration = Duration::from_millis(250);

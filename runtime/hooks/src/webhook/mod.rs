@@ -27,7 +27,7 @@ use caller::Backend;
 use connect::CA_SETTING;
 use endpoint::Endpoint;
 use limits::{CONCURRENT_CALLS_MAX, DATASOURCE_TIMEOUT, FILE_DESCRIPTORS_PER_CALL};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 use wukong_api::config::{FeedConfig, HookConfig, Interceptor};
@@ -71,11 +71,17 @@ pub enum SetupError {
 /// Registers a `HookCaller` with `hub` for each configured receiver. If a data source is configured, starts polling it.
 ///
 /// `file_descriptors` is the number of file descriptors that all receivers together may use. It limits the number of
-/// concurrent calls. `shards` is the number of shards on this node.
+/// concurrent calls. `shards` is the number of shards on this node. `data_dir` holds the last system accounts.
 ///
 /// # Errors
 /// Returns an error if the root certificates cannot be loaded or the operating system provides no random numbers.
-pub fn start(hub: &Arc<Hub>, settings: &Settings, file_descriptors: usize, shards: u8) -> Result<(), SetupError> {
+pub async fn start(
+    hub: &Arc<Hub>,
+    settings: &Settings,
+    file_descriptors: usize,
+    shards: u8,
+    data_dir: &Path,
+) -> Result<(), SetupError> {
     let tls = connect::tls_config(settings)?;
     let mut config = HookConfig::default();
     for (address, role) in &settings.receivers {
@@ -115,11 +121,8 @@ pub fn start(hub: &Arc<Hub>, settings: &Settings, file_descriptors: usize, shard
                 (Receiver::TOKEN_CHECK, *timeout)
             }
             Role::DataSource { interval } => {
-                hub.runtime().spawn(datasource::poll_system_uids(
-                    hub.clone(),
-                    new_backend(DATASOURCE_TIMEOUT)?,
-                    *interval,
-                ));
+                let source = new_backend(DATASOURCE_TIMEOUT)?;
+                datasource::start(hub, source, *interval, data_dir).await;
                 continue;
             }
         };
