@@ -162,8 +162,13 @@ impl Conns {
                 }
                 DecodeResult::Frame(frame, request_id) => {
                     ctx.counters.conn.record_received(&frame, bytes as u64);
+                    let is_untrusted_send = ctx.config.user_limits.strict && matches!(frame, Frame::Send(_));
                     if matches!(self.on_frame(ctx, id, frame, request_id, bytes), FrameFlow::Wait) {
                         return;
+                    }
+                    // Yield after a usage report, so that the resulting throttle can stop the rest of the batch.
+                    if is_untrusted_send && self.map.get(&id).is_some_and(|conn| conn.usage.is_empty()) {
+                        return ctx.run_queue.push_back(ConnRun::Input(id));
                     }
                 }
                 DecodeResult::TooLong => {

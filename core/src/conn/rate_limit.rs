@@ -66,6 +66,11 @@ struct LocalUsage {
 }
 
 impl UnreportedUsage {
+    /// Returns whether all usage has been reported.
+    pub const fn is_empty(&self) -> bool {
+        self.messages == 0
+    }
+
     /// Counts one SEND with a payload of `bytes`. Reports to the user authority once enough usage has accumulated to
     /// justify a shard message.
     pub fn add(&mut self, ctx: &mut Router, id: ConnId, uid: &Text, bytes: usize) {

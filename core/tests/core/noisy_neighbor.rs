@@ -119,6 +119,17 @@ fn payload_bytes_count_toward_rate_limit() {
 }
 
 #[test]
+fn strict_throttle_stops_the_batch_that_causes_it() {
+    for shards in [1, 4] {
+        let mut n = node_with_user_limits(shards, UserLimits { bytes: 1_000, strict: true, ..UNLIMITED });
+        n.advance(SECOND);
+        send_many(&mut n, ALICE, &|_| "bob".into(), 0..50, &"x".repeat(600));
+        assert_eq!(count_acks(&mut n, ALICE), 2);
+        assert_eq!(acks_per_second(&mut n, ALICE, 50).iter().sum::<usize>(), 48);
+    }
+}
+
+#[test]
 fn more_connections_do_not_raise_strict_rate() {
     let mut n = node_with_user_limits(1, UserLimits { bytes: 1_000, strict: true, ..UNLIMITED });
     n.advance(SECOND);
