@@ -126,18 +126,20 @@ impl Search {
     ) -> Result<Vec<Match>, Error> {
         let deadline = Instant::now() + limits::QUERY_TIMEOUT;
         let user_lock = tokio::time::timeout_at(deadline.into(), self.user_locks.acquire(&query.uid));
-        let user_guard = user_lock.await.map_err(|_| Error::Timeout)?;
+        let permit = user_lock.await.map_err(|_| Error::Timeout)?;
         let interrupt_guard = InterruptGuard::default();
         let (interrupt_handle, query) = (interrupt_guard.0.clone(), query.clone());
         let read_job = self.run_on(&self.readers, move |index| {
-            // The job holds the lock, because it can outlive a canceled query.
-            let _user_guard = user_guard;
-            index.read(|db| {
+            let started_at = Instant::now();
+            let matches = index.read(|db| {
                 *lock(&interrupt_handle) = Some(db.get_interrupt_handle());
                 let result = scan::run(db, &query, &readable, &states, deadline);
                 *lock(&interrupt_handle) = None;
                 result
-            })
+            });
+            // The job holds the permit, because it can outlive a canceled query.
+            permit.finish(started_at.elapsed());
+            matches
         });
         tokio::time::timeout_at(deadline.into(), read_job).await.map_err(|_| Error::Timeout)?
     }

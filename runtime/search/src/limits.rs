@@ -59,6 +59,10 @@ pub const QUERY_GRAMS_MAX: usize = 8;
 
 /// Number of threads that run queries against the index.
 pub const QUERY_THREADS: usize = 2;
+/// Time on a query thread from which a query is slow.
+pub const SLOW_QUERY: Duration = Duration::from_millis(100);
+/// Time after a slow query for which its user shares one thread with all other such users.
+pub const SLOW_QUERY_TTL: Duration = Duration::from_secs(60);
 /// The nice value of the threads that write and query the index, so that a search does not delay messages.
 pub const THREAD_NICE: i32 = 5;
 /// Maximum number of in-flight queries. Further queries are rejected.

@@ -1,10 +1,12 @@
 //! A thread pool for blocking operations on the search index, so that they never delay hook calls or the HTTP API.
 
 use crate::Error;
+use crate::limits::{SLOW_QUERY, SLOW_QUERY_TTL};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 use tokio::sync::{OwnedMutexGuard, oneshot};
 use wukong_util::sync::lock;
 
@@ -47,19 +49,42 @@ impl WorkerPool {
     }
 }
 
-/// One lock per user with a query in flight, so that a user occupies at most one thread.
+/// Limits each user to one thread, and all users with a recent slow query to one thread together.
 #[derive(Default)]
-pub struct UserLocks(Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>);
+pub struct UserLocks {
+    /// The lock of each user. It holds the time until which the user needs `shared`.
+    users: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<Instant>>>>,
+    shared: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// The permission to run one query.
+pub struct QueryPermit {
+    slow_until: OwnedMutexGuard<Instant>,
+    _shared: Option<OwnedMutexGuard<()>>,
+}
+
+impl QueryPermit {
+    /// Records that the query has occupied its thread for `duration`.
+    pub fn finish(mut self, duration: Duration) {
+        if duration >= SLOW_QUERY {
+            *self.slow_until = Instant::now() + SLOW_QUERY_TTL;
+        }
+    }
+}
 
 impl UserLocks {
-    pub async fn acquire(&self, uid: &str) -> OwnedMutexGuard<()> {
-        self.get(uid).lock_owned().await
+    pub async fn acquire(&self, uid: &str) -> QueryPermit {
+        let slow_until = self.get(uid).lock_owned().await;
+        let shared = if *slow_until > Instant::now() { Some(self.shared.clone().lock_owned().await) } else { None };
+        QueryPermit { slow_until, _shared: shared }
     }
 
-    fn get(&self, uid: &str) -> Arc<tokio::sync::Mutex<()>> {
-        let mut locks = lock(&self.0);
-        locks.retain(|_, user_lock| Arc::strong_count(user_lock) > 1);
-        locks.entry(uid.to_owned()).or_default().clone()
+    fn get(&self, uid: &str) -> Arc<tokio::sync::Mutex<Instant>> {
+        let (mut locks, now) = (lock(&self.users), Instant::now());
+        locks.retain(|_, user_lock| {
+            Arc::strong_count(user_lock) > 1 || user_lock.try_lock().is_ok_and(|slow_until| *slow_until > now)
+        });
+        locks.entry(uid.to_owned()).or_insert_with(|| Arc::new(tokio::sync::Mutex::new(now))).clone()
     }
 }
 
@@ -75,6 +100,18 @@ mod tests {
         assert!(locks.get("eve").try_lock_owned().is_err());
         drop(guard);
         assert!(locks.get("eve").try_lock_owned().is_ok());
-        assert_eq!(lock(&locks.0).len(), 1);
+        assert_eq!(lock(&locks.users).len(), 1);
+    }
+
+    #[tokio::test]
+    async fn users_with_slow_queries_share_one_thread() {
+        let locks = UserLocks::default();
+        for (uid, duration) in [("eve", SLOW_QUERY), ("mallory", SLOW_QUERY), ("ann", SLOW_QUERY / 2)] {
+            locks.acquire(uid).await.finish(duration);
+        }
+        let _running = locks.acquire("eve").await;
+        for (uid, may_run) in [("mallory", false), ("ann", true)] {
+            assert_eq!(tokio::time::timeout(Duration::ZERO, locks.acquire(uid)).await.is_ok(), may_run, "{uid}");
+        }
     }
 }
