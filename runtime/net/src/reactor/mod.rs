@@ -40,7 +40,7 @@ use keepalive::KeepaliveTimer;
 use listen::{Acceptor, Port};
 use refusals::{RefusalCause, RefusalLog, quote_untrusted};
 use slab::Slab;
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -203,9 +203,8 @@ pub struct Reactor {
     /// An idle decoder, kept for the next WebSocket that needs one.
     spare_decoder: Option<Box<ws::Decoder>>,
     /// The handshake deadline of each connection that could not be reported to the state machine immediately after it
-    /// was accepted. An entry is not removed when its handshake completes. The queue is sorted by deadline, because all
-    /// entries have the same timeout.
-    handshake_deadlines: VecDeque<(Instant, ConnId)>,
+    /// was accepted. Ids increase and all entries have the same timeout, so the first entry is the first to expire.
+    handshake_deadlines: BTreeMap<ConnId, Instant>,
     keepalive: KeepaliveTimer,
     handshake_timeout: Duration,
     /// The deadline of each closing connection. The queue is sorted because all entries have the same timeout.
@@ -281,7 +280,7 @@ impl Reactor {
             drained_bytes: Vec::new(),
             read_buffer: vec![0; READ_BUFFER_BYTES],
             spare_decoder: None,
-            handshake_deadlines: VecDeque::new(),
+            handshake_deadlines: BTreeMap::new(),
             keepalive: KeepaliveTimer::new(parts.keepalive_interval),
             handshake_timeout: parts.handshake_timeout,
             close_deadlines: VecDeque::new(),
@@ -690,7 +689,7 @@ impl Reactor {
             stalled_recheck_at,
             self.state_machine.poll_timeout(),
             self.accept_retry_at,
-            front(&self.handshake_deadlines),
+            self.handshake_deadlines.first_key_value().map(|(_, at)| *at),
             front(&self.close_deadlines),
         ]
         .into_iter()

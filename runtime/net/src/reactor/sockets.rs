@@ -39,9 +39,8 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 const ACCEPT_ERROR_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// A closing connection is dropped after this time, even if it has unsent output.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum length of a reactor's queue of handshake deadlines. Above it, the oldest entry is removed, and the
-/// connection of that entry is closed if it is still in its handshake.
-const HANDSHAKES_MAX: usize = limits::UNAUTHENTICATED_MAX;
+/// Maximum number of pending handshakes of a reactor. Above it, the oldest one is closed.
+pub(super) const HANDSHAKES_MAX: usize = if cfg!(test) { 300 } else { limits::UNAUTHENTICATED_MAX };
 /// Number of low bits of a `ConnId` that hold the index in the connection table. The high bits hold a counter, so that
 /// ids are never reused.
 const INDEX_BITS: u32 = 24;
@@ -213,9 +212,9 @@ impl Reactor {
             // to wait for one before registering.
             return self.register_conn(index, transport, peer);
         }
-        self.handshake_deadlines.push_back((self.now.mono + self.handshake_timeout, id));
+        self.handshake_deadlines.insert(id, self.now.mono + self.handshake_timeout);
         if self.handshake_deadlines.len() > HANDSHAKES_MAX
-            && let Some((_, oldest)) = self.handshake_deadlines.pop_front()
+            && let Some((oldest, _)) = self.handshake_deadlines.pop_first()
         {
             self.abort_handshake(oldest);
         }
@@ -232,7 +231,7 @@ impl Reactor {
         }
         let is_in_handshake =
             |id: &ConnId| self.conn_index(*id).is_some_and(|index| self.conns[index as usize].is_in_handshake());
-        let oldest_handshake = self.handshake_deadlines.iter().map(|(_, id)| *id).find(is_in_handshake);
+        let oldest_handshake = self.handshake_deadlines.keys().copied().find(is_in_handshake);
         // Ids increase with each connection, so the lowest id is the oldest.
         let Some(index) = oldest_handshake
             .into_iter()
@@ -252,6 +251,7 @@ impl Reactor {
         let conn = &mut self.conns[index as usize];
         conn.registered = true;
         let id = conn.id;
+        self.handshake_deadlines.remove(&id);
         self.handle(Input::ConnOpened { conn: id, transport, peer });
     }
 
@@ -374,7 +374,8 @@ impl Reactor {
     /// Drops the socket immediately and notifies the state machine.
     pub(super) fn remove_conn(&mut self, index: u32, cause: CloseCause) {
         self.notify_closed(index, cause);
-        self.conns.remove(index as usize);
+        let conn = self.conns.remove(index as usize);
+        self.handshake_deadlines.remove(&conn.id);
     }
 
     /// Flushes each connection that has new output or has become writable again, using vectored writes.
@@ -451,7 +452,8 @@ impl Reactor {
                 listener.key_waker.mark_ready();
             }
         }
-        while let Some(id) = pop_due(&mut self.handshake_deadlines, now) {
+        while let Some(entry) = self.handshake_deadlines.first_entry().filter(|entry| *entry.get() <= now) {
+            let (id, _) = entry.remove_entry();
             self.abort_handshake(id);
         }
         for id in self.keepalive.take_due(now) {
@@ -484,7 +486,7 @@ impl Reactor {
 
     /// Closes all connections that are not yet registered with the state machine.
     pub(super) fn abort_handshakes(&mut self) {
-        for (_, id) in std::mem::take(&mut self.handshake_deadlines) {
+        for id in std::mem::take(&mut self.handshake_deadlines).into_keys() {
             self.abort_handshake(id);
         }
     }

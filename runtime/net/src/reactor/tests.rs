@@ -751,3 +751,14 @@ fn incomplete_websocket_upgrade_times_out() {
     server.wait_for("websocket_handshakes_timed_out", 1);
     server.wait_for("sockets", 0);
 }
+
+#[test]
+fn completed_upgrades_do_not_close_a_slow_handshake() {
+    let server = Server::start_with(1, KEEPALIVE_INTERVAL, Duration::from_secs(600));
+    let _slow = TcpStream::connect(server.websocket).unwrap();
+    for _ in 0..=super::sockets::HANDSHAKES_MAX {
+        upgrade(&server);
+    }
+    assert_eq!(server.counter("websocket_handshakes_timed_out"), 0);
+    server.wait_for("sockets", 1);
+}
