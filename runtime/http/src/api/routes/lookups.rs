@@ -7,6 +7,7 @@ use super::prelude::*;
 use super::{ChannelRef, page_size};
 use crate::api::streaming::{self, ResponseReservation};
 use wukong_api::api::{self, ListPage, ReadChannel, ReadList, UserChannels};
+use wukong_api::error::Refusal;
 use wukong_api::ids::channel::{split, temp_channel_id};
 use wukong_api::ids::{ChannelKey, channel_type};
 use wukong_api::limits;
@@ -17,6 +18,8 @@ use wukong_util::time_format::rfc3339;
 const PAGE_SIZE_DEFAULT: usize = 100;
 /// The maximum number of entries in a list that is returned without pagination.
 const FULL_LIST_ENTRIES_MAX: usize = 1_000_000;
+/// The maximum number of times that such a list is read while its channel keeps changing.
+const FULL_LIST_ATTEMPTS: usize = 5;
 /// The number of bytes to reserve for one list entry in the memory budget for responses. It allows for a uid of the
 /// maximum length.
 const ENTRY_BYTES: usize = 200;
@@ -191,29 +194,50 @@ async fn list_whitelist(
     if query.page.limit.is_some() {
         return list_page(&api, query, ListKind::Allowed).await.map(Either::Left);
     }
-    let (channel, limit, mut all) = (query.channel.into_key(), limits::LIST_PAGE_MAX, Vec::<api::ListEntry>::new());
+    let (channel, limit) = (query.channel.into_key(), limits::LIST_PAGE_MAX);
     let mut reservation = api.response_budget.reserve(limit as usize * ENTRY_BYTES).await?;
-    loop {
-        let after = all.last().map(|entry| entry.uid.clone()).unwrap_or_default();
-        let page =
-            call_shard(&api, ReadList { channel: channel.clone(), list: ListKind::Allowed, after, limit }).await?;
-        let (is_first_page, is_last_page) = (all.is_empty(), !page.more || page.entries.is_empty());
-        all.extend(page.entries);
-        if is_last_page {
-            reservation.shrink_to(all.len() * ENTRY_BYTES);
-            let entries = all.into_iter().map(|entry| streaming::encode(&ListEntry::from(entry)));
-            return Ok(Either::Right(streaming::json_list(&Array(Vec::new()), entries, reservation)));
+    let read_page =
+        |after| call_shard(&api, ReadList { channel: channel.clone(), list: ListKind::Allowed, after, limit });
+    let ListPage { entries: mut all, more } = read_page(Text::EMPTY).await?;
+    if more {
+        reservation = api.response_budget.reserve(FULL_LIST_ENTRIES_MAX * ENTRY_BYTES).await?;
+        all = read_unchanged_list(|| call_shard(&api, ReadChannel { channel: channel.clone() }), read_page).await?;
+    }
+    reservation.shrink_to(all.len() * ENTRY_BYTES);
+    let entries = all.into_iter().map(|entry| streaming::encode(&ListEntry::from(entry)));
+    Ok(Either::Right(streaming::json_list(&Array(Vec::new()), entries, reservation)))
+}
+
+/// Reads all pages of a list, and starts again if the channel's record has changed in the meantime.
+async fn read_unchanged_list<V, R, P>(
+    read_record: impl Fn() -> R,
+    read_page: impl Fn(Text) -> P,
+) -> Result<Vec<api::ListEntry>, HttpError>
+where
+    V: PartialEq,
+    R: Future<Output = Result<V, Refusal>>,
+    P: Future<Output = Result<ListPage, Refusal>>,
+{
+    for _ in 0..FULL_LIST_ATTEMPTS {
+        let (record, mut all, mut more) = (read_record().await?, Vec::<api::ListEntry>::new(), true);
+        while more {
+            if all.len() >= FULL_LIST_ENTRIES_MAX {
+                return Err(HttpError::new(format!(
+                    "the list has more than {FULL_LIST_ENTRIES_MAX} entries; use limit and after to read it in pages"
+                )));
+            }
+            let after = all.last().map(|entry| entry.uid.clone()).unwrap_or_default();
+            let page = read_page(after).await?;
+            more = page.more && !page.entries.is_empty();
+            all.extend(page.entries);
         }
-        // The first reservation covered only one page. The list is longer, so reserve memory for the maximum size.
-        if is_first_page {
-            reservation = api.response_budget.reserve(FULL_LIST_ENTRIES_MAX * ENTRY_BYTES).await?;
-        }
-        if all.len() >= FULL_LIST_ENTRIES_MAX {
-            return Err(HttpError::new(format!(
-                "the list has more than {FULL_LIST_ENTRIES_MAX} entries; use limit and after to read it in pages"
-            )));
+        if read_record().await? == record {
+            return Ok(all);
         }
     }
+    Err(HttpError::new(format!(
+        "the channel changed during {FULL_LIST_ATTEMPTS} reads of the list; use limit and after to read it in pages"
+    )))
 }
 
 /// Returns the channel as the user `uid` sees it. A person channel (a chat between two users) is stored with the id
@@ -247,4 +271,28 @@ async fn list_user_channels(api: ApiState, Query(query): Query<UserChannelsQuery
     list.truncate(limit as usize);
     let next = list.last().filter(|_| more).map(|channel| format_cursor(&channel.id, channel.kind)).unwrap_or_default();
     Ok(page_response(list.into_iter().map(move |channel| channel_for_viewer(&uid, &channel)), next, reservation))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::cell::Cell;
+    use std::future::ready;
+
+    #[tokio::test]
+    async fn pages_of_a_whole_list_belong_to_one_version() {
+        // The list changes after each of the first `changes` pages.
+        for (changes, expected) in [(0, Some(vec![0, 0])), (1, Some(vec![1, 1])), (u64::MAX, None)] {
+            let version = Cell::new(0_u64);
+            let read_page = |after: Text| {
+                let since_ms = version.replace((version.get() + 1).min(changes));
+                ready(Ok(ListPage {
+                    entries: vec![api::ListEntry { uid: "a".into(), since_ms }],
+                    more: after.is_empty(),
+                }))
+            };
+            let list = read_unchanged_list(|| ready(Ok(version.get())), read_page).await;
+            assert_eq!(list.ok().map(|all| Vec::from_iter(all.iter().map(|entry| entry.since_ms))), expected);
+        }
+    }
 }
