@@ -19,6 +19,8 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 use wukong_util::resources::Resources;
 
+/// The maximum size of a request body on the HTTP API.
+pub const BODY_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// The number of bytes at the start of each body that are not charged, so that small requests never wait for large
 /// ones.
 const UNCHARGED_BYTES: usize = 64 * 1024;
@@ -38,7 +40,7 @@ struct Limits {
 }
 
 const LIMITS: Limits = Limits {
-    body_bytes_max: 32 * 1024 * 1024,
+    body_bytes_max: BODY_BYTES_MAX,
     total_bytes_max: 256 * 1024 * 1024,
     read_timeout: Duration::from_secs(30),
     evict_after: Duration::from_secs(2),

@@ -5,6 +5,7 @@ use super::channels::split_settings;
 use super::cluster::client_addresses;
 use super::prelude::*;
 use super::users::token_request;
+use crate::api::body_budget::BODY_BYTES_MAX;
 use crate::api::metrics::shard_totals;
 use std::collections::{BTreeMap, VecDeque};
 use wukong_api::api::{ChangeList, ListChange, RequestSpec, SetChannel};
@@ -18,8 +19,6 @@ const VERSION: &str = "bench/v1";
 const BATCH_MAX: usize = 10_000;
 /// The maximum number of subscribers across all items of a batch.
 const SUBSCRIBERS_MAX: usize = 1_000_000;
-/// The maximum body size that `/bench/v1/capabilities` advertises. It is not enforced (KI-119).
-const PAYLOAD_BYTES_MAX: usize = 10 * 1024 * 1024;
 /// The maximum number of concurrent shard calls for one batch. The calls run concurrently so that their writes can
 /// share a disk sync.
 const IN_FLIGHT_MAX: usize = 256;
@@ -81,7 +80,7 @@ async fn bench_capabilities() -> Json<BenchCapabilities> {
         channel_types: channel_types.clone(),
         ..BenchFeatures::default()
     };
-    let limits = BenchLimits { max_batch_size: BATCH_MAX, max_payload_bytes: PAYLOAD_BYTES_MAX };
+    let limits = BenchLimits { max_batch_size: BATCH_MAX, max_payload_bytes: BODY_BYTES_MAX };
     Json::new(&BenchCapabilities { enabled: true, version: VERSION, supports, channel_types, limits })
 }
 

@@ -58,7 +58,7 @@ fn bench_routes_report_capabilities_target_and_snapshot() {
         assert_eq!(response["supports"][name], json!(true), "{name}");
     }
     assert!(response["supports"]["channel_types"].as_array().unwrap().contains(&json!("group")));
-    assert_eq!(response["limits"], json!({"max_batch_size": 10_000, "max_payload_bytes": 10_485_760}));
+    assert_eq!(response["limits"], json!({"max_batch_size": 10_000, "max_payload_bytes": 33_554_432}));
     let target = server.get("/bench/v1/capacity-target").json();
     let gateway = json!({"tcp_addr": "im.example:5100", "ws_addr": "ws://im.example:5200", "wss_addr": ""});
     assert_eq!(target, json!({"version": "bench/v1", "gateway": gateway}));
