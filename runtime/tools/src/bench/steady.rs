@@ -4,6 +4,7 @@
 //! receives the messages of a channel.
 
 use anyhow::Result;
+use clap::ValueEnum;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -175,8 +176,8 @@ pub fn run_slow_readers(args: &Args, target: &Target, messages: &MessageFactory,
     Ok(report)
 }
 
-fn workload_name(workload: Workload) -> String {
-    format!("{workload:?}").to_lowercase()
+pub(super) fn workload_name(workload: Workload) -> String {
+    workload.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
 }
 
 /// Logs in the users of `plan`, and prints a summary of the load. Also sends one message to each channel, so that the

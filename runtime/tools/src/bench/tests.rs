@@ -173,3 +173,8 @@ fn sustained_rate_requires_low_latency_and_no_backlog() {
     let aborted = PhaseStats { abort_reason: Some("too slow".into()), ..phase };
     assert_eq!(saturate::failure_reason(&aborted, true).unwrap(), "too slow");
 }
+
+#[test]
+fn report_names_workload_as_on_command_line() {
+    assert_eq!(steady::workload_name(args::Workload::HotChannel), "hot-channel");
+}
