@@ -14,8 +14,7 @@ use super::target::Target;
 const LOGINS_IN_FLIGHT_MAX: usize = 64;
 /// The maximum number of logins started between two polls of the sockets.
 const LOGIN_BURST_MAX: u32 = 256;
-/// The remaining logins are abandoned if some are in flight and no connection has had an event for this long. This is
-/// not a timeout per login: an event on any connection restarts the timer.
+/// The remaining logins are abandoned if some are in flight and none of them has ended for this long.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The connections and timings from logging in a list of users.
@@ -27,6 +26,30 @@ pub struct LoginResult {
     pub latency: Latency,
     /// The total time for all logins.
     pub elapsed: Duration,
+}
+
+/// Counts the logins that wait for their response.
+#[derive(Default)]
+struct PendingLogins {
+    count: usize,
+    /// The start of the wait for the next response. `None` if no login is in flight.
+    waiting_since: Option<Instant>,
+}
+
+impl PendingLogins {
+    fn start(&mut self, now: Instant) {
+        self.count += 1;
+        self.waiting_since.get_or_insert(now);
+    }
+
+    fn finish(&mut self, now: Instant) {
+        self.count -= 1;
+        self.waiting_since = (self.count > 0).then_some(now);
+    }
+
+    fn has_timed_out(&self, now: Instant) -> bool {
+        self.waiting_since.is_some_and(|since| now > since + RESPONSE_TIMEOUT)
+    }
 }
 
 impl Target {
@@ -66,8 +89,8 @@ impl Target {
         let (mut logins, mut events, mut latency) = (logins.iter().zip(addrs).peekable(), Vec::new(), new_latency());
         // The start time of each connection's login, or `None` once the connection has had its first event.
         let mut pending_since: Vec<Option<Instant>> = Vec::new();
-        let (start, mut attempts, mut in_flight, mut last_event_at) = (Instant::now(), 0_u32, 0, Instant::now());
-        while logins.peek().is_some() || in_flight > 0 {
+        let (start, mut attempts, mut pending) = (Instant::now(), 0_u32, PendingLogins::default());
+        while logins.peek().is_some() || pending.count > 0 {
             let due = |k: u32| match limit {
                 Pacing::InFlight(_) => None,
                 Pacing::Rate(rate) => Some(start + Duration::from_secs_f64(f64::from(k) / rate)),
@@ -78,7 +101,7 @@ impl Target {
             };
             let mut burst = 0;
             while burst < LOGIN_BURST_MAX
-                && can_start(attempts, in_flight)
+                && can_start(attempts, pending.count)
                 && let Some((login, addr)) = logins.next()
             {
                 let started_at = due(attempts).unwrap_or_else(Instant::now);
@@ -86,7 +109,7 @@ impl Target {
                 match net.open(addr, self.source_addr(net.count()), self.ws, login) {
                     Ok(_) => {
                         pending_since.push(Some(started_at));
-                        in_flight += 1;
+                        pending.start(Instant::now());
                     }
                     Err(e) => on_failure(Target::connect_error_message(addr, net.count(), &e))?,
                 }
@@ -97,9 +120,10 @@ impl Target {
             let wait = wait.unwrap_or(Duration::MAX).min(Duration::from_millis(200));
             net.poll(wait, &mut events).context("epoll")?;
             for event in events.drain(..) {
-                last_event_at = event.at;
                 let started_at = pending_since[event.conn].take();
-                in_flight -= usize::from(started_at.is_some());
+                if started_at.is_some() {
+                    pending.finish(event.at);
+                }
                 match (event.kind, started_at) {
                     (NetEventKind::Event(Event::Open { encrypted: true, .. }), Some(started_at)) => {
                         let elapsed = event.at.saturating_duration_since(started_at).as_micros() as u64;
@@ -127,11 +151,31 @@ impl Target {
                     }
                 }
             }
-            if in_flight > 0 && last_event_at.elapsed() > RESPONSE_TIMEOUT && start.elapsed() > RESPONSE_TIMEOUT {
-                on_failure(format!("{in_flight} logins got no response within {} s", RESPONSE_TIMEOUT.as_secs()))?;
+            if pending.has_timed_out(Instant::now()) {
+                on_failure(format!(
+                    "{} logins got no response within {} s",
+                    pending.count,
+                    RESPONSE_TIMEOUT.as_secs()
+                ))?;
                 break;
             }
         }
         Ok(LoginResult { net, latency, elapsed: start.elapsed() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pause_between_logins_does_not_count_toward_timeout() {
+        let (mut pending, start) = (PendingLogins::default(), Instant::now());
+        pending.start(start);
+        pending.finish(start);
+        pending.start(start + RESPONSE_TIMEOUT * 2);
+        assert!(!pending.has_timed_out(start + RESPONSE_TIMEOUT * 3));
+        pending.start(start + RESPONSE_TIMEOUT * 4);
+        assert!(pending.has_timed_out(start + RESPONSE_TIMEOUT * 4));
     }
 }
