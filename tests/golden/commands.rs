@@ -118,9 +118,9 @@ fn list_command(s: &Sampler<'_>) -> ListCommand {
 fn user_command(s: &Sampler<'_>) -> UserCommand {
     variants! { s, UserCommand {
         UpsertDevice { uid, flag, device: build!(s, Device { token, level }) },
-        AddParticipants { participants, now_ms },
+        AddParticipants { participants },
         ClearTokens { uid, flags },
-        UpdateMemberships { channel, version, membership_change, now_ms, uids },
+        UpdateMemberships { channel, version, membership_change, uids },
         Bind { uid, channel, last_seq },
         AckCommands { uid, up_to, clear_unacked, device },
         SetUnackedCommands { uid, up_to, device },

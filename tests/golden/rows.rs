@@ -155,15 +155,15 @@ fn add_meta_rows(suite: &mut Suite) {
         "erased": keys::erased(SLOT, 6) => seqs();
         "retention-rule": keys::retention_rule(SLOT, &channel()) => s.value::<RetentionRule>();
         "membership": keys::membership(SLOT, "u", &channel()) => build!(s, Membership {
-            live, position: 0, read_seq, deleted_to, version, updated_ms, activated_ms: 0, marked_seq: 0,
+            live, position: 0, read_seq, deleted_to, version, activated_ms: 0, marked_seq: 0,
             settings_index: 0, stamp: Default::default(),
         });
         "membership-activated": keys::membership(SLOT, "u", &channel()) => build!(s, Membership {
-            live, position: 0, read_seq, deleted_to, version, updated_ms, activated_ms, marked_seq: 0,
+            live, position: 0, read_seq, deleted_to, version, activated_ms, marked_seq: 0,
             settings_index: 0, stamp: Default::default(),
         });
         "membership-listed": keys::membership(SLOT, "u", &channel()) => build!(s, Membership {
-            live, position, read_seq, deleted_to, version, updated_ms, activated_ms, marked_seq, settings_index, stamp,
+            live, position, read_seq, deleted_to, version, activated_ms, marked_seq, settings_index, stamp,
         });
         "sync-version": keys::sync_version(SLOT, "u") => build!(s, Counter { value });
         "command-cursor": keys::command_cursor(SLOT, "u", &channel())

@@ -80,7 +80,7 @@ impl Slots {
     fn propose_batch(&mut self, ctx: &mut Router, id: SlotId, batch: CommandBatch) {
         let CommandBatch { mut commands, participants, requesters } = batch;
         if !participants.is_empty() {
-            let command = UserCommand::AddParticipants { participants, now_ms: ctx.now.wall.0 };
+            let command = UserCommand::AddParticipants { participants };
             commands.push((Command::User(command), SlotWaiter::Memberships(requesters)));
         }
         let rejected = self.propose_all(ctx, id, commands.into());

@@ -401,9 +401,7 @@ impl Outbox {
 /// the slot rejects the proposal.
 pub fn on_memberships_request(ctx: &mut Router, slots: &mut Slots, request: MembershipsRequest) {
     let MembershipsRequest { reply_to, slot, channel, join, uids } = request;
-    let now_ms = ctx.now.wall.0;
-    let command =
-        UserCommand::UpdateMemberships { channel, version: reply_to.id.index, membership_change: join, now_ms, uids };
+    let command = UserCommand::UpdateMemberships { channel, version: reply_to.id.index, membership_change: join, uids };
     if !slots.propose(ctx, slot, Command::User(command), SlotWaiter::OutboxPart(reply_to)) {
         respond_to_outbox(ctx, reply_to, &Outcome::Stale);
     }

@@ -404,8 +404,6 @@ pub struct Membership {
     pub deleted_to: u64,
     /// The version of the last applied membership change. A change whose version is not higher is ignored.
     pub version: u64,
-    /// The time of the last membership change in Unix milliseconds.
-    pub updated_ms: u64,
     /// The time at which the user last activated the conversation, in Unix milliseconds. 0 means not activated.
     pub activated_ms: u64,
     /// The channel's last seq when the user marked the conversation as unread, or 0. The user's own messages up to this
@@ -418,8 +416,7 @@ pub struct Membership {
 }
 
 row!(Membership {
-    1 live, 2 position, 3 read_seq, 4 deleted_to, 5 version, 6 updated_ms, 7 activated_ms, 8 marked_seq,
-    9 settings_index, 10 stamp,
+    1 live, 2 position, 3 read_seq, 4 deleted_to, 5 version, 6 activated_ms, 7 marked_seq, 8 settings_index, 9 stamp,
 });
 
 #[cfg(test)]

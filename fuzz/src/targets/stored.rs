@@ -164,7 +164,6 @@ fn stored_row(f: &mut FuzzInput<'_>) -> Option<Bytes> {
             read_seq: f.number(),
             deleted_to: f.number(),
             version: f.number(),
-            updated_ms: f.number(),
             ..Membership::default()
         }
         .to_bytes(),

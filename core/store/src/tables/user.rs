@@ -41,8 +41,6 @@ pub enum UserCommand {
     AddParticipants {
         /// Each user, with the channel that the user joins.
         participants: Vec<(Text, ChannelKey)>,
-        /// The time of the proposal in Unix milliseconds.
-        now_ms: u64,
     },
     /// Clears the login tokens of a user's devices (type 2).
     ClearTokens {
@@ -60,8 +58,6 @@ pub enum UserCommand {
         version: u64,
         /// The update to apply to each row.
         membership_change: MembershipChange,
-        /// The time of the proposal in Unix milliseconds.
-        now_ms: u64,
         /// The affected users. All of them belong to the slot that applies this command.
         uids: Vec<Text>,
     },
@@ -101,8 +97,8 @@ pub enum UserCommand {
 oneof!(UserCommand {
     1 UpsertDevice { 1 uid, 2 flag, 3 device },
     2 ClearTokens { 1 uid, 2 flags },
-    20 UpdateMemberships { 1 channel, 2 version, 3 membership_change, 4 now_ms, 5 uids },
-    63 AddParticipants { 1 participants, 2 now_ms },
+    20 UpdateMemberships { 1 channel, 2 version, 3 membership_change, 4 uids },
+    63 AddParticipants { 1 participants },
     65 AckCommands { 1 uid, 2 up_to, 3 clear_unacked, 4 device },
     67 SetUnackedCommands { 1 uid, 2 up_to, 3 device },
     103 Bind { 1 uid, 2 channel, 3 last_seq },
@@ -118,7 +114,7 @@ impl SlotCommand for UserCommand {
                 keys.extend(token_revocation(uid, *flag, device).map(|_| revocations::key(slot, uid)));
                 keys
             }
-            Self::AddParticipants { participants, .. } => {
+            Self::AddParticipants { participants } => {
                 participants.iter().map(|(uid, channel)| keys::membership(slot, uid, channel)).collect()
             }
             Self::ClearTokens { uid, flags } => {
@@ -155,11 +151,11 @@ impl SlotCommand for UserCommand {
                 let change = AppliedChange::Token { uid: uid.clone(), flag: *flag, is_master: device.level == 1 };
                 ApplyResult { applied_change: Some(change), ..ApplyResult::done(written) }
             }
-            Self::AddParticipants { participants, now_ms } => {
+            Self::AddParticipants { participants } => {
                 let change = MembershipChange { live: true, unread: true, ..MembershipChange::default() };
                 let mut written: Vec<WrittenRow> = Vec::with_capacity(participants.len());
                 for (i, (uid, channel)) in participants.iter().enumerate() {
-                    let new = reduce_membership(row(i).map(Membership::decode).transpose()?, 1, change, *now_ms);
+                    let new = reduce_membership(row(i).map(Membership::decode).transpose()?, 1, change);
                     written.extend(new.map(|m| (keys::membership(slot, uid, channel), Some(m.to_bytes()))));
                 }
                 // A request and its retry can be in the same command.
@@ -180,13 +176,13 @@ impl SlotCommand for UserCommand {
                 let change = AppliedChange::TokensCleared(uid.clone(), flags.clone());
                 ApplyResult { applied_change: Some(change), ..ApplyResult::done(written) }
             }
-            Self::UpdateMemberships { channel, version, membership_change, now_ms, uids } => {
+            Self::UpdateMemberships { channel, version, membership_change, uids } => {
                 let mut written = Vec::new();
                 for (i, uid) in uids.iter().enumerate() {
                     // `read_keys` returns two keys for each user: the membership row, then the command cursor.
                     let old = row(2 * i).map(Membership::decode).transpose()?;
                     let is_joining = membership_change.live && old.as_ref().is_none_or(|m| !m.live);
-                    let Some(m) = reduce_membership(old, *version, *membership_change, *now_ms) else { continue };
+                    let Some(m) = reduce_membership(old, *version, *membership_change) else { continue };
                     written.push((keys::membership(slot, uid, channel), Some(m.to_bytes())));
                     // A rejoining user without a floor keeps the cursor, and still gets the pending command messages.
                     let cursor = row(2 * i + 1).map(CmdMsgCursor::decode).transpose()?;
@@ -255,7 +251,6 @@ pub(super) fn reduce_membership(
     old: Option<Membership>,
     version: u64,
     membership_change: MembershipChange,
-    now_ms: u64,
 ) -> Option<Membership> {
     match old {
         Some(m) if version <= m.version => None,
@@ -264,9 +259,9 @@ pub(super) fn reduce_membership(
         Some(m) if m.live && membership_change.live => {
             let read_seq =
                 if membership_change.newly_added { m.read_seq.max(membership_change.last_seq) } else { m.read_seq };
-            Some(Membership { read_seq, version, updated_ms: now_ms, ..m })
+            Some(Membership { read_seq, version, ..m })
         }
-        Some(m) if !membership_change.live => Some(Membership { live: false, version, updated_ms: now_ms, ..m }),
+        Some(m) if !membership_change.live => Some(Membership { live: false, version, ..m }),
         // A new member and a rejoining user get the same row, except that a deleted conversation stays deleted.
         //
         // This arm also handles the end of a membership that has no row. A row with `live: false` is written in that
@@ -275,7 +270,6 @@ pub(super) fn reduce_membership(
             live: membership_change.live,
             read_seq: if membership_change.unread { 0 } else { membership_change.last_seq },
             version,
-            updated_ms: now_ms,
             activated_ms: 0,
             marked_seq: 0,
             ..old.unwrap_or_default()
@@ -300,28 +294,28 @@ mod tests {
     #[test]
     fn membership_row_follows_newest_version() {
         let ended = MembershipChange::default();
-        let m = reduce_membership(None, 5, live(7), 1).expect("a new row should be created");
+        let m = reduce_membership(None, 5, live(7)).expect("a new row should be created");
         assert_eq!((m.live, m.read_seq), (true, 7));
-        assert_eq!(reduce_membership(Some(m.clone()), 5, live(9), 2), None);
-        let again = reduce_membership(Some(m.clone()), 6, live(9), 2).expect("a newer version should apply");
+        assert_eq!(reduce_membership(Some(m.clone()), 5, live(9)), None);
+        let again = reduce_membership(Some(m.clone()), 6, live(9)).expect("a newer version should apply");
         assert_eq!(again.read_seq, 7, "adding an existing member must not mark messages as read");
-        let readded = reduce_membership(Some(m.clone()), 6, MembershipChange { newly_added: true, ..live(9) }, 2)
+        let readded = reduce_membership(Some(m.clone()), 6, MembershipChange { newly_added: true, ..live(9) })
             .expect("a newer version should apply");
         assert_eq!(readded.read_seq, 9, "a newly added member starts at the channel's last seq");
-        let removed = reduce_membership(Some(m), 8, ended, 3).expect("the membership should end");
+        let removed = reduce_membership(Some(m), 8, ended).expect("the membership should end");
         assert!(!removed.live);
         assert_eq!(
-            reduce_membership(Some(removed.clone()), 7, live(9), 4),
+            reduce_membership(Some(removed.clone()), 7, live(9)),
             None,
             "a delayed older change must be ignored"
         );
-        let rejoined = reduce_membership(Some(removed), 9, live(20), 5).expect("the user should rejoin");
+        let rejoined = reduce_membership(Some(removed), 9, live(20)).expect("the user should rejoin");
         assert_eq!((rejoined.live, rejoined.read_seq), (true, 20));
-        assert!(!reduce_membership(None, 4, ended, 1).expect("an ended row should be created").live);
+        assert!(!reduce_membership(None, 4, ended).expect("an ended row should be created").live);
         let unread_join = MembershipChange { unread: true, ..live(7) };
-        assert_eq!(reduce_membership(None, 4, unread_join, 1).expect("a new row should be created").read_seq, 0);
+        assert_eq!(reduce_membership(None, 4, unread_join).expect("a new row should be created").read_seq, 0);
         let denied = Membership { live: false, read_seq: 5, deleted_to: 6, version: 3, ..Membership::default() };
-        let allowed = reduce_membership(Some(denied), 4, unread_join, 1).expect("the user should rejoin");
+        let allowed = reduce_membership(Some(denied), 4, unread_join).expect("the user should rejoin");
         assert_eq!((allowed.live, allowed.read_seq, allowed.deleted_to), (true, 0, 6));
     }
 
@@ -341,8 +335,7 @@ mod tests {
         let cursor_after_join = |cursor: Option<u64>| {
             let left = Membership { live: false, version: 3, ..Membership::default() }.to_bytes();
             let (version, uids) = (4, vec!["u".into()]);
-            let command =
-                UserCommand::UpdateMemberships { channel: channel(), version, membership_change, now_ms: 1, uids };
+            let command = UserCommand::UpdateMemberships { channel: channel(), version, membership_change, uids };
             let written = apply(
                 &command,
                 &[Some(left), cursor.map(|acked_seq| CmdMsgCursor { acked_seq, ..CmdMsgCursor::default() }.to_bytes())],

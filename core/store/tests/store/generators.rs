@@ -224,14 +224,14 @@ fn group_commands(p: &Parts, edit: &ListEdit) -> Vec<Command> {
 }
 
 fn user_commands(p: &Parts) -> Vec<Command> {
-    let ([version, to, _, now_ms], flag) = (p.numbers, p.flags[0]);
+    let ([version, to, ..], flag) = (p.numbers, p.flags[0]);
     let (channel, uid, membership_change) = (|| p.channel.clone(), || p.uid.clone(), membership_change(p));
     let device = Device { token: p.text.clone(), level: flag.into() };
     let commands = [
         UserCommand::UpsertDevice { uid: uid(), flag: p.flags[1].into(), device },
         UserCommand::ClearTokens { uid: uid(), flags: vec![0, 1, 2] },
-        UserCommand::AddParticipants { participants: vec![(uid(), channel()); 2], now_ms },
-        UserCommand::UpdateMemberships { channel: channel(), version, membership_change, now_ms, uids: p.uids.clone() },
+        UserCommand::AddParticipants { participants: vec![(uid(), channel()); 2] },
+        UserCommand::UpdateMemberships { channel: channel(), version, membership_change, uids: p.uids.clone() },
         UserCommand::Bind { uid: uid(), channel: channel(), last_seq: flag.then_some(to) },
         UserCommand::AckCommands { uid: uid(), up_to: p.up_to.clone(), clear_unacked: flag, device: flag.then_some(1) },
         UserCommand::SetUnackedCommands { uid: uid(), up_to: p.up_to.clone(), device: flag.then_some(1) },

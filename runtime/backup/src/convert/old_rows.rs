@@ -100,9 +100,8 @@ pub fn reencode(table_id: u8, row: &Bytes) -> RowResult<Bytes> {
         }
         table::MEMBERSHIP => |r| {
             let (live, _join_seq, read_seq, deleted_to) = (r.flag()?, r.u64()?, r.u64()?, r.u64()?);
-            let (version, updated_ms, activated_ms) = (r.u64()?, r.u64()?, r.optional(RowReader::u64)?);
-            let row = Membership { live, read_seq, deleted_to, version, updated_ms, ..Membership::default() };
-            Ok(Membership { activated_ms, ..row }.to_bytes())
+            let (version, _updated_ms, activated_ms) = (r.u64()?, r.u64()?, r.optional(RowReader::u64)?);
+            Ok(Membership { live, read_seq, deleted_to, version, activated_ms, ..Membership::default() }.to_bytes())
         },
         table::COMMAND_CURSOR => |r| {
             Ok(CmdMsgCursor { acked_seq: r.u64()?, is_bound: r.optional(|r| r.flag().map(Some))?, behind: Vec::new() }
