@@ -79,7 +79,7 @@ pub enum HookChange {
         error: Text,
     },
     /// Deletes a dead letter. If the dead letter does not exist, the outcome of the command is [`Outcome::Stale`], but
-    /// the command's other changes are still applied.
+    /// the command's other changes are still applied, except for a later [`Self::ReplayStatus`].
     RemoveDeadLetter {
         /// The `index` field of the [`DeadLetterId`].
         index: u64,
@@ -360,6 +360,8 @@ impl HookApplier {
                 }
                 self.written.insert(read.key, None);
             }
+            // Another request has already retried or dropped the dead letter.
+            (HookChange::ReplayStatus(_), ..) if self.outcome == Outcome::Stale => {}
             (
                 HookChange::ReplayStatus(HookTask { feed, subject: TaskSubject::Status { uid, lines }, .. }),
                 Some(task),

@@ -6,6 +6,7 @@ mod codec;
 mod commands;
 mod corrupt_blocks;
 mod generators;
+mod hooks;
 mod join;
 mod keys;
 mod levels;
