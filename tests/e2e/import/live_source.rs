@@ -141,6 +141,14 @@ fn conversations_that_the_sync_does_not_cover_are_kept_and_reported() {
 }
 
 #[test]
+fn members_of_channels_named_like_dot_segments_are_copied() {
+    let source = FakeSource::start(groups_of_two(&[".", ".."]));
+    let (dir, server) = (TempDir::new(), Server::start(options()));
+    ImportProcess::start(&source, &server.http(), &dir, &[]).assert_exit(0, &[]);
+    assert_eq!(conversations(&server.api(), "bob").as_array().map(Vec::len), Some(2));
+}
+
+#[test]
 fn unreadable_list_is_reported_and_the_rest_is_copied() {
     let mut data = groups_of_two(&["a/b", "g"]);
     data.channel("a/b", 2).lists.insert("allowlist", vec!["ann"]);

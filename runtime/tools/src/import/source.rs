@@ -129,7 +129,9 @@ impl Source {
             let rows: Option<Vec<Value>> = self.0.get(&format!("/channel/whitelist?{}", channel.query()))?;
             return Ok(rows.iter().flatten().filter_map(|row| row["uid"].as_str()).map(String::from).collect());
         }
-        self.fetch_uids(&format!("/cluster/channels/{}/{}/{list}", url_encode(&channel.id), channel.kind))
+        // The HTTP client removes the segments `.` and `..` from a path. An encoded slash hides them from it.
+        let slash = if matches!(channel.id.as_str(), "." | "..") { "%2F" } else { "/" };
+        self.fetch_uids(&format!("/cluster/channels/{}{slash}{}/{list}", url_encode(&channel.id), channel.kind))
     }
 
     pub fn system_uids(&self) -> Result<BTreeSet<String>> {
