@@ -93,8 +93,9 @@ fn read_lanes(env: &mut CallEnv<'_>, query: EventSync, log: ChannelKey) -> StepR
         let shows_private = query.include_private && access::is_backend(&query.login_uid);
         // A cursor beyond the last event comes from events that a crash or a restore has lost, so it is ignored.
         let is_known = response.events.values().any(|events| query.after_seq <= events.last_seq);
+        let is_first_page = query.after_seq == 0 || !is_known;
         let is_selected = |lane: &Lane| {
-            (lane.seq > query.after_seq || !is_known)
+            (is_first_page || lane.seq > query.after_seq)
                 && (query.event_key.is_empty() || lane.key == query.event_key)
                 && (shows_private || !lane.is_private())
         };
@@ -103,6 +104,8 @@ fn read_lanes(env: &mut CallEnv<'_>, query: EventSync, log: ChannelKey) -> StepR
         lanes.sort_by_key(|lane| lane.seq);
         let limit =
             if query.limit == 0 { limits::EVENTS_DEFAULT } else { query.limit.min(limits::EVENTS_MAX) } as usize;
+        // Lanes with only deltas all have the seq 0, so no cursor could continue after one of them.
+        let limit = limit + lanes.partition_point(|lane| lane.seq == 0);
         let more = lanes.len() > limit;
         lanes.truncate(limit);
         respond(LanePage { lanes, more })

@@ -186,6 +186,20 @@ fn first_delta_is_acked_only_after_lane_is_durable() {
 }
 
 #[test]
+fn first_page_of_event_sync_has_lanes_with_only_deltas() {
+    let mut n = Node::new(config(1));
+    n.start_stream();
+    n.append_event(delta("1", "a")).unwrap();
+    for key in ["k1", "k2"] {
+        n.append_event(EventRequest { event_key: key.into(), ..event("custom", "1", "{}") }).unwrap();
+    }
+    let (first, more) = n.sync_lanes(EventSync { limit: 1, ..EventSync::default() });
+    assert_eq!((first.len(), lane_text(&first[0]), more), (2, Some("a".into()), true));
+    let (rest, more) = n.sync_lanes(EventSync { after_seq: first[1].seq, limit: 1, ..EventSync::default() });
+    assert_eq!((rest.len(), rest[0].seq, more), (1, 2, false));
+}
+
+#[test]
 fn private_events_are_filtered_before_page_limit() {
     let mut n = Node::new(config(1));
     n.start_stream();

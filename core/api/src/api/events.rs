@@ -131,9 +131,9 @@ pub struct EventSync {
     pub client_msg_no: Text,
     /// The key of the lane to read. Empty means all lanes.
     pub event_key: Text,
-    /// The query returns only lanes whose last event has a seq above this value.
+    /// If not 0, the query returns only lanes whose last event has a seq above this value.
     pub after_seq: u64,
-    /// The maximum number of lanes. 0 means 200, and values above 2000 mean 2000.
+    /// The maximum number of lanes, not counting those with only deltas. 0 means 200, and values above 2000 mean 2000.
     pub limit: u32,
     /// Whether to include private and restricted lanes.
     pub include_private: bool,

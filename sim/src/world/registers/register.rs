@@ -159,7 +159,6 @@ impl Register {
                 let sync = MessageSync { start: 1, pull_up: true, ..self.newest_message() };
                 vec![sync.clone().into(), sync.into(), ReadLogStates { slot, channels: vec![channel] }.into()]
             }
-            // `EventSync` omits a lane that has only deltas.
             Kind::StreamText => vec![self.newest_message().into()],
             Kind::Events => {
                 let sync = EventSync { channel_id, channel_type, client_msg_no: "1".into(), ..<_>::default() };
