@@ -180,6 +180,7 @@ pub fn api_request(f: &mut FuzzInput<'_>) -> ApiRequest {
             uid: f.name(),
             channels: f.vec_of(|f| (f.name(), channel_type(f))),
             msg_count: f.number() as i64,
+            is_small: false,
         }),
         16 => ApiRequest::ConversationChannels(ConversationChannels { uid: f.name() }),
         17 => {

@@ -155,7 +155,10 @@ impl Execute for UserChannels {
 
 impl Execute for SyncByChannels {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
-        let Self { uid, channels, msg_count } = self;
+        let Self { uid, channels, msg_count, is_small } = self;
+        if is_small && channels.len() > limits::SMALL_SYNC_CONVERSATIONS_MAX {
+            return Err(ConversationSync::NOT_SMALL);
+        }
         let slot = env.led_slot_of(&uid)?;
         let msg_count = if msg_count <= 0 { limits::SYNC_BY_CHANNELS_MESSAGES_DEFAULT } else { msg_count };
         let msg_count = msg_count.min(limits::CONVERSATION_MESSAGES_MAX);
@@ -174,7 +177,7 @@ impl Execute for SyncByChannels {
                     Membership { deleted_to: stored.as_ref().map_or(0, |m| m.deleted_to), ..Membership::default() };
                 row.membership = stored.filter(|membership| membership.live).unwrap_or(ended);
             }
-            let query = ConversationSync { uid, msg_count, ..ConversationSync::default() };
+            let query = ConversationSync { uid, msg_count, is_small, ..ConversationSync::default() };
             let mut sync = Box::new(ConversationSyncCall::new(query, QueryKind::ByChannels, rows));
             sync.give_up_at = env.ctx.now.mono + limits::LIST_LEADER_WAIT;
             sync.read_messages(env)

@@ -302,7 +302,12 @@ fn expired_own_message_marks_the_read_position_while_a_newer_one_is_uncommitted(
     n.idle_for_secs(2);
     n.hold_writes = true;
     n.send(BOB, "alice", "uncommitted", "text");
-    let response = n.call(SyncByChannels { uid: "bob".into(), channels: vec![("alice".into(), 1)], msg_count: 10 });
+    let response = n.call(SyncByChannels {
+        uid: "bob".into(),
+        channels: vec![("alice".into(), 1)],
+        msg_count: 10,
+        is_small: false,
+    });
     assert!(matches!(&response, ApiResponse::Conversations(list) if list[0].unread == 1), "{response:?}");
 }
 

@@ -275,6 +275,7 @@ fn group_conversation_has_unread_count_per_member() {
         uid: "bob".into(),
         channels: vec![("nix".into(), GROUP), ("g".into(), GROUP)],
         msg_count: 0,
+        is_small: false,
     });
     let ApiResponse::Conversations(list) = n.call(sync_by_channels) else { panic!() };
     assert_eq!(

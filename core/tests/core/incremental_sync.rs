@@ -263,7 +263,10 @@ fn slot_without_a_leader_leaves_only_its_chats_unresolved() {
     let Some(ApiResponse::ConversationPage(page)) = n.responses.pop() else { panic!("the list has failed") };
     assert_eq!((page.conversations.len(), page.unresolved), (1, vec![key((lost.as_str(), 1))]));
     let channels = vec![(lost.as_str().into(), 1), (kept.as_str().into(), 1)];
-    assert_eq!(n.call_on_shard(home, SyncByChannels { uid: "bob".into(), channels, msg_count: 1 }.into()), None);
+    assert_eq!(
+        n.call_on_shard(home, SyncByChannels { uid: "bob".into(), channels, msg_count: 1, is_small: false }.into()),
+        None
+    );
     n.idle_for_secs(4);
     let Some(ApiResponse::Conversations(list)) = n.responses.pop() else { panic!("the sync by channels has failed") };
     assert_eq!(Phone::of("bob").apply(&list), format!("{kept}:2[2] ?{lost}"));

@@ -50,7 +50,7 @@ fn sync_conversations(n: &mut Node, request: ApiRequest) -> Vec<Conversation> {
 
 fn sync_by_channels_request(count: usize) -> ApiRequest {
     let channels = (0..count).map(|i| (group_id(i).as_str().into(), GROUP)).collect();
-    ApiRequest::SyncByChannels(SyncByChannels { uid: "bob".into(), channels, msg_count: 10 })
+    ApiRequest::SyncByChannels(SyncByChannels { uid: "bob".into(), channels, msg_count: 10, is_small: false })
 }
 
 #[test]
@@ -69,6 +69,18 @@ fn small_sync_is_complete_or_refused() {
         assert!(small_sync(&mut n) == not_small, "the sync must be refused");
     }
     assert_eq!(small_sync(&mut node_with_groups(limits::SMALL_SYNC_CONVERSATIONS_MAX + 1)), not_small);
+}
+
+#[test]
+fn small_sync_by_channels_is_complete_or_refused() {
+    let channels = vec![(group_id(0).as_str().into(), GROUP)];
+    let small = ApiRequest::from(SyncByChannels { uid: "bob".into(), channels, msg_count: 10, is_small: true });
+    assert!(small.properties().bytes_max < sync_by_channels_request(1).properties().bytes_max / 4);
+    let mut n = node_with_groups(1);
+    send(&mut n, 0, PICTURE_BYTES, SendRequest::default());
+    assert!(matches!(n.call(small.clone()), ApiResponse::Conversations(list) if list[0].recents.len() == 1));
+    (0..3).for_each(|_| send(&mut n, 0, PICTURE_BYTES, SendRequest::default()));
+    assert!(n.call(small) == ApiResponse::Refused(ConversationSync::NOT_SMALL), "the sync must be refused");
 }
 
 #[test]

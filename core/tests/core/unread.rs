@@ -34,7 +34,10 @@ fn unread(n: &mut Node) -> u64 {
     let listed = n.request(ListConversations { uid: "bob".into(), after: None, limit: 0 }).conversations;
     let [chat] = &listed[..] else { panic!("expected one conversation: {listed:?}") };
     let channels = vec![(chat.channel.id.clone(), chat.channel.kind)];
-    assert_eq!(n.request(SyncByChannels { uid: "bob".into(), channels, msg_count: 1 })[0].unread, chat.unread);
+    assert_eq!(
+        n.request(SyncByChannels { uid: "bob".into(), channels, msg_count: 1, is_small: false })[0].unread,
+        chat.unread
+    );
     assert_eq!(n.request(sync())[0].unread, chat.unread);
     let filtered = n.request(ConversationSync { only_unread: true, ..sync() });
     assert_eq!(filtered.first().map(|chat| chat.unread), (chat.unread > 0).then_some(chat.unread));

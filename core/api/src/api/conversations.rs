@@ -12,8 +12,10 @@ use wukong_base::ids::ChannelKey;
 use wukong_proto::Text;
 use wukong_store::Record;
 
-/// Upper bound on the memory, in bytes, that the messages of a list of conversations occupy while it is built.
-const CONVERSATIONS_BYTES_MAX: usize = limits::CONVERSATION_NEWEST_BYTES + limits::CALL_READS_BYTES;
+/// Returns the most memory, in bytes, that the messages of a list of conversations occupy while it is built.
+const fn sync_bytes_max(is_small: bool) -> usize {
+    limits::CALL_READS_BYTES + if is_small { limits::SMALL_SYNC_BYTES_MAX } else { limits::CONVERSATION_NEWEST_BYTES }
+}
 
 /// A query for a user's conversations, ordered by their newest message (`POST /conversation/sync`, http-api 7.1).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,9 +54,7 @@ impl RequestSpec for ConversationSync {
     type Response = Vec<Conversation>;
 
     fn properties(&self) -> Properties<'_> {
-        let small_bytes_max = limits::SMALL_SYNC_BYTES_MAX + limits::CALL_READS_BYTES;
-        let bytes_max = if self.is_small { small_bytes_max } else { CONVERSATIONS_BYTES_MAX };
-        Properties::read_slot(Target::Key(&self.uid), bytes_max)
+        Properties::read_slot(Target::Key(&self.uid), sync_bytes_max(self.is_small))
     }
 
     fn check(&self) -> CheckResult {
@@ -77,13 +77,15 @@ pub struct SyncByChannels {
     pub channels: Vec<(Text, u8)>,
     /// The maximum number of recent messages per conversation. 0 or less selects the default.
     pub msg_count: i64,
+    /// Whether the call needs less memory, within the limits of [`ConversationSync::is_small`].
+    pub is_small: bool,
 }
 
 impl RequestSpec for SyncByChannels {
     type Response = Vec<Conversation>;
 
     fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(Target::Key(&self.uid), CONVERSATIONS_BYTES_MAX)
+        Properties::read_slot(Target::Key(&self.uid), sync_bytes_max(self.is_small))
     }
 
     fn check(&self) -> CheckResult {

@@ -101,7 +101,7 @@ impl ChatWorkload {
         match self.rng.below(10) {
             0 => {
                 let channels = vec![(locator.channel_id, FLOORS_TYPE)];
-                self.queue(index, uid, SyncByChannels { uid: uid.into(), channels, msg_count: 10 });
+                self.queue(index, uid, SyncByChannels { uid: uid.into(), channels, msg_count: 10, is_small: false });
             }
             1 | 2 => {
                 let cursor = self.floors.as_ref().and_then(|group| group.cursors.get(&locator.login_uid)).copied();

@@ -302,7 +302,7 @@ impl<M: SimStateMachine> World<M> {
                 let channels = vec![(locator.channel_id.clone(), locator.channel_type)];
                 self.call(ApiRequest::LastMessage(LastMessage { locator }), false, vec![channel]);
                 self.call(
-                    ApiRequest::SyncByChannels(SyncByChannels { uid, channels, msg_count: 3 }),
+                    ApiRequest::SyncByChannels(SyncByChannels { uid, channels, msg_count: 3, is_small: false }),
                     false,
                     vec![channel],
                 );

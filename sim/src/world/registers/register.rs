@@ -175,7 +175,10 @@ impl Register {
             Kind::DenyList => vec![test.clone(), test.clone(), test, read_list(ListKind::Denied)],
             Kind::Token => vec![self.erase(table::DEVICE, RowSubject::User(uid), true)],
             Kind::ReadCursor => {
-                vec![SyncByChannels { uid, channels: vec![(channel_id, channel_type)], msg_count: 1 }.into()]
+                vec![
+                    SyncByChannels { uid, channels: vec![(channel_id, channel_type)], msg_count: 1, is_small: false }
+                        .into(),
+                ]
             }
             Kind::DeleteCursor => {
                 let locator = ChannelLocator { login_uid: uid.clone(), channel_id, channel_type };

@@ -45,14 +45,22 @@ pub(super) fn shorten_agent_id(uid: &str, id: &mut Text, kind: u8) {
     }
 }
 
-/// Runs `request` for the user `uid`. If `has_peer_ids` is set, the response has the channel ids of that user's RECVs.
-async fn fetch_conversations(
+/// Runs a sync for the user `uid`. If `has_peer_ids` is set, the response has the channel ids of that user's RECVs.
+/// `build` returns the request for a value of [`ConversationSync::is_small`].
+async fn fetch_conversations<R: RequestSpec<Response = Vec<Conversation>>>(
     api: &Api,
-    request: impl RequestSpec<Response = Vec<Conversation>>,
+    build: impl Fn(bool) -> R,
     uid: Text,
     has_peer_ids: bool,
 ) -> Conversations {
-    let (mut rows, reservation) = streaming::call_with_reservation(api, request).await?;
+    // Try a small sync first, which reserves less memory. The response budget admits only three full-size calls per
+    // CPU, too few to share quorum rounds and storage reads.
+    let (mut rows, reservation) = match streaming::call_with_reservation(api, build(true)).await {
+        Err(error) if error == HttpError::from(ConversationSync::NOT_SMALL) => {
+            streaming::call_with_reservation(api, build(false)).await?
+        }
+        result => result?,
+    };
     let is_partial = rows.iter().any(|row| row.state == ConversationState::Unresolved);
     rows.retain(|row| row.state != ConversationState::Unresolved);
     let is_truncated = rows.len() >= limits::CONVERSATIONS_MAX as usize;
@@ -107,14 +115,7 @@ async fn sync_conversations(api: ApiState, Body(body): Body<SyncConversationsReq
         page_id: body.page_id,
         is_small: true,
     };
-    // Try a small sync first, which reserves less memory. The response budget admits only three full-size calls per
-    // CPU, too few to share quorum rounds and storage reads.
-    match fetch_conversations(&api, request.clone(), uid.clone(), has_peer_ids).await {
-        Err(error) if error == HttpError::from(ConversationSync::NOT_SMALL) => {
-            fetch_conversations(&api, ConversationSync { is_small: false, ..request }, uid, has_peer_ids).await
-        }
-        result => result,
-    }
+    fetch_conversations(&api, |is_small| ConversationSync { is_small, ..request.clone() }, uid, has_peer_ids).await
 }
 
 /// Parses `last_msg_seqs`, a list of `channel_id:channel_type:seq` entries separated by `|`. The channel id may contain
@@ -156,7 +157,8 @@ async fn sync_conversations_by_channels(api: ApiState, Body(body): Body<SyncByCh
     }
     let channels = body.channels.0.into_iter().map(|channel| (channel.channel_id.0, channel.channel_type)).collect();
     let msg_count = if body.msg_count > 0 { body.msg_count } else { MSG_COUNT_DEFAULT };
-    fetch_conversations(&api, SyncByChannels { uid: body.uid.0.clone(), channels, msg_count }, body.uid.0, false).await
+    let request = SyncByChannels { uid: body.uid.0.clone(), channels, msg_count, is_small: true };
+    fetch_conversations(&api, |is_small| SyncByChannels { is_small, ..request.clone() }, body.uid.0, false).await
 }
 
 /// Lists the channels of a user's conversations, with IDs in stored form.

@@ -201,6 +201,7 @@ fn sync_by_channels_and_channel_list_return_conversations() {
         uid: Text::from("a"),
         channels: vec![(Text::from("g"), 2)],
         msg_count: 15,
+        is_small: true,
     });
     assert_eq!(server.pop_request(), expected);
     server.assert_rejected("/conversation/syncByChannels", r#"{"uid":"a","channels":[]}"#);
