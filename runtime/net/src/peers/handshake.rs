@@ -16,6 +16,7 @@
 use super::LocalProcess;
 use super::link_manager::LinkManager;
 use super::secrets::{ClusterSecrets, fingerprint, keyed_mac};
+use super::unauthenticated::InboundConn;
 use super::wire::PeerStream;
 use bytes::Bytes;
 use hmac::{Hmac, Mac};
@@ -197,14 +198,15 @@ impl PeerStream {
     /// never receives a value that is derived from the secret. Returns the secret that the dialer has used.
     pub(super) async fn authenticate_as_acceptor<'a>(
         &mut self,
+        conn: &InboundConn,
         secrets: &'a ClusterSecrets,
         dialer_bytes: &[u8],
         acceptor_bytes: &[u8],
     ) -> Result<&'a str, HandshakeError> {
         let proof = self.recv_proof().await?;
         let authenticator = |secret: &str, side| Authenticator::new(secret, side, dialer_bytes, acceptor_bytes);
-        let secret = secrets.all().find(|secret| authenticator(secret, Side::Dial).matches(&proof));
-        let secret = secret.ok_or_else(wrong_secret)?;
+        let find_secret = || secrets.all().find(|secret| authenticator(secret, Side::Dial).matches(&proof));
+        let secret = conn.check_secret(find_secret).await.ok_or_else(wrong_secret)?;
         self.send_handshake(&Handshake::Authenticator(authenticator(secret, Side::Accept).finalize()));
         Ok(secret)
     }
@@ -272,6 +274,7 @@ pub(super) async fn dial(
 pub(super) async fn accept(
     manager: &LinkManager,
     stream: &mut PeerStream,
+    conn: &InboundConn,
     first_message: Handshake,
 ) -> Result<StreamInfo, HandshakeError> {
     let local = &manager.local;
@@ -284,7 +287,7 @@ pub(super) async fn accept(
     let info = local.check_hello(&ours, &theirs).map_err(HandshakeError::RefusedLocally)?;
     let our_hello = ours.encode();
     stream.send_handshake(&Handshake::Hello { hello: our_hello.clone() });
-    let secret = stream.authenticate_as_acceptor(&manager.secrets, &their_hello, &our_hello).await?;
+    let secret = stream.authenticate_as_acceptor(conn, &manager.secrets, &their_hello, &our_hello).await?;
     // Compare the settings only after authentication. The fingerprint depends on the secret, so an earlier check would
     // report a wrong secret as a settings mismatch.
     let revision = ours.settings_revision;

@@ -149,7 +149,7 @@ impl RpcTransport {
     ) -> Result<(), HandshakeError> {
         let nonce = self.new_nonce();
         stream.send_handshake(&Handshake::NodeRpc { nonce, target: None });
-        stream.authenticate_as_acceptor(&self.secrets, &their_nonce, &nonce).await?;
+        stream.authenticate_as_acceptor(conn, &self.secrets, &their_nonce, &nonce).await?;
         conn.mark_authenticated();
         if let Some(target) = target.filter(|target| *target != self.local_node.0) {
             let local = self.local_node;

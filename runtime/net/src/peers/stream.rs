@@ -83,7 +83,7 @@ pub(super) async fn accept(manager: &Arc<LinkManager>, mut stream: PeerStream, c
             (Ok(Ok(first_message)), _) => {
                 timeout(
                     LINK_SETUP_TIMEOUT.saturating_sub(started.elapsed()),
-                    handshake::accept(manager, &mut stream, first_message),
+                    handshake::accept(manager, &mut stream, &conn, first_message),
                 )
                 .await
             }

@@ -24,6 +24,11 @@ const PER_ADDRESS_DIVISOR: usize = 4;
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of addresses that are logged per [`LOG_INTERVAL`].
 const LOGGED_ADDRESSES_MAX: usize = 64;
+/// The time after a wrong secret in which no other secret from that address is checked. A delay, unlike a block, lets a
+/// node connect although a misconfigured node has the same address.
+const GUESS_INTERVAL: Duration = Duration::from_millis(50);
+/// Maximum number of addresses that are delayed at the same time.
+const DELAYED_ADDRESSES_MAX: usize = 1024;
 
 /// Tracks the unauthenticated connections of the peer port and enforces their limits.
 #[derive(Debug)]
@@ -41,6 +46,8 @@ struct TrackerState {
     waiting: BTreeMap<u64, Arc<InboundConn>>,
     /// The time of the last log line for each address, for rate limiting.
     logged_at: BTreeMap<IpAddr, Instant>,
+    /// The end of the [`GUESS_INTERVAL`] of each address that has recently sent a wrong secret.
+    delayed_until: BTreeMap<IpAddr, Instant>,
 }
 
 /// The authentication state of one inbound connection, from accept to close.
@@ -150,6 +157,30 @@ impl UnauthenticatedConns {
 }
 
 impl InboundConn {
+    /// Runs `check` as soon as the address may try a secret. `check` returns `None` for a wrong secret. If the
+    /// connection is closed during the wait, the result is `None` without a check.
+    pub async fn check_secret<T>(&self, check: impl FnOnce() -> Option<T>) -> Option<T> {
+        while let Some(until) = self.delayed_until() {
+            tokio::time::sleep_until(until).await;
+            if matches!(lock(&self.state).phase, AuthPhase::Closed) {
+                return None;
+            }
+        }
+        let result = check();
+        if result.is_none() {
+            let (mut state, now) = (lock(&self.tracker.state), Instant::now());
+            state.delayed_until.retain(|_, until| *until > now);
+            if state.delayed_until.len() < DELAYED_ADDRESSES_MAX {
+                state.delayed_until.insert(self.source, now + GUESS_INTERVAL);
+            }
+        }
+        result
+    }
+
+    fn delayed_until(&self) -> Option<Instant> {
+        lock(&self.tracker.state).delayed_until.get(&self.source).copied().filter(|until| *until > Instant::now())
+    }
+
     /// Records that the peer has proved that it knows the secret, which lifts the limits. A closed connection stays
     /// closed.
     pub fn mark_authenticated(&self) {
@@ -294,6 +325,19 @@ mod tests {
         // A late authentication does not reopen a closed connection.
         idle.mark_authenticated();
         assert!(is_closed(&idle));
+    }
+
+    #[test]
+    #[cfg(not(madsim))]
+    fn wrong_secret_delays_next_check_of_its_address_only() {
+        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+            let (tracker, start) = (new_tracker(8), Instant::now());
+            let [wrong, next, other] = [1, 1, 2].map(|n| tracker.admit([10, 0, 0, n].into(), start));
+            assert_eq!(wrong.check_secret(|| None::<()>).await, None);
+            assert_eq!(other.delayed_until(), None);
+            assert!(next.check_secret(|| Some(Instant::now())).await >= Some(start + GUESS_INTERVAL));
+            assert_eq!(next.delayed_until(), None);
+        });
     }
 
     #[test]
