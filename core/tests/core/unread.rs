@@ -134,7 +134,7 @@ fn count_examines_a_limited_number_of_log_rows() {
         send(&mut n, request);
     }
     // The head row still has the first run, but that of another replica might not.
-    assert_eq!(unread_and_scans(&mut n, Family::Log).0, 12_002, "the first run is beyond the limit (KI-246)");
+    assert_eq!(unread_and_scans(&mut n, Family::Log).0, 12_002, "the first run is beyond the limit");
     move_cursor(&mut n, "bob", ALICE, CursorMove::ReadTo(2_002));
     assert_eq!(unread_and_scans(&mut n, Family::Log).0, 9_999);
 }

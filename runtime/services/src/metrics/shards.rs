@@ -72,7 +72,12 @@ impl ShardTotals {
         }
         [
             latency("wukongim_sendack_seconds", "Latency from a SEND to its SENDACK.", sendack, 1e6),
-            latency("wukongim_recv_seconds", "Latency from a SEND to each RECV, excluding retries.", recv, 1e6),
+            latency(
+                "wukongim_recv_seconds",
+                "Latency from a SEND to each RECV, without retries and transit between nodes.",
+                recv,
+                1e6,
+            ),
             latency("app_message_latency_milliseconds", "WuKongIM v2: latency from a SEND to each RECV.", recv, 1e3),
             Metric::counter("wukongim_sends_refused", "Rejected messages from clients and backends, by reason.")
                 .with_series(["reason"], sends_refused.iter().map(|(code, count)| ([reason_name(*code)], *count))),
