@@ -12,7 +12,10 @@ use rustls::ClientConfig;
 /// The message of a [`reqwest::Error`] contains the URL, which may hold secrets. Show
 /// [`describe_error`](crate::tls::describe_error) instead.
 pub fn client_builder(tls: ClientConfig) -> ClientBuilder {
-    ClientBuilder::new().tls_backend_preconfigured(tls).redirect(Policy::none()).no_proxy().tcp_user_timeout(None)
+    let builder = ClientBuilder::new();
+    #[cfg(any(target_os = "linux", target_os = "android"))]
+    let builder = builder.tcp_user_timeout(None);
+    builder.tls_backend_preconfigured(tls).redirect(Policy::none()).no_proxy()
 }
 
 /// The reason why [`read_body`] failed.

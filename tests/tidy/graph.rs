@@ -25,7 +25,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("services", &["search"]),
     ("backup", &["net", "storage"]),
     ("http", &["services", "backup"]),
-    ("tools", &["api", "client"]),
+    ("tools", &["util", "client"]),
     ("commit", &[]),
     // The end-to-end tests are targets of the runtime package, so that cargo builds the server for them. The package
     // therefore depends on `tests`, the crate with the test helpers.

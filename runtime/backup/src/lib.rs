@@ -69,6 +69,5 @@ fn random_name() -> Result<String> {
 /// Lowers the CPU priority of this thread and of the threads that it spawns, so that a backup does not take CPU time
 /// from message processing.
 fn lower_thread_priority() {
-    // The priority only affects performance, so a failure is ignored.
-    let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), limits::NICE);
+    wukong_util::platform::lower_thread_priority(limits::NICE);
 }

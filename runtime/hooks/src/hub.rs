@@ -226,10 +226,7 @@ fn spawn_event_loop(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let handle = runtime.handle().clone();
     let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
-        // On Linux the nice value is per thread. It only affects performance, so a failure is ignored.
-        if cfg!(target_os = "linux") {
-            let _ = rustix::process::nice(nice);
-        }
+        wukong_util::platform::lower_thread_priority(nice);
         let _ = runtime.block_on(stop.wait_for(|stopped| *stopped));
         // Do not wait for blocking tasks: a pending DNS lookup must not delay the process exit.
         runtime.shutdown_background();

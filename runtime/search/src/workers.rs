@@ -26,9 +26,7 @@ impl WorkerPool {
             let jobs = jobs.clone();
             let next_job = move || lock(&jobs).recv().ok();
             std::thread::Builder::new().name(name.to_owned()).spawn(|| {
-                // Only Linux has a nice value per thread.
-                #[cfg(target_os = "linux")]
-                let _ = rustix::process::nice(crate::limits::THREAD_NICE);
+                wukong_util::platform::lower_thread_priority(crate::limits::THREAD_NICE);
                 std::iter::from_fn(next_job).for_each(|job| job());
             })?;
         }

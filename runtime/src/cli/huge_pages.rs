@@ -3,9 +3,9 @@
 //! Huge pages save about 2 % of CPU time under load. But the first allocations of each thread then make several MiB
 //! resident, which doubles the memory of an idle server.
 
-use rustix::thread::disable_transparent_huge_pages;
 use std::time::Duration;
 use wukong_services::metrics::ProcessStats;
+use wukong_util::platform::allow_huge_pages;
 use wukong_util::resources::Resources;
 
 /// The resident memory, in bytes, from which huge pages are enabled.
@@ -19,7 +19,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// operator has set mimalloc's own variable.
 pub fn disable_until_needed() -> impl Future<Output = ()> {
     // If the kernel rejects the call, the server only uses more memory.
-    let is_disabled = std::env::var_os("MIMALLOC_ALLOW_THP").is_none() && disable_transparent_huge_pages(true).is_ok();
+    let is_disabled = std::env::var_os("MIMALLOC_ALLOW_THP").is_none() && allow_huge_pages(false).is_ok();
     async move {
         if !is_disabled || Resources::available().memory_bytes < MEMORY_BYTES_MIN {
             return;
@@ -27,7 +27,7 @@ pub fn disable_until_needed() -> impl Future<Output = ()> {
         while ProcessStats::read().resident_bytes.is_some_and(|bytes| bytes < RESIDENT_BYTES_MIN) {
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
-        if let Err(error) = disable_transparent_huge_pages(false) {
+        if let Err(error) = allow_huge_pages(true) {
             tracing::debug!(%error, "failed to enable transparent huge pages");
         }
     }

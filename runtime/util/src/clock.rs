@@ -75,17 +75,16 @@ pub fn wall_ms() -> u64 {
     u64::try_from(wall.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// A reading of `CLOCK_BOOTTIME`, in nanoseconds. Unlike `CLOCK_MONOTONIC`, it keeps running while the host is
-/// suspended, so deadlines also expire during a suspend.
-#[cfg(all(target_os = "linux", not(madsim)))]
+/// A clock reading in nanoseconds. The clock keeps running while the host is suspended, so deadlines still expire.
+#[cfg(not(madsim))]
 #[derive(Clone, Copy, Debug)]
 struct Tick(u64);
 
-#[cfg(all(target_os = "linux", not(madsim)))]
+#[cfg(not(madsim))]
 impl Tick {
     #[inline]
     fn read() -> Self {
-        let t = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+        let t = rustix::time::clock_gettime(crate::platform::CONTINUOUS_CLOCK);
         let (secs, nanos) = (u64::try_from(t.tv_sec).unwrap_or(0), u64::try_from(t.tv_nsec).unwrap_or(0));
         Self(secs.saturating_mul(1_000_000_000).saturating_add(nanos))
     }
@@ -96,13 +95,12 @@ impl Tick {
     }
 }
 
-/// A reading of the standard monotonic clock. It is used on systems other than Linux, and under madsim (a deterministic
-/// replacement for tokio in tests).
-#[cfg(not(all(target_os = "linux", not(madsim))))]
+/// A reading of the standard monotonic clock, which madsim (a deterministic replacement for tokio) simulates.
+#[cfg(madsim)]
 #[derive(Clone, Copy, Debug)]
 struct Tick(std::time::Instant);
 
-#[cfg(not(all(target_os = "linux", not(madsim))))]
+#[cfg(madsim)]
 impl Tick {
     #[inline]
     fn read() -> Self {

@@ -12,6 +12,7 @@ pub mod time_format;
 pub mod fuzz;
 pub mod limits;
 pub mod log_limiter;
+pub mod platform;
 pub mod resources;
 pub mod sync;
 pub mod token_bucket;

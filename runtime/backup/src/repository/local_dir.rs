@@ -3,7 +3,6 @@
 use crate::repository::FileStore;
 use crate::{Error, Result, limits};
 use bytes::Bytes;
-use rustix::fs::{Advice, fadvise};
 use rustix::io::Errno;
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
@@ -65,9 +64,8 @@ impl FileStore for LocalDir {
             let mut file = builder.tempfile_in(parent(path))?;
             file.as_file_mut().write_all(&content)?;
             file.as_file().sync_all()?;
-            // Drop the file from the page cache, because a server on the same host needs that memory. This is only a
-            // hint, so a failure is ignored.
-            let _ = fadvise(&file, 0, None, Advice::DontNeed);
+            // A server on the same host needs that memory.
+            wukong_util::platform::evict_from_page_cache(file.as_file());
             file.persist(path)?;
             // Make the new directories and the rename durable.
             missing_dirs.into_iter().chain([path]).try_for_each(|created| sync_dir(parent(created)))

@@ -223,29 +223,11 @@ fn spawn(plugins: &Plugins, file: &str, socket: &Path) -> io::Result<(Child, Pid
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"WK_")) {
         command.env_remove(name);
     }
-    #[cfg(target_os = "linux")]
-    kill_on_parent_exit(&mut command);
+    // This code runs on the plugin thread, which outlives all plugin processes.
+    wukong_util::platform::kill_on_parent_exit(command.as_std_mut());
     let child = command.spawn()?;
     let group = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)).ok_or(ErrorKind::Other)?;
     lock(&process_log).starts += 1;
     tokio::spawn(output::log_output(file.to_owned(), output_reader, process_log));
     Ok((child, group))
-}
-
-/// Makes the kernel kill the plugin when the server exits, even if the server is killed.
-///
-/// The kernel sends the signal when the thread that forked the process exits. That thread is the server's plugin
-/// thread, which outlives all plugin processes.
-#[cfg(target_os = "linux")]
-fn kill_on_parent_exit(command: &mut Command) {
-    use rustix::process::{getpid, getppid, set_parent_process_death_signal};
-    let server_pid = getpid();
-    let set_death_signal = move || {
-        set_parent_process_death_signal(Some(Signal::KILL))?;
-        // The server may have died before the death signal was set.
-        if getppid() == Some(server_pid) { Ok(()) } else { Err(ErrorKind::Other.into()) }
-    };
-    // SAFETY: The closure runs between fork and exec. It only makes two system calls, takes no lock and does not
-    // allocate.
-    unsafe { command.pre_exec(set_death_signal) };
 }

@@ -99,8 +99,7 @@ impl Compactor {
 
 /// Runs the compactor thread until the request queue is closed.
 fn run(shared: &Shared, requests: &Receiver<oneshot::Sender<CompactionResult>>) {
-    // On Linux, this affects only the calling thread. The priority only affects performance, so a failure is ignored.
-    let _ = rustix::process::setpriority_process(None, NICE);
+    wukong_util::platform::lower_thread_priority(NICE);
     let (rocks, options) = (&shared.rocks, &shared.options);
     let free_bytes = || space::free_bytes(shared.dir.path(), options.faults.free_space.as_deref()).unwrap_or(0);
     let is_full = || free_bytes() < space::recovery_bytes(options.reserve_bytes);

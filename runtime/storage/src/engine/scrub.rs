@@ -209,7 +209,7 @@ impl Scrub<'_> {
         loop {
             let offset = self.progress.offset;
             // Not all file systems support direct I/O.
-            let read = match read_chunk(&path, OFlags::DIRECT, offset, chunk) {
+            let read = match read_chunk(&path, wukong_util::platform::DIRECT_IO, offset, chunk) {
                 Err(Errno::INVAL) => read_chunk(&path, OFlags::empty(), offset, chunk),
                 read => read,
             };
@@ -256,7 +256,7 @@ impl Scrub<'_> {
 /// Reads the file at `path` from `offset` into `chunk`. Returns the number of bytes read, which is less than the size
 /// of `chunk` only at the end of the file.
 ///
-/// With `OFlags::DIRECT`, the read checks the disk instead of the page cache, and evicts nothing from that cache. The
+/// With direct I/O, the read checks the disk instead of the page cache, and evicts nothing from that cache. The
 /// file is opened for each read, because an open file would keep using disk space after a compaction has deleted it.
 fn read_chunk(path: &Path, flags: OFlags, offset: u64, chunk: &mut [u8]) -> rustix::io::Result<usize> {
     let file = rustix::fs::open(path, flags | OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?;

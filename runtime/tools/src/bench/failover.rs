@@ -75,7 +75,7 @@ impl Writers<'_> {
                 next_send_at = Instant::now() + RETRY_INTERVAL;
             }
             self.net.flush();
-            self.net.poll(RETRY_INTERVAL, &mut events).context("epoll")?;
+            self.net.poll(RETRY_INTERVAL, &mut events).context("cannot poll the sockets")?;
             for event in events.drain(..) {
                 let ack = match event.kind {
                     NetEventKind::Event(Event::SendAck(ack)) => ack,

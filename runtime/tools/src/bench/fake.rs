@@ -4,16 +4,16 @@
 use std::collections::HashMap;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::os::fd::OwnedFd;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 use wukong_client::crypto::{KeyPair, Keys};
 use wukong_client::sys::random;
 use wukong_proto::{
     ConnAck, Connect, Decoder, Flags, Frame, ReasonCode, Recv, Send, SendAck, Text, encode_conn_ack, encode_pong,
     encode_recv, encode_send_ack,
 };
+use wukong_util::platform::Poller;
 
 /// A fault for the fake server to inject. `RejectsLogins` affects every login. The other faults are triggered once, by
 /// the 100th SEND.
@@ -56,8 +56,8 @@ struct Peer {
 struct FakeServer {
     fault: Fault,
     listener: TcpListener,
-    epoll: OwnedFd,
-    /// The connections, indexed by their epoll token. A closed connection is `None`.
+    poller: Poller,
+    /// The connections, indexed by their token. A closed connection is `None`.
     peers: Vec<Option<Peer>>,
     by_uid: HashMap<Text, usize>,
     /// The last seq of each (sender, recipient) pair.
@@ -77,23 +77,22 @@ pub fn start(fault: Fault) -> SocketAddr {
 /// Runs a fake server on `listener`. Never returns.
 pub fn serve(listener: TcpListener, fault: Fault) {
     listener.set_nonblocking(true).unwrap();
-    let epoll = epoll::create(CreateFlags::CLOEXEC).unwrap();
-    // The epoll token `u64::MAX` identifies the listener.
-    epoll::add(&epoll, &listener, EventData::new_u64(u64::MAX), EventFlags::IN).unwrap();
+    let poller = Poller::new(256).unwrap();
+    // The token `usize::MAX` identifies the listener.
+    poller.add(&listener, usize::MAX).unwrap();
     let (peers, by_uid, seqs) = (Vec::new(), HashMap::new(), HashMap::new());
-    FakeServer { fault, listener, epoll, peers, by_uid, seqs, sends: 0 }.run();
+    FakeServer { fault, listener, poller, peers, by_uid, seqs, sends: 0 }.run();
 }
 
 impl FakeServer {
     fn run(mut self) {
         let (mut ready, mut chunk) = (Vec::with_capacity(256), vec![0; 65_536]);
         loop {
-            ready.clear();
-            let _ = epoll::wait(&self.epoll, rustix::buffer::spare_capacity(&mut ready), None);
+            self.poller.wait(Duration::from_secs(60), &mut ready).unwrap();
             for event in &ready {
-                match event.data.u64() {
-                    u64::MAX => self.accept(),
-                    no => self.read(no as usize, &mut chunk),
+                match event.token {
+                    usize::MAX => self.accept(),
+                    no => self.read(no, &mut chunk),
                 }
             }
             for peer in self.peers.iter_mut().flatten().filter(|p| !p.out.is_empty()) {
@@ -108,7 +107,7 @@ impl FakeServer {
         while let Ok((socket, _)) = self.listener.accept() {
             socket.set_nonblocking(true).unwrap();
             socket.set_nodelay(true).unwrap();
-            epoll::add(&self.epoll, &socket, EventData::new_u64(self.peers.len() as u64), EventFlags::IN).unwrap();
+            self.poller.add(&socket, self.peers.len()).unwrap();
             let (decoder, out) = (Decoder::new(5), BytesMut::new());
             self.peers.push(Some(Peer { socket, decoder, keys: None, uid: Text::EMPTY, version: 5, out }));
         }
@@ -164,7 +163,7 @@ impl FakeServer {
         let fault = if self.sends == 100 { self.fault } else { Fault::None };
         if fault == Fault::Hangs {
             self.fault = Fault::Hangs;
-            std::thread::sleep(std::time::Duration::from_secs(3600));
+            std::thread::sleep(Duration::from_secs(3600));
         }
         if fault == Fault::DropsConnection {
             self.peers[no] = None;

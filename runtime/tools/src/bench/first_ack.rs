@@ -29,7 +29,7 @@ pub fn send_and_wait(
     net.send(0, message)?;
     net.flush();
     while start.elapsed() < timeout {
-        net.poll(Duration::from_secs(1), &mut events).context("epoll")?;
+        net.poll(Duration::from_secs(1), &mut events).context("cannot poll the sockets")?;
         for event in events.drain(..) {
             match event.kind {
                 NetEventKind::Event(Event::SendAck(ack)) => return Ok(Some((ack, event.at))),

@@ -35,7 +35,7 @@ pub fn run(target: &Target, messages: &MessageFactory, count: usize, idle_time: 
     let idle_cpu_before = process.cpu_seconds().map_err(process_error)?;
     while Instant::now() < deadline {
         net.flush();
-        net.poll(Duration::from_millis(200), &mut events).context("epoll")?;
+        net.poll(Duration::from_millis(200), &mut events).context("cannot poll the sockets")?;
         lost += events.drain(..).filter(|h| matches!(h.kind, NetEventKind::Lost(_))).count() as u64;
     }
     let idle_cpu = process.cpu_seconds().map_err(process_error)? - idle_cpu_before;
@@ -45,7 +45,7 @@ pub fn run(target: &Target, messages: &MessageFactory, count: usize, idle_time: 
     let (mut pongs, deadline) = (0_u64, Instant::now() + Duration::from_secs(20));
     while pongs + lost < count as u64 && Instant::now() < deadline {
         net.flush();
-        net.poll(Duration::from_millis(200), &mut events).context("epoll")?;
+        net.poll(Duration::from_millis(200), &mut events).context("cannot poll the sockets")?;
         for event in events.drain(..) {
             match event.kind {
                 NetEventKind::Event(Event::Pong) => pongs += 1,

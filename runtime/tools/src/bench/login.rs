@@ -85,7 +85,7 @@ impl Target {
             Some(nodes) => nodes.assign_addrs(&self.api("--nodes")?, &logins)?,
             None => vec![self.addr; logins.len()],
         };
-        let mut net = ConnPool::new().context("epoll")?;
+        let mut net = ConnPool::new().context("cannot poll the sockets")?;
         let (mut logins, mut events, mut latency) = (logins.iter().zip(addrs).peekable(), Vec::new(), new_latency());
         // The start time of each connection's login, or `None` once the connection has had its first event.
         let mut pending_since: Vec<Option<Instant>> = Vec::new();
@@ -118,7 +118,7 @@ impl Target {
             let next = if logins.peek().is_some() { due(attempts) } else { None };
             let wait = next.map(|due| due.saturating_duration_since(Instant::now()));
             let wait = wait.unwrap_or(Duration::MAX).min(Duration::from_millis(200));
-            net.poll(wait, &mut events).context("epoll")?;
+            net.poll(wait, &mut events).context("cannot poll the sockets")?;
             for event in events.drain(..) {
                 let started_at = pending_since[event.conn].take();
                 if started_at.is_some() {

@@ -45,10 +45,10 @@ mod verify;
 mod webhook;
 
 use anyhow::{Context, Result, anyhow, bail};
-use std::num::NonZeroU64;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
+use wukong_util::platform;
 
 use serde_json::json;
 use wukong_client::sys::random;
@@ -89,14 +89,14 @@ fn try_run(args: &Args, build: &str) -> Result<Report> {
             "{connections} connections need more file descriptors than the limit of {fd_limit}; raise it (ulimit -Hn)"
         );
     }
-    // The send schedule needs more precise sleeps than the kernel's default timer slack of 50 µs allows.
-    let _ = rustix::thread::set_current_timer_slack(NonZeroU64::new(1));
+    // A late wakeup would count as latency of the server.
+    platform::request_precise_timers();
     let mut host_info = probe::host_info();
     let round_trip = probe::measure_round_trip().context("failed to measure the loopback latency")?;
     host_info["loopback"] = round_trip.json();
     // The CPU to pin the load generator to. With a single local server, the default is CPU 1, because the server's
     // default is CPU 0.
-    let pin_cpu = match (args.pin, args.no_pin || args.nodes > 1, args.self_host) {
+    let pin_cpu = match (args.pin, args.no_pin || args.nodes > 1 || !platform::HAS_CPU_AFFINITY, args.self_host) {
         (Some(cpu), ..) => Some(cpu),
         (None, false, true) if host_info["cpus"].as_u64().unwrap_or(1) > 1 => Some(1),
         _ => None,

@@ -1,22 +1,17 @@
-//! Drives many client connections from one thread, using epoll and non-blocking sockets. Outgoing frames are queued, so
+//! Drives many client connections from one thread, using non-blocking sockets. Outgoing frames are queued, so
 //! that a flush can send all frames of a connection with one system call.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
 use bytes::Buf;
-use rustix::buffer::spare_capacity;
-use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
-use rustix::event::{PollFd, PollFlags};
-use rustix::io::Errno;
-use rustix::time::Timespec;
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use wukong_client::sys::{random, wall_ms};
 use wukong_client::wire::{Transport, Wire, WireError};
 use wukong_client::{Event, Login, OutgoingMessage};
 use wukong_proto::{EncodeError, Recv};
+use wukong_util::platform::{Poller, Readiness};
 
 /// How often each connection is pinged. Pings are needed because servers close connections that are idle for minutes.
 /// The pings of the different connections are spread evenly over the interval.
@@ -52,18 +47,18 @@ struct Conn {
     wire: Wire,
     /// If `true`, the connection is in `ConnPool::dirty`.
     dirty: bool,
-    /// If `true`, the socket buffer is full and the socket is registered for `EPOLLOUT`.
+    /// If `true`, the socket buffer is full and the poller reports when it has space again.
     write_blocked: bool,
     lost: bool,
 }
 
-/// A set of client connections that share one epoll instance.
+/// A set of client connections that share one poller.
 pub struct ConnPool {
-    epoll: OwnedFd,
+    poller: Poller,
     conns: Vec<Conn>,
     /// The connections that have output to write in the next flush.
     dirty: Vec<ConnIndex>,
-    ready: Vec<epoll::Event>,
+    ready: Vec<Readiness>,
     /// The read buffer, shared by all connections.
     chunk: Box<[u8]>,
     pings_start: Instant,
@@ -78,10 +73,10 @@ impl ConnPool {
     /// Creates an empty pool.
     ///
     /// # Errors
-    /// Fails if the epoll instance cannot be created.
+    /// Fails if the poller cannot be created.
     pub fn new() -> io::Result<ConnPool> {
         Ok(ConnPool {
-            epoll: epoll::create(CreateFlags::CLOEXEC)?,
+            poller: Poller::new(READY_EVENTS_MAX)?,
             conns: Vec::new(),
             dirty: Vec::new(),
             ready: Vec::with_capacity(READY_EVENTS_MAX),
@@ -124,7 +119,7 @@ impl ConnPool {
         let invalid = |error| io::Error::new(io::ErrorKind::InvalidInput, error);
         let wire = Wire::start(transport, &to.to_string(), login, random(), wall_ms()).map_err(invalid)?;
         let index = self.conns.len();
-        epoll::add(&self.epoll, &socket, EventData::new_u64(index as u64), EventFlags::IN)?;
+        self.poller.add(&socket, index)?;
         self.conns.push(Conn { socket, wire, dirty: true, write_blocked: false, lost: false });
         self.dirty.push(index);
         Ok(index)
@@ -170,40 +165,19 @@ impl ConnPool {
     /// Waits up to `timeout` for socket activity, and appends the resulting events to `events`.
     ///
     /// # Errors
-    /// Fails if `epoll_wait` or `poll` fails.
+    /// Fails if the poller fails.
     pub fn poll(&mut self, timeout: Duration, events: &mut Vec<NetEvent>) -> io::Result<()> {
-        self.collect_ready()?;
-        if self.ready.is_empty() && !timeout.is_zero() {
-            // Wait with the `poll` system call on the epoll descriptor. `epoll_wait` would round the timeout up to
-            // milliseconds, which would delay sends.
-            let timeout = Timespec { tv_sec: timeout.as_secs().cast_signed(), tv_nsec: timeout.subsec_nanos().into() };
-            let mut fds = [PollFd::new(&self.epoll, PollFlags::IN)];
-            match rustix::event::poll(&mut fds, Some(&timeout)) {
-                Ok(0) | Err(Errno::INTR) => return Ok(()),
-                Ok(_) => self.collect_ready()?,
-                Err(error) => return Err(error.into()),
-            }
-        }
+        self.poller.wait(timeout, &mut self.ready)?;
         for i in 0..self.ready.len() {
-            let (index, flags) = (self.ready[i].data.u64() as usize, self.ready[i].flags);
-            if flags.contains(EventFlags::OUT) {
+            let Readiness { token: index, is_readable, is_writable } = self.ready[i];
+            if is_writable {
                 self.write(index);
             }
-            if flags.intersects(EventFlags::IN | EventFlags::HUP | EventFlags::ERR) && !self.conns[index].lost {
+            if is_readable && !self.conns[index].lost {
                 self.read(index, events);
             }
         }
         Ok(())
-    }
-
-    /// Fills `ready` with the sockets that are ready now, without blocking.
-    fn collect_ready(&mut self) -> io::Result<()> {
-        self.ready.clear();
-        let now = Timespec::default();
-        match epoll::wait(&self.epoll, spare_capacity(&mut self.ready), Some(&now)) {
-            Ok(_) | Err(Errno::INTR) => Ok(()),
-            Err(error) => Err(error.into()),
-        }
     }
 
     fn read(&mut self, index: ConnIndex, events: &mut Vec<NetEvent>) {
@@ -225,7 +199,7 @@ impl ConnPool {
         };
         if let Some(reason) = lost {
             conn.lost = true;
-            let _ = epoll::delete(&self.epoll, &conn.socket);
+            let _ = self.poller.remove(&conn.socket);
             let _ = conn.socket.shutdown(std::net::Shutdown::Both);
             events.push(NetEvent { conn: index, at, kind: NetEventKind::Lost(reason) });
         } else if !conn.wire.output_buffer().is_empty() && !conn.dirty {
@@ -256,15 +230,14 @@ impl ConnPool {
         let blocked = !out.is_empty() && !conn.lost;
         if blocked != conn.write_blocked {
             conn.write_blocked = blocked;
-            let flags = if blocked { EventFlags::IN | EventFlags::OUT } else { EventFlags::IN };
-            let _ = epoll::modify(&self.epoll, &conn.socket, EventData::new_u64(index as u64), flags);
+            let _ = self.poller.watch_writes(&conn.socket, index, blocked);
         }
     }
 
     /// Stops reading from a connection to simulate a suspended client. Its TCP receive window soon fills up.
     pub fn stall(&mut self, index: ConnIndex) {
         let conn = &mut self.conns[index];
-        let _ = epoll::delete(&self.epoll, &conn.socket);
+        let _ = self.poller.remove(&conn.socket);
         // Shrink the receive buffer, so that the backlog builds up in the server and not in this socket.
         let _ = socket2::SockRef::from(&conn.socket).set_recv_buffer_size(4096);
     }

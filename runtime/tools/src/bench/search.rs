@@ -109,7 +109,7 @@ fn write_messages(target: &Target, corpus: &mut Corpus, count: u64, groups: usiz
             (sent, bytes) = (sent + 1, bytes + payload.len() as u64);
         }
         net.flush();
-        net.poll(POLL_INTERVAL, &mut events).context("epoll")?;
+        net.poll(POLL_INTERVAL, &mut events).context("cannot poll the sockets")?;
         for event in events.drain(..) {
             match event.kind {
                 NetEventKind::Event(Event::SendAck(ack)) if ack.reason == ReasonCode::SUCCESS => {

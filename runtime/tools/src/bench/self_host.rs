@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 use rustix::process::{Pid, Signal, kill_process};
-use rustix::thread::{CpuSet, sched_setaffinity};
 use socket2::{Domain, Socket, Type};
 use wukong_client::ApiError;
 use wukong_client::blocking::Api;
 use wukong_client::sys::random;
+use wukong_util::platform;
 
 /// The timeout for a server to become ready. Startup can be slow with millions of stored messages.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
@@ -258,12 +258,7 @@ fn launch(command: &mut Command, cpu: Option<usize>) -> Result<Child> {
 /// # Errors
 /// Fails if the CPU does not exist or this process may not use it.
 pub fn pin_to_cpu(cpu: usize) -> Result<()> {
-    let mut set = CpuSet::new();
-    if cpu >= CpuSet::MAX_CPU {
-        bail!("CPU {cpu} does not exist");
-    }
-    set.set(cpu);
-    sched_setaffinity(None, &set).with_context(|| format!("cannot pin to CPU {cpu} (choose another, or use --no-pin)"))
+    platform::pin_to_cpu(cpu).with_context(|| format!("cannot pin to CPU {cpu} (choose another, or use --no-pin)"))
 }
 
 /// Raises the open file limit of this process, and returns the new soft limit (`u64::MAX` if unlimited).
@@ -310,7 +305,7 @@ fn reserve_ports(nodes: usize) -> io::Result<Vec<Ports>> {
         };
         ports.push(Ports { tcp: reserve()?, ws: reserve()?, http: reserve()?, peer: reserve()?, reservations });
     }
-    if !cfg!(target_os = "linux") {
+    if !platform::CAN_SHARE_BOUND_PORT {
         ports.iter_mut().for_each(|node| node.reservations.clear());
     }
     Ok(ports)

@@ -56,6 +56,11 @@ impl Process {
     /// # Errors
     /// Fails if the process has exited.
     pub fn cpu_seconds(&self) -> io::Result<f64> {
+        // Every workload needs the time of the load generator, also on a system without `/proc`.
+        if self.pids == Process::current().pids {
+            let time = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
+            return Ok(time.tv_sec as f64 + time.tv_nsec as f64 / 1e9);
+        }
         self.sum("stat", parse_cpu_seconds)
     }
 

@@ -86,7 +86,7 @@ fn count_pongs(net: &mut ConnPool, expected: u64) -> Result<u64> {
     let (mut pongs, mut events, deadline) = (0, Vec::new(), Instant::now() + Duration::from_secs(20));
     while pongs < expected && Instant::now() < deadline {
         net.flush();
-        net.poll(Duration::from_millis(200), &mut events).context("epoll")?;
+        net.poll(Duration::from_millis(200), &mut events).context("cannot poll the sockets")?;
         pongs += events.drain(..).filter(|h| matches!(h.kind, NetEventKind::Event(Event::Pong))).count() as u64;
     }
     Ok(pongs)

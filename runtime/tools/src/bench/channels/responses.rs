@@ -19,7 +19,7 @@ impl ChannelLoad {
     /// Waits up to `timeout` for socket events and handles them.
     pub(super) fn poll_once(&mut self, timeout: Duration) -> Result<()> {
         let mut events = std::mem::take(&mut self.events);
-        self.net.poll(timeout, &mut events).context("epoll")?;
+        self.net.poll(timeout, &mut events).context("cannot poll the sockets")?;
         for NetEvent { conn, at, kind } in events.drain(..) {
             let at = at.saturating_duration_since(self.start).as_nanos() as u64;
             match kind {
