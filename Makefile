@@ -8,6 +8,7 @@ SHELL := bash
 .PHONY: check fmt fmt-check clippy tidy doc gate deny
 .PHONY: test smoke test-slow test-external test-cluster test-properties nightly
 .PHONY: simulator sim sim-timed sim-variants sim-runtime determinism exhaustive mutants fuzz fuzz-decoders chaos
+.PHONY: check-macos test-arm64
 
 SEEDS ?= 200
 FIRST_SEED ?= 1
@@ -33,7 +34,7 @@ LOCKED := $(if $(CI),--locked)
 CARGO_TEST := cargo test $(LOCKED) --workspace
 SIM := $(TARGET)/debug/sim
 # End-to-end tests mostly wait, so at least six run at a time.
-export RUST_TEST_THREADS ?= $(shell n=$$(nproc); echo $$((n < 6 ? 6 : n)))
+export RUST_TEST_THREADS ?= $(shell n=$$(nproc 2>/dev/null || echo 6); echo $$((n < 6 ? 6 : n)))
 
 help:
 	@echo "First time on a machine with Rust: make run, or make test. Both install what they need."
@@ -159,6 +160,12 @@ test-cluster: release-server ## run the compatibility and SDK tests on three nod
 
 test-properties: compilers ## run the property tests with another seed: make test-properties FIRST_SEED=7
 	PROPTEST_RNG_SEED=$(FIRST_SEED) $(CARGO_TEST) --test proto --test link --test store --test core
+
+check-macos: ## type-check the server for macOS (needs micromamba)
+	@scripts/platforms.sh macos
+
+test-arm64: ## build the server for arm64, and test it under qemu-user
+	@scripts/platforms.sh arm64
 
 nightly: ## run everything that CI omits: make nightly PART="seeds chaos" (see scripts/nightly.sh)
 	@scripts/nightly.sh $(PART)

@@ -4,6 +4,7 @@
 #     scripts/build.sh dev|release|dist     the cargo profile (docs/internals/testing.md)
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
+source scripts/portable.sh
 
 say() { printf 'build: %s\n' "$*"; }
 
@@ -20,7 +21,7 @@ dist) selection=(-p wukong-runtime) output=dist rocksdb=release cpu_minutes=40 ;
 *) say "error: unknown profile '$profile' (known: dev, release, dist)" >&2 && exit 2 ;;
 esac
 build=(cargo build ${CI:+--locked} --profile "$profile" "${selection[@]}")
-if [[ $profile = dist && ${PGO:-} != off ]]; then build=(scripts/pgo.sh) cpu_minutes=65; fi
+if [[ $profile = dist && ${PGO:-} != off && $OSTYPE = linux* ]]; then build=(scripts/pgo.sh) cpu_minutes=65; fi
 
 is_first_build=true
 [ ! -x "${CARGO_TARGET_DIR:-target}/$output/wukongim" ] || is_first_build=false
@@ -39,7 +40,7 @@ announce "step 3 of 3: compiling the $profile build, about $((cpu_minutes / (cpu
 if [ -z "${ROCKSDB_LIB_DIR:-}" ]; then
     # The build script of the storage crate waits for this process, and reports its failure. It would also start the
     # installation, but later, and cargo would hide the progress.
-    setsid scripts/rocksdb.sh "$rocksdb" >/dev/null &
+    "${setsid[@]}" scripts/rocksdb.sh "$rocksdb" >/dev/null &
     trap 'for pid in $(jobs -rp); do kill -TERM -- "-$pid" 2>/dev/null || true; done' EXIT
 fi
 "${build[@]}"

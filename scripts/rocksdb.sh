@@ -12,11 +12,15 @@
 set -euo pipefail
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
-cache=$(realpath -m "${WUKONG_CACHE:-${HOME:?set HOME or WUKONG_CACHE}/.cache/wukongim}")
+source "$root/scripts/portable.sh"
+cache=${WUKONG_CACHE:-${HOME:?set HOME or WUKONG_CACHE}/.cache/wukongim}
 
 # Progress lines replace cargo's progress bar, which may be on the same terminal.
 say() { [ ! -t 2 ] || printf '\r\e[K' >&2; printf 'rocksdb: %s\n' "$*" >&2; }
 die() { say "error: $*"; exit 2; }
+
+mkdir -p "$cache" || die "cannot create $cache; set WUKONG_CACHE to a writable directory"
+cache=$(cd "$cache" && pwd -P)
 
 # The crate's version ends with that of RocksDB, as in 0.19.0+11.8.1.
 crate_version=$(awk '$0 == "name = \"librocksdb-sys\"" { getline; gsub(/"/, ""); print $3 }' "$root/Cargo.lock")
@@ -81,6 +85,7 @@ install_prebuilt() {
 
 try_prebuilt() {
     local log="$cache/rocksdb-prebuilt.log"
+    [ "$(uname -s)" = Linux ] || return 1
     if ! "$root/scripts/conda.sh" --available; then
         say "compiling RocksDB $version from source; with micromamba, mamba or conda, it would be downloaded instead"
         return 1
@@ -100,7 +105,6 @@ compile() {
 }
 
 print_cached && exit 0
-mkdir -p "$cache" || die "cannot create $cache; set WUKONG_CACHE to a writable directory"
 exec 9>"$cache/.rocksdb.lock"
 flock -n 9 || { say "waiting for another installation of RocksDB" && flock 9; }
 print_cached && exit 0

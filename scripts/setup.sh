@@ -7,10 +7,13 @@
 #     scripts/setup.sh external   everything in smoke, plus the Python and Go SDKs, MinIO, age, faketime,
 #                                 Prometheus, nginx, Caddy, Helm and a Kubernetes control plane
 #     scripts/setup.sh image      the compilers, plus buildah, busybox and CA certificates for the container image
+#     scripts/setup.sh arm64      the default, plus a cross compiler and qemu-user
+#     scripts/setup.sh soak       the default, plus Python and matplotlib
 #
 # The script installs Debian packages with apt-get, as root or through sudo. It never installs Rust, Node, Go or a newer
 # Python; it reports an error if one of them is needed and missing. MinIO, Caddy, Helm, Kubernetes and etcd come from
-# conda-forge or from the PATH (see conda.sh).
+# conda-forge or from the PATH (see conda.sh). On other distributions, the script names the missing packages. On macOS,
+# it checks for Apple's command line tools.
 set -euo pipefail
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
@@ -21,8 +24,8 @@ die() { printf 'setup: error: %s\n' "$*" >&2; exit 2; }
 have() { command -v "$1" >/dev/null 2>&1; }
 
 case "$goal" in
-build | compilers | smoke | external | image) ;;
-*) die "unknown goal '$goal' (known: build, compilers, smoke, external, image)" ;;
+build | compilers | arm64 | soak | smoke | external | image) ;;
+*) die "unknown goal '$goal' (known: build, compilers, arm64, soak, smoke, external, image)" ;;
 esac
 
 # --- Rust -------------------------------------------------------------------------------------------------------------
@@ -34,6 +37,14 @@ if ! cargo_version=$(cd "$root" && cargo --version 2>&1); then
 fi
 (cd "$root" && rustc --version >/dev/null 2>&1) ||
     die "rustc does not start. With rustup: rustup toolchain install ${pin:-stable}"
+
+if [ "$(uname -s)" = Darwin ]; then
+    [[ $goal = build || $goal = compilers ]] || die "the goal '$goal' needs Linux (docs/operations/platforms.md)"
+    # They include the compilers, libclang, make and git.
+    xcode-select -p >/dev/null 2>&1 || die "Apple's command line tools are missing. Run: xcode-select --install"
+    say "$cargo_version; Apple's command line tools are installed"
+    exit 0
+fi
 
 # --- Debian packages --------------------------------------------------------------------------------------------------
 missing=()
@@ -69,7 +80,10 @@ clang_headers() {
 }
 
 if [ "$goal" != compilers ] && [ "$goal" != image ] && [ -z "${LIBCLANG_PATH:-}" ]; then
-    if v=$(libclang_version); then
+    if ! have apt-get; then
+        compgen -G '/usr/lib*/libclang.so*' >/dev/null || libclang_version >/dev/null ||
+            need libclang "for the RocksDB bindings; or set LIBCLANG_PATH"
+    elif v=$(libclang_version); then
         clang_headers "$v" || need "libclang-common-$v-dev" "headers for libclang $v"
     else
         v=$(libclang_candidate)
@@ -104,12 +118,32 @@ if [ "$goal" = image ]; then
     dpkg -s busybox-static >/dev/null 2>&1 || need busybox-static "the shell of the image"
     dpkg -s ca-certificates >/dev/null 2>&1 || need ca-certificates "for TLS connections from the image to backends"
 fi
+if [ "$goal" = arm64 ]; then
+    have aarch64-linux-gnu-g++ || need g++-aarch64-linux-gnu "compiles and links for arm64"
+    have qemu-aarch64 || need qemu-user "runs the arm64 server"
+    have curl || need curl "calls the HTTP API"
+fi
+if [ "$goal" = soak ]; then
+    /usr/bin/python3 -c 'import matplotlib' 2>/dev/null || need python3-matplotlib "draws the plots"
+fi
+
+# Prints how to install the missing packages without apt-get. Only the packages for `make run` are translated.
+install_hint() {
+    local command compiler libclang names=${missing[*]}
+    if have dnf; then command="dnf install" compiler=gcc-c++ libclang=clang-devel
+    elif have zypper; then command="zypper install" compiler=gcc-c++ libclang=clang-devel
+    elif have pacman; then command="pacman -S --needed" compiler=gcc libclang=clang
+    else echo "Install the equivalents of these Debian packages: $names" && return
+    fi
+    names=${names/g++/$compiler}
+    echo "Run as root: $command ${names/libclang/$libclang}"
+}
 
 if [ ${#missing[@]} -eq 0 ]; then
     say "$cargo_version; all system packages are installed"
 else
     say "$cargo_version; missing system packages: ${reasons[*]}"
-    have apt-get || die "apt-get not found. Install the equivalents of these Debian packages manually: ${missing[*]}"
+    have apt-get || die "apt-get not found. $(install_hint)"
     as_root=()
     if [ "$(id -u)" -ne 0 ]; then
         have sudo || die "not root and no sudo. Run as root: apt-get install -y --no-install-recommends ${missing[*]}"

@@ -43,11 +43,25 @@ jobs:
       # These parts have tests that mount a file system, so cargo runs their test binaries as root.
       - if: matrix.part == 'slow' || matrix.part == 'external'
         run: echo "CARGO_TARGET_X86_64_UNKNOWN_LINUX_GNU_RUNNER=sudo -E env PATH=$PATH" >>"$GITHUB_ENV"
-      # These parts install programs from conda-forge.
-      - if: matrix.part == 'external' || matrix.part == 'cluster' || matrix.part == 'dependencies'
-        uses: mamba-org/setup-micromamba@v2
+      # Several parts install programs from conda-forge.
+      - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
       - run: make nightly PART=${{ matrix.part }}
         env:
           REQUIRE_ADVISORIES: "1"
+
+  # The parts `macos` and `arm64` only cross-compile. These jobs build and run the server on the real platforms.
+  native:
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [macos-15, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install
+      - run: make server
+      - run: cargo test --locked -p wukong-util platform::
+      - run: scripts/platforms.sh smoke ./wukongim

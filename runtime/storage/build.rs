@@ -1,8 +1,8 @@
 //! Links the RocksDB library that `scripts/rocksdb.sh` provides, and describes the build in `WUKONG_BUILD`.
 
-use std::env;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::{env, fs};
 
 /// The value of `ROCKSDB_LIB_DIR` in `.cargo/config.toml`. It stops librocksdb-sys from compiling its own RocksDB.
 const PLACEHOLDER: &str = "/nonexistent";
@@ -20,7 +20,12 @@ fn main() {
 /// Links the library and returns a description of its origin.
 fn link_library() -> Result<&'static str, String> {
     // Without the placeholder, librocksdb-sys compiles RocksDB itself, or links the library in the given directory.
-    let Some(dir) = env::var_os("ROCKSDB_LIB_DIR") else { return Ok("RocksDB from source") };
+    let Some(dir) = env::var_os("ROCKSDB_LIB_DIR") else {
+        if is_for_macos() {
+            return Err("librocksdb-sys would compile it without F_FULLFSYNC. Run cargo in the repository.".into());
+        }
+        return Ok("RocksDB from source");
+    };
     if dir != PLACEHOLDER {
         return find_library(Path::new(&dir)).map(|_| "RocksDB from ROCKSDB_LIB_DIR");
     }
@@ -41,7 +46,27 @@ fn link_library() -> Result<&'static str, String> {
 /// Returns the file in `dir` that the linker uses.
 fn find_library(dir: &Path) -> Result<PathBuf, String> {
     let library = ["librocksdb.so", "librocksdb.a"].map(|name| dir.join(name)).into_iter().find(|path| path.exists());
-    library.ok_or_else(|| format!("{} has no librocksdb.a or .so. Correct or unset ROCKSDB_LIB_DIR.", dir.display()))
+    let missing = || format!("{} has no librocksdb.a or .so. Correct or unset ROCKSDB_LIB_DIR.", dir.display());
+    let library = library.ok_or_else(missing)?;
+    if is_for_macos() {
+        check_full_sync(&library)?;
+    }
+    Ok(library)
+}
+
+fn is_for_macos() -> bool {
+    env::var("CARGO_CFG_TARGET_OS").is_ok_and(|os| os == "macos")
+}
+
+/// Fails unless `library` syncs with `F_FULLFSYNC`. With plain `fsync`, macOS loses acknowledged writes in a power cut.
+fn check_full_sync(library: &Path) -> Result<(), String> {
+    // RocksDB has this error message only if it makes the call.
+    const MESSAGE: &[u8] = b"fcntl(F_FULLFSYNC)";
+    let content = fs::read(library).map_err(|error| format!("{}: {error}", library.display()))?;
+    if !content.windows(MESSAGE.len()).any(|window| window == MESSAGE) {
+        return Err(format!("{} does not use F_FULLFSYNC. Compile it with -DHAVE_FULLFSYNC.", library.display()));
+    }
+    Ok(())
 }
 
 /// Returns the directory of the cached library. Downloads or compiles the library first if it is missing.
