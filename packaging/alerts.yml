@@ -126,6 +126,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} rejects messages because it cannot load their channels fast enough"
           description: The node lacks CPU, disk speed or memory for channels. See docs/operations/operating.md#overload.
+      # The sum ignores clients that move between nodes. Below 5 messages per second, the rate is too noisy.
+      - alert: WuKongIMMessageRateHalved
+        expr: sum by (job) (rate(wukongim_sends_routed_total[5m])) < 0.55 * (sum by (job) (rate(wukongim_sends_routed_total[30m] offset 10m)) > 5)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The message rate of {{ $labels.job }} has suddenly halved"
+          description: Clients may not reach the server. Check DNS, the load balancer, certificates and failed logins.
       - alert: WuKongIMHandlerSlow
         expr: histogram_quantile(0.99, rate(wukongim_handler_duration_seconds_bucket[5m])) > 1
         for: 5m

@@ -9,7 +9,7 @@ use wukong_tests::workspace_root;
 /// PromQL keywords that are followed by a list of label names.
 const LABEL_LIST_KEYWORDS: [&str; 4] = ["by", "without", "on", "ignoring"];
 /// Words that look like metric names but do not come from the server: operators, and the `up` metric of Prometheus.
-const BUILT_IN_WORDS: [&str; 4] = ["and", "or", "unless", "up"];
+const BUILT_IN_WORDS: [&str; 5] = ["and", "or", "unless", "offset", "up"];
 
 fn is_word_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || c == '_'

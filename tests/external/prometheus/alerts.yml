@@ -232,3 +232,15 @@ tests:
         exp_samples:
           - {labels: '{alertname="WuKongIMJwksFailing",instance="unhealthy"}', value: 1}
           - {labels: '{alertname="WuKongIMJwksFailing",instance="empty"}', value: 1}
+  - interval: 1m
+    input_series:
+      - {series: 'wukongim_sends_routed_total{job="failover",instance="healthy"}', values: 0+600x60 37200+1200x20}
+      - {series: 'wukongim_sends_routed_total{job="failover",instance="drained"}', values: 0+600x60 36000x20}
+      - {series: 'wukongim_sends_routed_total{job="restart",instance="healthy"}', values: 0+600x66 600+600x14}
+      - {series: 'wukongim_sends_routed_total{job="quiet",instance="healthy"}', values: 0+60x60 3600x20}
+      - {series: 'wukongim_sends_routed_total{job="evening",instance="healthy"}', values: 0+600x60 36420+420x20}
+      - {series: 'wukongim_sends_routed_total{job="halved",instance="unhealthy"}', values: 0+600x60 36300+300x20}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 71m
+        exp_samples: [{labels: '{alertname="WuKongIMMessageRateHalved",job="halved"}', value: 1}]
