@@ -8,7 +8,7 @@ SHELL := bash
 .PHONY: check fmt fmt-check clippy tidy doc gate deny
 .PHONY: test smoke test-slow test-external test-cluster test-properties nightly
 .PHONY: simulator sim sim-timed sim-variants sim-runtime determinism exhaustive mutants fuzz fuzz-decoders chaos
-.PHONY: check-macos test-arm64
+.PHONY: check-macos test-arm64 soak
 
 SEEDS ?= 200
 FIRST_SEED ?= 1
@@ -230,3 +230,10 @@ fuzz-decoders: compilers ## fuzz the targets that need no RocksDB
 chaos: release-server ## inject faults into three real nodes: make chaos SECONDS=300 SEED=7 FAULTS=Kill,Partition
 	WUKONGIM_BIN="$(TARGET)/release/wukongim" CHAOS_SECONDS=$(SECONDS) CHAOS_SEED=$(SEED) CHAOS_RATE=$(RATE) \
 		CHAOS_FAULTS=$(FAULTS) $(CARGO_TEST) --test e2e -- --ignored --nocapture chaos::
+
+# Debian installs matplotlib only for its own Python.
+soak: SECONDS = 3600
+soak: $(if $(BINARY),,release-server) ## run three nodes for an hour and plot their usage: make soak SECONDS=600 BINARY=FILE
+	@scripts/setup.sh soak
+	/usr/bin/python3 -B scripts/soak "$(or $(BINARY),$(TARGET)/release/wukongim)" --seconds $(SECONDS) \
+		--out "$(TARGET)/soak" $(ARGS)

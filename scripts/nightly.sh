@@ -9,7 +9,7 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-all_parts=(slow external cluster seeds madsim determinism mutants fuzz chaos macos arm64 dependencies book)
+all_parts=(slow external cluster seeds madsim determinism mutants fuzz chaos soak macos arm64 dependencies book)
 first_seed=${FIRST_SEED:-$(date +%s)}
 
 run() { make --no-print-directory "$@" </dev/null; }
@@ -27,6 +27,7 @@ part_determinism() { run determinism exhaustive; }
 part_mutants() { run mutants; }
 part_fuzz() { run fuzz SECONDS=120; }
 part_chaos() { run chaos SEED="$first_seed" SECONDS=60; }
+part_soak() { run soak SECONDS=120; }
 part_macos() { run check-macos; }
 part_arm64() { run test-arm64; }
 part_dependencies() { run gate ARGS=--self-test && run deny; }
