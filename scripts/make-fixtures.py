@@ -3,7 +3,8 @@
 
 Usage: scripts/make-fixtures.py SERVER_BINARY OUTPUT_DIR
 
-Needs Linux with user namespaces (`unshare`). OUTPUT_DIR must not exist.
+Needs Linux with user namespaces (`unshare`). OUTPUT_DIR must not exist. If it is in tests/fixtures, the script also
+marks the golden files as released.
 """
 
 import base64
@@ -29,6 +30,7 @@ TIMEOUT_SECONDS = 60
 TEAM = {"channel_id": "team", "channel_type": 2}
 NEWS = {"channel_id": "news", "channel_type": 2}
 TO_BOB = {"channel_id": "bob", "channel_type": 1}
+CLUB = {"channel_id": "club", "channel_type": 2}
 BANS = [
     {"channel_id": "spam", "channel_type": 2, "ban": 1},
     {"channel_id": "mallory", "channel_type": 1, "ban": 1},
@@ -40,7 +42,7 @@ ENV = {"WK_CLUSTER_SECRET": "the secret of the fixtures"}
 JWT_SECRET = "the login secret of the fixtures, which protects nothing"
 # The options for the chat features.
 CHAT_OPTIONS = [
-    "--read-receipts", f"--login-jwt-secret={JWT_SECRET}",
+    "--read-receipts", f"--login-jwt-secret={JWT_SECRET}", "--gorush-url=http://127.0.0.1:9/api/push",
     "--webhook-focus-events=msg.notify,msg.offline,user.onlinestatus,msg.stream,msg.update",
 ]
 NODES_MAX = 4
@@ -61,8 +63,8 @@ def wait_until(description, condition):
         time.sleep(0.05)
 
 
-def text_payload(text):
-    return base64.b64encode(json.dumps({"type": 1, "content": text}).encode()).decode()
+def text_payload(text, **fields):
+    return base64.b64encode(json.dumps({"type": 1, "content": text, **fields}).encode()).decode()
 
 
 def sign_jwt(uid):
@@ -234,6 +236,19 @@ class Writer:
         self.call("/conversations/activate", {"uid": "bob", **NEWS})
         self.call("/message/cmd/bind", {"uid": "bob", **TEAM})
 
+    def write_attributes(self):
+        """Writes profiles, a role, a block, a push device, conversation settings, a mention and a reaction."""
+        self.call("/channel", {**CLUB, "subscribers": ["fay", "gus"]})
+        self.call("/profile/set", {"login_uid": "fay", "name": "Fay"})
+        self.call("/group/create", {"login_uid": "fay", "request_id": "chess", "uids": ["gus"], "name": "Chess"})
+        self.call("/group/role", {**CLUB, "member_uid": "fay", "role": 1})
+        self.call("/user/block", {"login_uid": "fay", "uids": ["eve"]})
+        self.call("/notifications/register", {"uid": "hal", "device_id": "phone", "platform": "android", "token": "t"})
+        self.call("/conversations/settings", {"uid": "gus", **CLUB, "notify": "mentions", "pinned": True})
+        self.send(CLUB, "mention", "fay", header={"red_dot": 1}, payload=text_payload("hi", mention={"uids": ["gus"]}))
+        message_id = str(self.expected["sends"][-1]["ack"]["message_id"])
+        self.call("/message/react", {"login_uid": "gus", **CLUB, "message_id": message_id, "emoji": "+1"})
+
     def write_without_webhook(self):
         """Retention does not delete messages with pending webhook events, so it runs in this phase."""
         self.set_token("ann", 0, 1)
@@ -259,6 +274,7 @@ class Writer:
         self.expected["feed_cursor"] = self.call(*feed(""))["next_update_cursor"]
         self.call("/message/delete", {**TEAM, "message_seqs": [2]})
         self.write_user_state()
+        self.write_attributes()
 
     def write_round(self, name):
         """Writes one message of each kind."""
@@ -344,8 +360,23 @@ def record_reads(deployment):
     for read in reads:
         if read["path"].startswith("/retention"):
             read["response"] = {"rules": read["response"]["rules"]}
+        elif read["path"] == "/conversation/sync":
+            for conversation in read["response"]:
+                del conversation["version"], conversation["version_str"]
         elif read["path"] == "/conversation/list":
             read["response"] = {"conversations": read["response"]["conversations"]}
+    # The other fields of these responses are cursors, which a restore changes.
+    for path, body, field in (
+        ("/profile/get", {"channels": [{"channel_id": "fay", "channel_type": 1}]}, "profiles"),
+        ("/group/list", {"login_uid": "gus"}, "groups"),
+        ("/group/members", CLUB, "members"),
+        ("/user/blocked", {"login_uid": "fay"}, "uids"),
+        ("/conversations/mentions", {"uid": "gus"}, "mentions"),
+        ("/conversation/list", {"uid": "gus"}, "conversations"),
+        (*history("gus", CLUB), "messages"),
+    ):
+        reads.append({"path": path, "body": body, "response": {field: deployment.call(path, body)[field]}})
+        assert reads[-1]["response"][field], f"{path} returned nothing"
     return reads
 
 
@@ -505,6 +536,9 @@ def main():
                 deployment.kill()
             finish(binary, folder, size, writer.expected, output)
         write_changed_clusters(binary, Path(temp), output)
+    for level in output.parent.glob("golden/level-*"):
+        if not (level / "RELEASED").exists():
+            (level / "RELEASED").write_text(f"{output.name}\n")
 
 
 if __name__ == "__main__":

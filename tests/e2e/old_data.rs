@@ -1,5 +1,5 @@
-//! Tests that the server restores the backups of pre-release builds, and rejects their data directories
-//! (`tests/fixtures/README.md`).
+//! Tests that the server opens the data directories and restores the backups of each release. It also restores the
+//! backups of pre-release builds, but rejects their directories (`tests/fixtures/README.md`).
 
 use serde_json::{Value, json};
 use std::fs;
@@ -10,10 +10,73 @@ use wukong_tests::support::hooks::cluster::{list, login};
 use wukong_tests::support::hooks::receiver::{Call, OK, Receiver, SharedState, shared_state};
 use wukong_tests::support::hooks::{text, with_fields};
 use wukong_tests::support::ports::Port;
-use wukong_tests::support::{Api, Options, Server, TIMEOUT, TempDir, wait_for, wait_until};
+use wukong_tests::support::resize::wait_for_size;
+use wukong_tests::support::{Api, Cluster, Options, Server, TIMEOUT, TempDir, wait_for, wait_until};
 
-/// The folders in `tests/fixtures` that have a backup.
-const VERSIONS: [&str; 4] = ["65439d4", "6d8d35a", "a966eb6", "98ee30c"];
+/// The folders in `tests/fixtures` with the data of a release.
+const RELEASES: [&str; 1] = ["0.1.0"];
+/// The folders in `tests/fixtures/pre-release` that have a backup.
+const PRE_RELEASES: [&str; 4] = ["65439d4", "6d8d35a", "a966eb6", "98ee30c"];
+
+#[test]
+fn released_standalone_directory_opens_and_serves() {
+    for version in RELEASES {
+        let fixture = Fixture::unpack(version, "standalone");
+        let mut server = Server::new(fixture.options());
+        fixture.install("node1", &mut server);
+        server.launch();
+        fixture.check(&server);
+        check_data(&mut server);
+    }
+}
+
+#[test]
+fn released_cluster_directories_open_and_serve() {
+    for version in RELEASES {
+        let fixture = Fixture::unpack(version, "cluster");
+        let mut cluster = fixture.install_cluster(3).launched();
+        fixture.check_cluster(&mut cluster);
+    }
+}
+
+#[test]
+#[ignore = "slow: a variant of opening old cluster data"]
+fn released_resized_cluster_keeps_its_members_and_serves() {
+    for version in RELEASES {
+        let fixture = Fixture::unpack(version, "resized");
+        let mut cluster = fixture.install_cluster(3).launched();
+        cluster.nodes.iter().for_each(|node| fixture.check_reads(node, "member_reads"));
+        fixture.check_cluster(&mut cluster);
+    }
+}
+
+#[test]
+#[ignore = "slow: a variant of opening old cluster data"]
+fn released_cluster_finishes_interrupted_moves_and_removal() {
+    for version in RELEASES {
+        let fixture = Fixture::unpack(version, "moving");
+        let mut cluster = fixture.install_cluster(4);
+        cluster.nodes.iter_mut().for_each(|node| node.spawn().unwrap());
+        // A leaving node never becomes ready, and the cluster is not healthy until that node is removed.
+        let mut leaving = cluster.nodes.pop().unwrap();
+        for node in &mut cluster.nodes {
+            node.wait_until_ready().unwrap();
+            wait_until("the interrupted moves to finish", || {
+                let status = node.api().get("/cluster/status").json();
+                let has_leader = status["cluster_slot"]["leader_id"].as_u64().is_some_and(|id| id != 0);
+                has_leader && status["moves"] == json!([]) && status["slots_under_replicated"] == 0
+            });
+        }
+        // The planner is paused, so node 4 still has the slot whose move had not started.
+        fixture.check_reads(&cluster.nodes[0], "member_reads");
+        fixture.check_reads(&cluster.nodes[0], "reads");
+
+        post(&cluster.nodes[0].api(), "/cluster/resume", &json!({}));
+        leaving.wait_for_failure("node 4 was removed from the cluster");
+        cluster.nodes.iter().for_each(|node| wait_for_size(node, 3));
+        fixture.check_cluster(&mut cluster);
+    }
+}
 
 #[test]
 fn old_directory_is_rejected_and_unchanged() {
@@ -32,7 +95,7 @@ fn old_directory_is_rejected_and_unchanged() {
 
 #[test]
 fn old_backup_restores_and_serves() {
-    for version in VERSIONS {
+    for version in RELEASES.into_iter().chain(PRE_RELEASES) {
         let fixture = Fixture::unpack(version, "backup");
         let location = fixture.dir.path().join("repository").display().to_string();
         let repository = Repository { location, ..Repository::local() };
@@ -86,7 +149,8 @@ struct Fixture {
 
 impl Fixture {
     fn unpack(version: &str, name: &str) -> Self {
-        let archive = wukong_tests::workspace_root().join(format!("tests/fixtures/{version}/{name}.tar.gz"));
+        let parent = if PRE_RELEASES.contains(&version) { "tests/fixtures/pre-release" } else { "tests/fixtures" };
+        let archive = wukong_tests::workspace_root().join(format!("{parent}/{version}/{name}.tar.gz"));
         let dir = TempDir::new();
         run(Command::new("tar").arg("-xzmf").arg(archive).arg("-C").arg(dir.path()), 0);
         let expected = read_json(&dir.path().join("expected.json"));
@@ -105,19 +169,47 @@ impl Fixture {
         recorded.map(|arg| arg.replace("--webhook-update-event", events)).fold(options, Options::arg)
     }
 
+    /// Moves the unpacked directory `name` so that it becomes the data directory of `server`, and runs `check-data` on
+    /// it. The server must not be running.
+    fn install(&self, name: &str, server: &mut Server) {
+        fs::rename(self.dir.path().join(name), server.data_dir()).unwrap();
+        check_data(server);
+    }
+
+    /// Creates a cluster of `size` nodes from the unpacked directories, without starting it.
+    fn install_cluster(&self, size: usize) -> Cluster {
+        // The directories store the peer addresses of the old cluster. The node list (`cluster.initNodes`) overrides
+        // them with the ports of this test.
+        let mut cluster = Cluster::with_node_list(size, &self.options());
+        for node in &mut cluster.nodes {
+            self.install(&format!("node{}", node.node_id()), node);
+        }
+        cluster
+    }
+
+    /// Runs all checks on a healthy cluster. Then kills its nodes and runs `check-data` on their directories.
+    fn check_cluster(&self, cluster: &mut Cluster) {
+        // Each node has its own search index, so check the reads on the other nodes too.
+        cluster.nodes[1..].iter().for_each(|node| self.check_reads(node, "reads"));
+        self.check(&cluster.nodes[0]);
+        for node in &mut cluster.nodes {
+            check_data(node);
+        }
+    }
+
     /// Runs all checks. The last check adds a message, so afterwards the responses no longer match those in
     /// `expected.json`.
     fn check(&self, server: &Server) {
-        self.check_reads(server);
+        self.check_reads(server, "reads");
         self.check_webhooks();
         self.check_logins(server);
         self.check_sends(&server.api(), 0);
     }
 
-    /// Repeats the requests in `expected.json`, and compares the responses.
-    fn check_reads(&self, server: &Server) {
+    /// Repeats the requests in the field `list` of `expected.json`, and compares the responses.
+    fn check_reads(&self, server: &Server, list: &str) {
         let api = server.api();
-        for read in non_empty(&self.expected["reads"]) {
+        for read in non_empty(&self.expected[list]) {
             let (path, body, expected) = (text(&read["path"]), &read["body"], &read["response"]);
             let mut actual = wait_for(&format!("a complete search index for {body}"), TIMEOUT, || {
                 let response = if body.is_null() { api.get(path) } else { api.post(path, body) };
@@ -128,7 +220,7 @@ impl Fixture {
                     && (actual["rebuilding"] == true || actual["total"].as_u64() < expected["total"].as_u64());
                 (!is_indexing).then_some(actual)
             });
-            // A restore raises the version of each conversation.
+            // The version of a conversation is the time of the request. Only pre-release fixtures have one.
             if path == "/conversation/sync" {
                 for (new, old) in actual.as_array_mut().unwrap().iter_mut().zip(expected.as_array().unwrap()) {
                     assert!(new["version"].as_i64() > old["version"].as_i64(), "{new}");

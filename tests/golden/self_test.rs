@@ -72,3 +72,14 @@ fn appended_variant_must_declare_its_level() {
     let lines = upgrade_to::<Option<Appended>>(true).unwrap();
     check_levels(&lines, "Msg", |s| (matches!(s.value(), Some(Appended::D(_))).into(), 1));
 }
+
+#[test]
+fn update_does_not_change_a_released_level() {
+    let dir = tempfile::tempdir().unwrap();
+    suite::<Released>().check_dir(dir.path(), "test", 1, true).unwrap();
+    std::fs::write(dir.path().join("level-1/RELEASED"), "0.1.0").unwrap();
+    let error = suite::<Appended>().check_dir(dir.path(), "test", 1, true).unwrap_err();
+    assert!(error.to_string().contains("level 1 has been released"), "{error}");
+    suite::<Released>().check_dir(dir.path(), "test", 1, false).unwrap();
+    suite::<Appended>().check_dir(dir.path(), "test", 2, true).unwrap();
+}

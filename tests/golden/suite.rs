@@ -61,7 +61,8 @@ impl Suite {
         self.check_dir(&dir, name, FEATURE_LEVEL, may_write).unwrap_or_else(|error| panic!("{error}"))
     }
 
-    /// Checks the files in `dir` up to the level `current`. With `may_write`, replaces the file of that level.
+    /// Checks the files in `dir` up to the level `current`. With `may_write`, replaces the file of that level,
+    /// unless its folder has a file named `RELEASED`.
     pub fn check_dir(&self, dir: &Path, name: &str, current: u16, may_write: bool) -> anyhow::Result<Vec<Line>> {
         let file = |level| dir.join(format!("level-{level}/{name}.txt"));
         let read = |level| fs::read_to_string(file(level)).unwrap_or_default();
@@ -88,12 +89,16 @@ impl Suite {
         let stored = read(current);
         if stored != expected {
             let [old, new] = [&stored, &expected].map(|text| BTreeSet::from_iter(text.lines()));
+            let differences = Vec::from_iter(old.symmetric_difference(&new).copied().take(10)).join("\n");
+            anyhow::ensure!(
+                !file(current).with_file_name("RELEASED").exists(),
+                "{name}: level {current} has been released. Restore the encoding, or raise FEATURE_LEVEL for an \
+                 addition. Differences:\n{differences}"
+            );
             anyhow::ensure!(
                 may_write,
-                "{} is out of date. If level {current} has been released, raise FEATURE_LEVEL first. Then run \
-                 `{UPDATE_COMMAND}`. Differences:\n{}",
-                file(current).display(),
-                Vec::from_iter(old.symmetric_difference(&new).copied().take(10)).join("\n")
+                "{} is out of date. Run `{UPDATE_COMMAND}`. Differences:\n{differences}",
+                file(current).display()
             );
             fs::create_dir_all(file(current).parent().unwrap())?;
             fs::write(file(current), expected)?;

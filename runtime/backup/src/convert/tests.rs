@@ -10,8 +10,8 @@ use wukong_api::store::rows::append_checksum;
 use wukong_api::tables::Table;
 use wukong_api::tables::settings::SettingRow;
 
-const GOLDEN_ROWS: &str = include_str!("../../../../tests/fixtures/98ee30c/rows.txt");
-const LATER_ROWS: &str = include_str!("../../../../tests/fixtures/9e404c3/rows.txt");
+const GOLDEN_ROWS: &str = include_str!("../../../../tests/fixtures/pre-release/98ee30c/rows.txt");
+const LATER_ROWS: &str = include_str!("../../../../tests/fixtures/pre-release/9e404c3/rows.txt");
 const SLOT: SlotId = SlotId(3);
 /// The generation of the group `g` in the golden rows.
 const GENERATION: u64 = 0x3380;
