@@ -63,5 +63,5 @@ jobs:
       - uses: actions/checkout@v4
       - run: rustup toolchain install
       - run: make server
-      - run: cargo test --locked -p wukong-util platform::
+      - run: cargo test --locked -p wukong-util platform
       - run: scripts/platforms.sh smoke ./wukongim
