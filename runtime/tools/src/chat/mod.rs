@@ -50,6 +50,10 @@ pub struct Args {
     #[arg(long, default_value = "", hide_default_value = true)]
     pub token: String,
 
+    /// Register --token, or a random token, before logging in. This replaces the token of the user's app
+    #[arg(long)]
+    pub register: bool,
+
     /// The manager token, if the HTTP API requires one. It is needed to show recent and missed messages
     #[arg(
         long,

@@ -13,8 +13,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 use wukong_client::sys::random;
 use wukong_client::{
-    Channel, Client, ConnectError, Draft, EndReason, HistoryRange, Inbox, Login, Message, Notification, ReasonCode,
-    Receipt, SendError,
+    Api, Channel, Client, ConnectError, Draft, EndReason, HistoryRange, Inbox, Login, Message, Notification,
+    ReasonCode, Receipt, SendError, Token,
 };
 
 use super::Args;
@@ -62,11 +62,14 @@ impl<'a, W: Write> ChatSession<'a, W> {
     /// # Errors
     /// Fails if the server is unreachable or rejects the login. The message says what to do.
     pub async fn connect(args: &'a Args, out: W) -> Result<ChatSession<'a, W>> {
-        let login = Login {
+        let mut login = Login {
             token: args.token.clone(),
             device_id: format!("chat-{:016x}", u64::from_be_bytes(random())),
             ..Login::new(&args.uid)
         };
+        if args.register {
+            register_token(args, &mut login).await?;
+        }
         let (client, inbox) =
             Client::connect(&args.addr, login).await.map_err(|e| anyhow!(connect_error_message(args, &e)))?;
         let mut session = ChatSession {
@@ -282,7 +285,7 @@ fn connect_error_message(args: &Args, error: &ConnectError) -> String {
         }
         ConnectError::Refused(ReasonCode::AUTH_FAIL) => {
             let advice = match args.token.is_empty() {
-                true => "The server requires a token: pass --token SECRET.",
+                true => "The server requires a token: pass --token SECRET. Its operator can use --register.",
                 false => "The server rejected this token for this user. Check the server log for the reason.",
             };
             format!(
@@ -303,4 +306,17 @@ fn connect_error_message(args: &Args, error: &ConnectError) -> String {
         _ => String::new(),
     };
     format!("{}: {error}{hint}", args.addr)
+}
+
+/// Registers the token of `login` with the HTTP API, as a backend would. Generates the token if it is empty.
+async fn register_token(args: &Args, login: &mut Login) -> Result<()> {
+    if login.token.is_empty() {
+        login.token = format!("{:032x}", u128::from_be_bytes(random()));
+    }
+    let token =
+        Token { uid: args.uid.clone(), token: login.token.clone(), device_flag: login.device_flag, master: false };
+    let api = Api::new(&args.http).with_manager_token(&args.manager_token);
+    api.set_token(&token).await.map_err(|error| {
+        anyhow!("failed to register a token at {}: {error}\nCheck --http and the manager token.", args.http)
+    })
 }

@@ -46,6 +46,7 @@ fn args(addr: &str, uid: &str, to: &str) -> Args {
         // Nothing listens on port 1, so history requests fail.
         http: "127.0.0.1:1".into(),
         token: String::new(),
+        register: false,
         history: 20,
         linger: 0,
     }
