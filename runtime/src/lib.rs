@@ -12,5 +12,6 @@ mod cli;
 mod logging;
 pub mod node;
 pub mod recorder;
+mod systemd;
 
 pub use cli::main;

@@ -9,6 +9,7 @@ use super::settings::Settings;
 use super::stop::PidFile;
 use crate::logging;
 use crate::node::{ListenAddrs, Node, NodeConfig, ShutdownOutcome};
+use crate::systemd;
 use anyhow::{Context as _, Result, anyhow};
 use serde_json::json;
 use std::fs;
@@ -29,6 +30,8 @@ const EXIT_SUCCESS: u8 = 0;
 const EXIT_FAILURE: u8 = 1;
 /// Exit code after a disk failure, when the node can no longer guarantee durability.
 const EXIT_HALTED: u8 = 70;
+/// Time for which `systemctl start` waits for a listening node to become ready. The node may be waiting for its peers.
+const READY_WAIT: Duration = Duration::from_secs(10);
 
 /// Run the server
 ///
@@ -193,12 +196,18 @@ async fn serve(args: &RunArgs, settings: &Settings, layers: &Layers, config: Nod
     banner::print_startup(&config, &node);
     banner::print_self_check(&config, files_limit, node.file_budget);
 
+    let report_not_ready = async {
+        tokio::time::sleep(READY_WAIT).await;
+        systemd::notify_started("listening, but not ready yet; see /readyz");
+        std::future::pending::<()>().await;
+    };
     let ready = tokio::select! {
         biased;
         () = signals.wait_for_shutdown() => false,
         error = node.wait_for_cluster_error() => return leave_cluster(node, &error, &mut signals).await,
         () = node.wait_until_ready() => true,
-        // This future only prints progress while the node is not ready. It never completes.
+        // These futures only report progress while the node is not ready. They never complete.
+        () = report_not_ready => false,
         () = banner::report_missing_peers(&node) => false,
     };
     if ready {
@@ -207,6 +216,9 @@ async fn serve(args: &RunArgs, settings: &Settings, layers: &Layers, config: Nod
         {
             return fail(&format!("failed to write the ready file {}: {e}", path.display()));
         }
+        // packaging/debian/postinst reads this text to decide whether an upgrade may restart the server.
+        let role = if config.peers.is_some() { "cluster node" } else { "standalone server" };
+        systemd::notify_started(&format!("started as a {role}"));
         banner::print_ready(&node, started_at.elapsed(), config.token_auth);
         // These warnings were logged above. Repeat them at the end of the banner, where the operator will see them.
         layers.unknown.iter().for_each(|unknown| banner::warn(unknown));
