@@ -176,8 +176,8 @@ pub struct RestoreArgs {
     #[command(flatten)]
     selector: BackupSelector,
 
-    /// Target directory; must be empty or not exist
-    #[arg(long, value_name = "DIR")]
+    /// Target directory; must be empty or not exist [default: the configured data directory]
+    #[arg(long, value_name = "DIR", default_value = "./wukongim-data", hide_default_value = true)]
     data_dir: PathBuf,
 
     /// Skip missing and corrupt files, restore the rest, and list the lost data

@@ -336,6 +336,6 @@ fn program_name() -> String {
 }
 
 /// Returns the address at which this host reaches a listener: 127.0.0.1 if the listener is bound to all interfaces.
-fn local_addr(addr: SocketAddr) -> String {
+pub fn local_addr(addr: SocketAddr) -> String {
     if addr.ip().is_unspecified() { format!("127.0.0.1:{}", addr.port()) } else { addr.to_string() }
 }

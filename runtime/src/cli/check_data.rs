@@ -19,8 +19,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub struct Args {
-    /// Data directory, as printed by `wukongim run` at startup
-    #[arg(value_name = "DIR")]
+    /// Data directory [default: the configured one]
+    #[arg(value_name = "DIR", default_value = "./wukongim-data", hide_default_value = true)]
     dir: PathBuf,
 }
 

@@ -22,6 +22,8 @@ use std::path::{Path, PathBuf};
 
 /// The file that is read from the working directory, if it exists and no other file is specified.
 const DEFAULT_FILE: &str = "wukongim.yaml";
+/// The configuration file of an installed server.
+const INSTALLED_FILE: &str = "/etc/wukongim/wukongim.yaml";
 /// The files that upstream v3 reads by default. Starting without their security settings would leave the server open.
 const V3_FILES: [&str; 3] = ["wukongim.toml", "conf/wukongim.toml", "/etc/wukongim/wukongim.toml"];
 /// Substrings of the variable names that Kubernetes and Docker generate for a service or container named `wk`. These
@@ -40,7 +42,8 @@ pub struct SettingsArgs {
         value_name = "FILE",
         help_heading = "General",
         help = "YAML configuration file [default: ./wukongim.yaml, if it exists]",
-        long_help = "YAML configuration file.\n[default: ./wukongim.yaml, if it exists] [env: WK_CONFIG]"
+        long_help = "YAML configuration file. An installed server prefers /etc/wukongim/wukongim.yaml.\n\
+                     [default: ./wukongim.yaml, if it exists] [env: WK_CONFIG]"
     )]
     pub config: Option<PathBuf>,
 
@@ -131,11 +134,20 @@ impl SettingsArgs {
             let Some(default) = &spec.default else { continue };
             layers.assign(spec, [default], "default".to_owned(), "default");
         }
+        if let Some(path) = environment.remove("WK_DEFAULTS").map(PathBuf::from) {
+            match std::fs::read_to_string(&path) {
+                Ok(text) => layers.merge_file(&path, &text, |_| "default".to_owned()),
+                Err(e) => layers.errors.push(format!("WK_DEFAULTS: failed to read {}: {e}", path.display())),
+            }
+        }
         let explicit_path = self.config.clone().or(environment.remove("WK_CONFIG").map(PathBuf::from));
         let is_optional = explicit_path.is_none() || self.ignore_missing_config;
-        let path = explicit_path.unwrap_or_else(|| DEFAULT_FILE.into());
+        let path = explicit_path.unwrap_or_else(default_file);
         match std::fs::read_to_string(&path) {
-            Ok(text) => layers.merge_file(&path, &text),
+            Ok(text) => {
+                layers.merge_file(&path, &text, |location| format!("file {location}"));
+                layers.file = Some(path);
+            }
             Err(e) if e.kind() == ErrorKind::NotFound && is_optional => {
                 if let Some(v3_file) = V3_FILES.iter().find(|file| Path::new(file).exists()) {
                     let remedy = format!("Translate its settings to {}, or remove it.", path.display());
@@ -143,7 +155,11 @@ impl SettingsArgs {
                 }
             }
             Err(e) => {
-                let hint = if e.kind() == ErrorKind::InvalidData { "; save it as UTF-8" } else { "" };
+                let hint = match e.kind() {
+                    ErrorKind::InvalidData => "; save it as UTF-8",
+                    ErrorKind::PermissionDenied => "; use sudo, or set WK_CONFIG to another file",
+                    _ => "",
+                };
                 layers.errors.push(format!("failed to read configuration file {}: {e}{hint}", path.display()));
             }
         }
@@ -156,6 +172,16 @@ impl SettingsArgs {
         ensure!(layers.errors.is_empty(), "{}", layers.errors.join("\n"));
         Ok((layers.figment.extract()?, layers))
     }
+}
+
+/// Returns the file to read if none is specified. Only an installed binary uses [`INSTALLED_FILE`], so that a
+/// development build or a test on the same host never touches the installed server's data.
+fn default_file() -> PathBuf {
+    let is_installed = std::env::current_exe()
+        .is_ok_and(|program| program.starts_with("/usr/bin") || program.starts_with("/usr/local/bin"));
+    // If the directory is not accessible, reading the file reports that.
+    let may_exist = || Path::new(INSTALLED_FILE).try_exists().unwrap_or(true);
+    PathBuf::from(if is_installed && may_exist() { INSTALLED_FILE } else { DEFAULT_FILE })
 }
 
 impl Layers {
@@ -218,8 +244,8 @@ impl Layers {
         self.warn_ignored(ignored);
     }
 
-    fn merge_file(&mut self, path: &Path, text: &str) {
-        self.file = Some(path.to_path_buf());
+    /// Merges the YAML in `text`. `source` converts the location of a value to its [`Assignment::source`].
+    fn merge_file(&mut self, path: &Path, text: &str, source: fn(&str) -> String) {
         let entries = config_file::parse(path, text).unwrap_or_else(|error| {
             self.errors.push(error.to_string());
             Vec::new()
@@ -239,7 +265,7 @@ impl Layers {
                         ValueShape::List if values.is_empty() => "[]".to_owned(),
                         _ => "[...]".to_owned(),
                     };
-                    let value = SecurityValue { key: name, rule, text, source: format!("file {location}") };
+                    let value = SecurityValue { key: name, rule, text, source: source(&location) };
                     if shape != ValueShape::Scalar && !matches!(rule, keys::SecurityRule::Unsupported { .. }) {
                         self.errors.push(format!("{location}: {name} takes one value, not a list"));
                     } else if self.security_values.insert(name, value).is_some() {
@@ -261,7 +287,7 @@ impl Layers {
                 ValueShape::Nested => reject("takes plain values, not nested lists or mappings"),
                 ValueShape::List if !spec.is_list => reject("takes one value, not a list"),
                 _ if !seen.insert(spec.key) => reject("is set twice"),
-                _ => self.assign(spec, values, format!("file {location}"), &location),
+                _ => self.assign(spec, values, source(&location), &location),
             }
         }
         self.warn_ignored(ignored);

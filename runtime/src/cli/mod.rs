@@ -18,6 +18,7 @@ mod huge_pages;
 mod init;
 mod keys;
 mod layers;
+mod local_server;
 mod peers;
 mod reload;
 mod run;
@@ -103,9 +104,12 @@ pub fn main(commit: &'static str) -> ExitCode {
     }
     let version: &str = format!("{} (commit {commit}, {BUILD})", env!("CARGO_PKG_VERSION")).leak();
     let command = || Cli::command().version(version);
-    let parsed =
-        Cli::from_arg_matches(&command().get_matches_from(with_default_command(std::env::args_os().collect())));
-    match parsed.unwrap_or_else(|e| e.exit()).command {
+    let argv = with_default_command(std::env::args_os().collect());
+    let matches = match local_server::parse(command(), &argv, local_server::load_settings) {
+        Ok(matches) => matches,
+        Err(error) => return invalid_config(error),
+    };
+    match Cli::from_arg_matches(&matches).unwrap_or_else(|e| e.exit()).command {
         Command::Run(args) => run::run(&args, commit).unwrap_or_else(invalid_config),
         Command::Stop(args) => match args.settings.load() {
             Ok((settings, _)) => exit_code(stop::run(&settings.data_dir(), args.timeout)),

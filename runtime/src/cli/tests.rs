@@ -140,3 +140,28 @@ fn missing_subcommand_defaults_to_run() {
         assert_eq!(argv.join(OsStr::new(" ")), OsStr::new(expected));
     }
 }
+
+#[test]
+fn commands_default_to_the_configured_server() {
+    let file = "httpAddr: 0.0.0.0:7\naddr: 10.0.0.1:8\nmanagerToken: sesame\nrootDir: /srv\n";
+    for (line, id, expected) in [
+        ("cluster status", "http", Some("127.0.0.1:7")),
+        ("hooks", "manager_token", Some("sesame")),
+        ("hooks --manager-token mine", "manager_token", Some("mine")),
+        ("search status", "manager_token", Some("sesame")),
+        ("search status --http elsewhere:1", "manager_token", None),
+        ("backup /mnt", "http", Some("127.0.0.1:7")),
+        ("backup /mnt --data-dir /other", "data_dirs", Some("/other")),
+        ("chat --uid a --to b", "addr", Some("10.0.0.1:8")),
+        ("import --from old:1", "to_token", Some("sesame")),
+        ("import --from old:1", "from_token", None),
+        ("restore /mnt", "data_dir", Some("/srv/data")),
+        ("check-data", "dir", Some("/srv/data")),
+        ("check-data /other", "dir", Some("/other")),
+    ] {
+        let argv: Vec<OsString> = format!("wukongim {line}").split(' ').map(OsString::from).collect();
+        let matches = local_server::parse(Cli::command(), &argv, || Ok(load(Some(file), &[], &[])?.0)).unwrap();
+        let value = matches.subcommand().unwrap().1.get_raw(id).and_then(|mut values| values.next());
+        assert_eq!(value, expected.map(OsStr::new), "{line}");
+    }
+}

@@ -110,6 +110,7 @@ impl LocalServer {
             }
         }
         command
+            .env("WK_CONFIG", "/dev/null")
             .env("WK_DATADIR", dir.join("data"))
             .env("WK_ADDR", format!("tcp://{tcp}"))
             .env("WK_DEMO_ON", "false")
