@@ -4,9 +4,9 @@ SHELL := bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help setup compilers server run cluster release-server dist-server dist image bench web book clean
+.PHONY: help setup compilers server run cluster release-server dist-server dist bench web book clean
 .PHONY: check fmt fmt-check clippy tidy doc gate deny
-.PHONY: test smoke test-slow test-external test-cluster test-properties nightly
+.PHONY: test smoke test-slow test-external test-cluster test-packages test-properties nightly
 .PHONY: simulator sim sim-timed sim-variants sim-runtime determinism exhaustive mutants fuzz fuzz-decoders chaos
 .PHONY: check-macos test-arm64 soak
 
@@ -22,7 +22,7 @@ SIM_ARGS ?=
 RUNTIME_ARGS ?=
 # If set, `make sim-runtime` omits its slow tests, which include the cluster regression scenarios.
 QUICK ?=
-# A prebuilt server binary for `make dist` and `make image`. If unset, they build one.
+# A prebuilt server binary for `make dist` and `make test-packages`. If unset, they build one.
 BINARY ?=
 # The parts of `make nightly` to run; all by default.
 PART ?=
@@ -77,12 +77,10 @@ release-server:
 dist-server: ## build the production server, target/dist/wukongim; PGO=off builds faster
 	@scripts/build.sh dist
 
-dist: $(if $(BINARY),,dist-server) ## build an installable archive in dist/; BINARY=FILE packages that binary
-	@scripts/dist.sh archive "$(or $(BINARY),$(TARGET)/dist/wukongim)"
-
-image: $(if $(BINARY),,dist-server) ## build a container image in dist/: make image BINARY=FILE
-	@scripts/setup.sh image
-	@scripts/dist.sh image "$(or $(BINARY),$(TARGET)/dist/wukongim)"
+dist: ## build the archive, .deb, image and Helm chart in dist/; BINARY=FILE packages that binary
+	@scripts/setup.sh dist
+	@$(if $(BINARY),,scripts/build.sh dist)
+	@scripts/dist.sh "$(or $(BINARY),$(TARGET)/dist/wukongim)"
 
 bench: dist-server ## benchmark a local node: make bench BENCH="--workload fan-out --self-host"
 	"$(TARGET)/dist/wukongim" bench $(BENCH)
@@ -157,6 +155,12 @@ test-cluster: release-server ## run the compatibility and SDK tests on three nod
 	WUKONGIM_BIN="$(TARGET)/release/wukongim" WUKONGIM_TEST_NODES=3+kill RUST_TEST_THREADS=4 \
 		$(CARGO_TEST) --no-fail-fast --test e2e --test external -- \
 		--include-ignored $(or $(ARGS),compat:: sdk::)
+
+test-packages: $(if $(BINARY),,release-server) ## install and run the packages in containers (needs root or sudo)
+	@scripts/setup.sh packages
+	DIST="$(TARGET)/packages" scripts/dist.sh "$(or $(BINARY),$(TARGET)/release/wukongim)"
+	tests/packages/run.sh "$(TARGET)/packages" $(ARGS)
+	actionlint=$$(scripts/conda.sh actionlint=1.7.12 actionlint) && "$$actionlint" .github/workflows/*.yml
 
 test-properties: compilers ## run the property tests with another seed: make test-properties FIRST_SEED=7
 	PROPTEST_RNG_SEED=$(FIRST_SEED) $(CARGO_TEST) --test proto --test link --test store --test core

@@ -1,5 +1,5 @@
 # A standalone server in a container. Start it with: docker compose up -d
-# Build the image with `make image`, and load it as described in docs/operations/operating.md.
+# Build the image with `make dist`, and load it as described in docs/operations/operating.md.
 # Compose files for the upstream WuKongIM image also work with this image: change only the image name.
 
 services:

@@ -9,7 +9,8 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-all_parts=(slow external cluster seeds madsim determinism mutants fuzz chaos soak macos arm64 dependencies book)
+all_parts=(slow external cluster packages seeds madsim determinism mutants fuzz chaos soak macos arm64
+    dependencies book)
 first_seed=${FIRST_SEED:-$(date +%s)}
 
 run() { make --no-print-directory "$@" </dev/null; }
@@ -17,6 +18,7 @@ run() { make --no-print-directory "$@" </dev/null; }
 part_slow() { run test-slow; }
 part_external() { run test-external; }
 part_cluster() { run test-cluster; }
+part_packages() { run test-packages; }
 part_seeds() {
     run sim-timed FIRST_SEED="$first_seed" SECONDS=1080 &&
         run sim-variants FIRST_SEED="$first_seed" SEEDS=40 &&

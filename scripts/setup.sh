@@ -6,7 +6,8 @@
 #     scripts/setup.sh smoke      the default, plus openssl, curl, strace, ps, Chromium, a Chinese font and npm packages
 #     scripts/setup.sh external   everything in smoke, plus the Python and Go SDKs, MinIO, age, faketime,
 #                                 Prometheus, nginx, Caddy, Helm and a Kubernetes control plane
-#     scripts/setup.sh image      the compilers, plus buildah, busybox and CA certificates for the container image
+#     scripts/setup.sh dist       the default, plus the tools that build the packages, including Helm
+#     scripts/setup.sh packages   everything in dist, plus runc, mmdebstrap and Bats, which test the packages
 #     scripts/setup.sh arm64      the default, plus a cross compiler and qemu-user
 #     scripts/setup.sh soak       the default, plus Python and matplotlib
 #
@@ -24,8 +25,8 @@ die() { printf 'setup: error: %s\n' "$*" >&2; exit 2; }
 have() { command -v "$1" >/dev/null 2>&1; }
 
 case "$goal" in
-build | compilers | arm64 | soak | smoke | external | image) ;;
-*) die "unknown goal '$goal' (known: build, compilers, arm64, soak, smoke, external, image)" ;;
+build | compilers | arm64 | soak | smoke | external | dist | packages) ;;
+*) die "unknown goal '$goal' (known: build, compilers, arm64, soak, smoke, external, dist, packages)" ;;
 esac
 
 # --- Rust -------------------------------------------------------------------------------------------------------------
@@ -79,7 +80,7 @@ clang_headers() {
         compgen -G "/usr/lib/clang/$1*/include/stddef.h" >/dev/null
 }
 
-if [ "$goal" != compilers ] && [ "$goal" != image ] && [ -z "${LIBCLANG_PATH:-}" ]; then
+if [ "$goal" != compilers ] && [ -z "${LIBCLANG_PATH:-}" ]; then
     if ! have apt-get; then
         compgen -G '/usr/lib*/libclang.so*' >/dev/null || libclang_version >/dev/null ||
             need libclang "for the RocksDB bindings; or set LIBCLANG_PATH"
@@ -113,9 +114,17 @@ if [ "$goal" = external ]; then
     have age || need age "tests decrypt a backup with the reference implementation"
     have faketime || need faketime "tests run a backup with a wrong clock"
 fi
-if [ "$goal" = image ]; then
-    have buildah || need buildah "builds the image, without a daemon"
-    dpkg -s busybox-static >/dev/null 2>&1 || need busybox-static "the shell of the image"
+if [ "$goal" = packages ]; then
+    have runc || need runc "runs the containers"
+    have bats || need bats "runs the tests of the packages"
+    have mmdebstrap || need mmdebstrap "creates a minimal Debian system"
+    [ -e /usr/share/keyrings/debian-archive-keyring.gpg ] || need debian-archive-keyring "verifies Debian's packages"
+fi
+if [ "$goal" = dist ] || [ "$goal" = packages ]; then
+    have dh || need debhelper "builds the .deb"
+    have umoci || need umoci "builds the image, without a daemon"
+    have skopeo || need skopeo "converts the image for Docker"
+    have jq || need jq "lists the licenses of the crates"
     dpkg -s ca-certificates >/dev/null 2>&1 || need ca-certificates "for TLS connections from the image to backends"
 fi
 if [ "$goal" = arm64 ]; then
@@ -164,6 +173,7 @@ fi
 
 # --- Software for tests/external --------------------------------------------------------------------------------------
 case "$goal" in
+dist | packages) "$root/scripts/kubernetes.sh" helm >/dev/null ;;
 smoke) "$root/scripts/clients.sh" web js ;;
 external)
     "$root/scripts/clients.sh" web js python go openapi

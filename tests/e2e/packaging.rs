@@ -1,16 +1,16 @@
-//! Tests the packaging files: the `make dist` archive, the container entry point, the `make cluster` script, and the
-//! settings of the three-node examples. These tests run neither Docker nor systemd, and do not build the container
-//! image.
+//! Tests the server's support for the packages, the `make cluster` script, and the settings of the three-node examples.
+//! The tests in `tests/packages` run the packages themselves.
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 use std::fs::{self};
+use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::process::{Child, Command};
 use std::time::Duration;
 use wukong_tests::support::cluster::SECRET;
 use wukong_tests::support::process::{run_ok, write_script};
-use wukong_tests::support::{Api, Cluster, Options, TempDir, process, wait_for};
+use wukong_tests::support::{Api, Cluster, Options, Server, TempDir, process, wait_for};
 use wukong_tests::{server_binary, workspace_root};
 
 const MANAGER_TOKEN: &str = "the token of this test";
@@ -21,41 +21,41 @@ fn dev_build_is_not_packaged() {
     let binary = dir.path().join("wukongim");
     write_script(&binary, "#!/bin/sh\necho 'wukongim 0.1.0 (commit unknown, dev build, prebuilt RocksDB)'\n");
     let mut dist = Command::new(workspace_root().join("scripts/dist.sh"));
-    let out = dist.arg("archive").arg(binary).env("DIST", dir.path()).output().expect("failed to run the script");
+    let out = dist.arg(binary).env("DIST", dir.path()).output().expect("failed to run the script");
     assert!(!out.status.success() && process::combined_output(&out).contains("is not a production build"), "{out:?}");
 }
 
 #[test]
-#[ignore = "needs a release build in WUKONGIM_BIN (make test-slow)"]
-fn archive_contains_all_installation_files() {
+fn systemd_is_notified_when_the_node_is_ready_or_waits_for_peers() {
     let dir = TempDir::new();
-    let dist_script = workspace_root().join("scripts/dist.sh");
-    run_ok(Command::new(dist_script).arg("archive").arg(server_binary()).env("DIST", dir.path()));
-    run_ok(
-        Command::new("sh")
-            .args(["-c", "sha256sum -c *.sha256 && tar xzf *.tar.gz && mv */ unpacked"])
-            .current_dir(dir.path()),
-    );
+    let path = dir.path().join("notify");
+    let socket = UnixDatagram::bind(&path).expect("failed to bind the socket");
+    socket.set_read_timeout(Some(Duration::from_secs(120))).expect("failed to set the timeout");
+    // On a busy host, a notification that the node is not ready yet can come first.
+    let wait_for_status = |status: &str| {
+        let (mut buffer, expected) = ([0; 1024], format!("READY=1\nSTATUS={status}"));
+        while !buffer.starts_with(expected.as_bytes()) {
+            socket.recv(&mut buffer).expect(status);
+        }
+    };
+    let options = Options::default().env("NOTIFY_SOCKET", &path);
+    let _standalone = Server::start(options.clone());
+    wait_for_status("started as a standalone server\n");
 
-    let unpacked = dir.path().join("unpacked");
-    let server = unpacked.join("wukongim");
-    assert!(run_ok(Command::new(&server).arg("--version")).starts_with("wukongim "));
-    run_ok(Command::new(&server).args(["config", "--check", "docs/wukongim.yaml"]).current_dir(&unpacked));
-    for script in ["wukongim.bash", "_wukongim", "wukongim.fish"] {
-        assert!(fs::read_to_string(unpacked.join("completions").join(script)).expect(script).contains("data-dir"));
-    }
-    // The archive must contain the installation guide and the files that the guide refers to.
-    let guide = fs::read_to_string(unpacked.join("docs/operations/operating.md"))
-        .expect("failed to read the installation guide");
-    let links = guide.split("](").skip(1).filter_map(|rest| rest.split([')', '#']).next());
-    for link in links.filter(|link| !link.contains(':')) {
-        assert!(unpacked.join("docs/operations").join(link).exists(), "{link}");
-    }
-    let packaging_files: Vec<&str> = guide.split('`').filter(|span| span.starts_with("packaging/")).collect();
-    assert!(packaging_files.contains(&"packaging/compose.yaml"), "{packaging_files:?}");
-    for path in packaging_files {
-        assert!(unpacked.join(path).exists(), "{path}");
-    }
+    let mut cluster = Cluster::with_node_list(3, &options);
+    cluster.nodes[0].spawn().expect("failed to spawn the process");
+    wait_for_status("the cluster is not bootstrapped yet");
+}
+
+#[test]
+fn chat_registers_a_token_at_the_configured_server() {
+    let server = Server::start(Options::default().arg("--token-auth").env("WK_MANAGERTOKEN", MANAGER_TOKEN));
+    let config = format!("addr: {}\nhttpAddr: {}\nmanagerToken: {MANAGER_TOKEN}\n", server.tcp(), server.http());
+    fs::write(server.dir().join("wukongim.yaml"), config).expect("failed to write the file");
+    let mut chat = Command::new(server_binary());
+    chat.args(["chat", "--uid=ann", "--to=bob"]).env_clear().current_dir(server.dir());
+    assert_eq!(chat.output().expect("failed to run the command").status.code(), Some(2));
+    assert!(run_ok(chat.arg("--register")).contains("no messages yet"));
 }
 
 /// The configuration file and environment variables override the container image's defaults, just as they override the
@@ -63,38 +63,20 @@ fn archive_contains_all_installation_files() {
 #[test]
 fn image_defaults_apply_only_to_unset_options() {
     let dir = TempDir::new();
-    let bin = dir.path().join("bin");
-    fs::create_dir(&bin).expect("failed to create the directory");
-    // Stub `id` to report a non-root user, so that the entry script does not change the owner of any file. Stub
-    // `wukongim run` to print its arguments and environment.
-    write_script(&bin.join("id"), "#!/bin/sh\necho 5100\n");
-    let echo_args = "echo \"$*, root $WK_ROOTDIR, api $WK_HTTPADDR\"";
-    let server = server_binary();
-    write_script(
-        &bin.join("wukongim"),
-        &format!("#!/bin/sh\n[ \"$1\" = run ] || exec '{}' \"$@\"\n{echo_args}\n", server.display()),
-    );
-    let path = format!("{}:{}", bin.display(), std::env::var("PATH").expect("PATH is not set"));
-    let file = dir.path().join("wk.yaml");
-    let options = [format!("--config={}", file.display()), "--ignoreMissingConfig=true".to_owned()];
-    let start = |http_addr: &str| {
-        let mut entry = Command::new("sh");
-        entry
-            .arg(workspace_root().join("packaging/entry.sh"))
-            .args(&options)
-            .current_dir(dir.path())
-            .env("PATH", &path);
-        run_ok(entry.env_remove("WK_ROOTDIR").env("WK_HTTPADDR", http_addr))
-    };
-    let volume = "/root/wukongim";
-    let line = format!("run {}", options.join(" "));
-
-    assert_eq!(start(""), format!("{line}, root {volume}, api 0.0.0.0:5001\n"));
-    assert_eq!(start("10.0.0.1:7"), format!("{line}, root {volume}, api 10.0.0.1:7\n"));
-    fs::write(&file, "httpAddr: 127.0.0.1:7\nrootDir: ./elsewhere\n").expect("failed to write the file");
-    assert_eq!(start(""), format!("{line}, root , api \n"));
-    fs::write(&file, "managerToken: secret\n").expect("failed to write the file");
-    assert_eq!(start(""), format!("{line}, root {volume}, api 0.0.0.0:5001\n"));
+    for (file, variable, data_dir, http_addr) in [
+        ("", None, "/root/wukongim/data", "0.0.0.0:5001"),
+        ("", Some("WK_HTTPADDR"), "/root/wukongim/data", "10.0.0.1:7"),
+        ("", Some("WK_API_LISTEN_ADDR"), "/root/wukongim/data", "10.0.0.1:7"),
+        ("httpAddr: 127.0.0.1:7\nrootDir: ./elsewhere\n", None, "./elsewhere/data", "127.0.0.1:7"),
+        ("managerToken: secret\n", None, "/root/wukongim/data", "0.0.0.0:5001"),
+    ] {
+        fs::write(dir.path().join("wukongim.yaml"), file).expect("failed to write the file");
+        let mut command = Command::new(server_binary());
+        command.arg("config").current_dir(dir.path()).env_clear().envs(variable.map(|name| (name, "10.0.0.1:7")));
+        let printed = run_ok(command.env("WK_DEFAULTS", workspace_root().join("packaging/image/defaults.yaml")));
+        assert!(printed.contains(&format!("\ndataDir: {data_dir:?}")), "{printed}");
+        assert!(printed.contains(&format!("\nhttpAddr: {http_addr:?}")), "{printed}");
+    }
 }
 
 /// Sends SIGTERM to a script on drop and waits for the script to exit.
@@ -210,16 +192,19 @@ fn compose_file_variables_form_cluster() {
 }
 
 #[test]
-fn systemd_example_variables_form_cluster() {
+fn systemd_example_settings_form_cluster() {
     let file =
-        fs::read_to_string(workspace_root().join("packaging/wukongim-cluster.conf")).expect("failed to read the file");
-    let lines = file.lines().filter_map(|line| line.strip_prefix("Environment=")?.trim_matches('"').split_once('='));
+        fs::read_to_string(workspace_root().join("packaging/wukongim-cluster.yaml")).expect("failed to read the file");
+    let lines = file.lines().filter_map(|line| line.strip_prefix("cluster.")?.split_once(": "));
     start_and_check_cluster(["10.0.0.1", "10.0.0.2", "10.0.0.3"], |index| {
-        // The file's comments tell the operator to set these two variables per host.
-        let adapt_to_node = |(name, value): (&str, &str)| match name {
-            "WK_CLUSTER_NODEID" => (name.to_owned(), (1001 + index).to_string()),
-            "WK_CLUSTER_ADDR" => (name.to_owned(), value.replace(".1:", &format!(".{}:", 1 + index))),
-            _ => (name.to_owned(), value.to_owned()),
+        // The file's comments tell the operator to set the first two values per host.
+        let adapt_to_node = |(key, value): (&str, &str)| {
+            let value = match key {
+                "nodeId" => (1001 + index).to_string(),
+                "addr" => value.replace(".1:", &format!(".{}:", 1 + index)),
+                _ => value.trim_matches(['[', ']']).to_owned(),
+            };
+            (format!("WK_CLUSTER_{}", key.to_uppercase()), value)
         };
         lines.clone().map(adapt_to_node).chain([("WK_MANAGERTOKEN".to_owned(), MANAGER_TOKEN.to_owned())]).collect()
     });

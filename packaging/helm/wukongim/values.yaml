@@ -5,7 +5,7 @@
 replicas: 3
 
 image:
-  # Required. Build the image with `make image`, and push it to your registry.
+  # Required. Build the image with `make dist`, and push it to your registry.
   repository: ""
   # The default is the version of the chart.
   tag: ""

@@ -8,15 +8,6 @@ set -eu
 
 volume=/root/wukongim
 
-# The image has its own defaults. Like the server's defaults, they are overridden by the configuration file, environment
-# variables and flags. If the configuration is invalid, no defaults are set here, and the server reports the error.
-settings=$(wukongim config "$@" 2>/dev/null) || settings=
-default() {
-    if echo "$settings" | grep -Eq "^(# )?$1: .*# (default|not set)"; then export "$2=$3"; fi
-}
-default rootDir WK_ROOTDIR "$volume"
-default httpAddr WK_HTTPADDR 0.0.0.0:5001
-
 [ "$(id -u)" = 0 ] || exec wukongim run "$@"
 
 # Ignore errors, because the owner of a file that is mounted read-only cannot be changed.
