@@ -82,7 +82,7 @@ under_load incremental "$incremental" "${backup[@]}"
 row "peak server memory" "$(awk '/^VmHWM/ {print int($2 / 1024) " MiB"}' "/proc/$server/status")"
 stop
 
-timed restore "$binary" restore "$work/backups" --seq-skip 1000 --data-dir "$work/restored"
+timed restore "$binary" restore "$work/backups" --data-dir "$work/restored"
 timed verify "$binary" verify "$work/backups"
 timed "verify --data-dir" "$binary" verify "$work/backups" --data-dir "$work/restored"
 WK_RETENTION_PRUNEDELAY=1s timed "first start" start "$work/restored"

@@ -19,7 +19,7 @@ use wukong_tests::support::{Cluster, Server, wait_for, wait_until};
 const SECRET: &str = "QzXjVkWpYgHbMuLd";
 
 fn restore_all(repository: &Repository, nodes: &[Server]) {
-    nodes.iter().for_each(|node| drop(repository.run_ok("restore", Some(&node.data_dir()))));
+    nodes.iter().for_each(|node| drop(repository.run_ok("restore --seq-skip 1000", Some(&node.data_dir()))));
 }
 
 #[test]
@@ -139,7 +139,7 @@ fn backup_is_incremental_and_prune_removes_unreferenced_objects() {
     );
 
     let mut older = Server::new(options());
-    let output = repository.run_ok("restore --backup 1", Some(&older.data_dir()));
+    let output = repository.run_ok("restore --backup 1 --seq-skip 1000", Some(&older.data_dir()));
     assert_contains(&output, "A backup contains no configuration.");
     repository.assert_fails("verify", Some(&older.data_dir()), "differ from the backup's");
     older.launch();
@@ -209,15 +209,44 @@ fn write_manifest(file: &Path, manifest: &Value) {
 }
 
 #[test]
-fn older_backup_needs_an_explicit_seq_skip() {
+fn default_skip_follows_age_and_rate_and_is_equal_on_all_nodes() {
     let (repository, _, server) = setup();
+    (0..70).for_each(|n| drop(send(&server.api(), 0, &format!("busy{n}"), b"x")));
     repository.back_up(&server);
-    let ((file, mut manifest), dir) = (repository.manifest(), repository.dir.path().join("restored"));
-    manifest["taken_ms"] = json!(manifest["taken_ms"].as_u64().unwrap() - 16 * 60_000);
-    write_manifest(&file, &manifest);
-    repository.assert_fails("restore", Some(&dir), "needs --seq-skip N");
+    drop(server);
+    let age_backup = |minutes: u64| {
+        let (file, mut manifest) = repository.manifest();
+        manifest["taken_ms"] = json!(manifest["taken_ms"].as_u64().unwrap() - minutes * 60_000);
+        write_manifest(&file, &manifest);
+    };
+    let next_seqs = |node: &Server, msg_no: &str| [0, 1].map(|group| send(&node.api(), group, msg_no, b"x").seq);
+
+    age_backup(24 * 60);
+    let mut first = Server::new(options());
+    repository.run_ok("restore", Some(&first.data_dir()));
+    first.launch();
+    let [busy, quiet] = next_seqs(&first, "first");
+    assert!(busy > 50_000 && (25_600..26_000).contains(&quiet), "{busy}, {quiet}");
+    check_data(&mut first);
+
+    age_backup(10);
+    let mut cluster = Cluster::with_node_list(3, &options());
+    cluster.nodes.iter().for_each(|node| drop(repository.run_ok("restore", Some(&node.data_dir()))));
+    cluster.launch();
+    cluster.nodes[2].restart();
+    cluster.operator(0).lead_all_slots();
+    let seqs = next_seqs(&cluster.nodes[0], "second");
+    assert!(seqs[0] >= busy + 300 && seqs[1] >= quiet + 150, "{seqs:?} after {busy}, {quiet}");
+    let histories = Vec::from_iter(cluster.nodes.iter().map(|node| node.api().get("/restore").json()));
+    assert!(histories.iter().all(|history| *history == histories[0]), "{histories:?}");
+    check_data(&mut cluster.nodes[0]);
+    wait_for("new leaders", BACKUP_TIMEOUT, || (cluster.nodes[1].api().get("/readyz").status == 200).then_some(()));
+    assert_eq!(next_seqs(&cluster.nodes[1], "third"), seqs.map(|seq| seq + 1));
+
+    age_backup(30 * 24 * 60);
+    let dir = repository.dir.path().join("restored");
+    repository.assert_fails("restore", Some(&dir), "more than 30 days old");
     assert!(!dir.exists());
-    repository.run_ok("restore --seq-skip 5000", Some(&dir));
 }
 
 #[test]
@@ -323,7 +352,7 @@ fn killed_restore_blocks_startup_and_resumes() {
     assert_contains(&partial.log(), "contains an incomplete restore.");
     repository.assert_fails("restore --backup 1", Some(&dir), "contains an incomplete restore of backup 2-");
     repository.assert_fails("verify", Some(&dir), "after the restore has finished");
-    assert_contains(&repository.run_ok("restore", Some(&dir)), "slot(s) were already restored");
+    assert_contains(&repository.run_ok("restore --seq-skip 1000", Some(&dir)), "slot(s) were already restored");
     repository.run_ok("verify", Some(&dir));
     partial.launch();
     expected.check(&partial);

@@ -30,7 +30,7 @@ fn verify_reports_each_corrupt_file() {
         flip_bit(&file);
     }
     let dir = repository.dir.path().join("data");
-    repository.run_ok("restore", Some(&dir));
+    repository.run_ok("restore --seq-skip 1000", Some(&dir));
     let tables = files(&dir.join("db")).into_iter().filter(|file| file.extension() == Some("sst".as_ref()));
     tables.for_each(|file| flip_bit(&file));
     repository.assert_fails("verify", Some(&dir), "checksum mismatch");
@@ -46,7 +46,10 @@ fn restore_uses_copies_of_everything_except_messages() {
     }
     repository.assert_fails("verify", None, "Every backup can still be restored");
     let mut restored = Server::new(options());
-    assert_contains(&repository.run_ok("restore", Some(&restored.data_dir())), "missing or corrupt file(s)");
+    assert_contains(
+        &repository.run_ok("restore --seq-skip 1000", Some(&restored.data_dir())),
+        "missing or corrupt file(s)",
+    );
     restored.launch();
     expected.check(&restored);
     repository.back_up(&server);

@@ -79,13 +79,13 @@ fn join_is_checked_first_and_takes_restore_history() {
     repository.back_up(&server);
     drop(server);
     let mut cluster = Cluster::with_node_list(1, &options());
-    repository.run_ok("restore", Some(&cluster.nodes[0].data_dir()));
+    repository.run_ok("restore --seq-skip 1000", Some(&cluster.nodes[0].data_dir()));
     cluster.launch();
     let index = cluster.add_node(&options());
     let (joiner, closed_port) = (&mut cluster.nodes[index], Port::claim());
     let valid_options = joiner.options.clone();
 
-    repository.run_ok("restore", Some(&joiner.data_dir()));
+    repository.run_ok("restore --seq-skip 1000", Some(&joiner.data_dir()));
     assert_start_fails(joiner, "cannot join the running cluster of node 1");
     joiner.wipe();
     joiner.options = valid_options.clone().arg("--search");
@@ -253,7 +253,7 @@ fn restored_cluster_only_warns_of_join_to_old_cluster() {
     repository.back_up(&server);
     drop(server);
     let mut cluster = Cluster::new(2, |_, _| options());
-    repository.run_ok("restore", Some(&cluster.nodes[1].data_dir()));
+    repository.run_ok("restore --seq-skip 1000", Some(&cluster.nodes[1].data_dir()));
     cluster.nodes.iter_mut().for_each(Server::launch);
     let mut restored = cluster.nodes.remove(1);
     restored.options = restored.options.clone().arg("--join").arg(cluster.peer_addr(0));

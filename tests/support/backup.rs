@@ -93,7 +93,7 @@ impl Repository {
     /// Restores the newest backup, verifies the restored directory, and starts a server on it.
     pub fn restore(&self) -> Server {
         let mut server = Server::new(options());
-        self.run_ok("restore", Some(&server.data_dir()));
+        self.run_ok("restore --seq-skip 1000", Some(&server.data_dir()));
         assert_contains(&self.run_ok("verify", Some(&server.data_dir())), "matches it");
         server.launch();
         server

@@ -268,7 +268,7 @@ impl Bootstrap {
 
     /// Handles the acceptance of a [`JoinRequest`] by the cluster `identity`, whose new channels skip `skipped_seqs`.
     /// Returns `false` if the response is outdated or invalid.
-    pub fn on_admitted(&mut self, identity: ClusterIdentity, topology: Topology, skipped_seqs: u64) -> bool {
+    pub fn on_admitted(&mut self, identity: ClusterIdentity, topology: Topology, skipped_seqs: &str) -> bool {
         let is_valid =
             self.must_join() && identity.has_topology(&topology) && topology.admits(self.info.member.replica());
         if is_valid {

@@ -61,6 +61,8 @@ pub fn adopt<E: std::error::Error + Send + Sync + 'static>(
     }
     let db = BulkDb::open(path)?;
     db.check_level(FEATURE_LEVEL)?;
+    info.set_epoch(members.iter().map(|member| member.store))?;
+    info.write(path)?;
     record_slot_indexes(&db, path, &mut info)?;
     for slot in (0..SLOTS).map(SlotId) {
         if topology.is_some_and(|topology| !topology.initial_target(slot).voters.contains(&own)) {
@@ -75,8 +77,6 @@ pub fn adopt<E: std::error::Error + Send + Sync + 'static>(
         }
     }
     drop(db);
-    info.set_epoch(members.iter().map(|member| member.store));
-    info.write(path)?;
     adopt_plugins(path, topology.is_none()).map_err(|e| Error::Plugins(e.into()))?;
     let removed = std::fs::remove_file(path.join(RESTORED_FILE)).and_then(|()| file::sync_dir(path));
     removed.map_err(|e| Error::File("write to", path.to_owned(), e))?;

@@ -24,13 +24,16 @@ use wukong_util::resources::Resources;
 /// Restores a backup into an empty directory, or resumes an interrupted restore of the same backup. Returns the number
 /// of slots that were skipped because the interrupted restore had completed them.
 ///
-/// `seq_skip` is the number of seqs that each channel skips at the first start (see `seq_skip.rs`).
+/// `seq_skip` is the number of seqs that each channel skips at the first start (see `seq_skip.rs`). `None` selects an
+/// estimate for each channel.
 ///
 /// # Errors
-/// Fails if `dir` is locked or contains other data, if the backup is corrupt or incomplete, or if I/O fails.
-pub fn restore(repository: &Repository, manifest: &Manifest, dir: &Path, seq_skip: u64) -> Result<usize> {
+/// Fails if `dir` is locked or contains other data, if the backup is corrupt or incomplete, if its age allows no
+/// estimate, or if I/O fails.
+pub fn restore(repository: &Repository, manifest: &Manifest, dir: &Path, seq_skip: Option<u64>) -> Result<usize> {
     // Check before taking the lock as well as after, so that no `LOCK` file is created in an unrelated directory.
     check_target(manifest, dir)?;
+    let info = RestoreInfo::new(manifest, seq_skip)?;
     let _lock = BulkDb::lock(dir)?;
     check_target(manifest, dir)?;
     file::write_atomic(dir, RESTORING_FILE, file::append_checksum(&(manifest.identity() + "\n")).as_bytes())?;
@@ -52,7 +55,7 @@ pub fn restore(repository: &Repository, manifest: &Manifest, dir: &Path, seq_ski
     if let Some(plugins) = plugins_file(repository, manifest)? {
         file::write_atomic(dir, PLUGINS_FILE, file::append_checksum(&plugins).as_bytes())?;
     }
-    RestoreInfo { backup: manifest.restore_history, seq_skip, ..RestoreInfo::default() }.write(dir)?;
+    info.write(dir)?;
     let renamed = fs::rename(dir.join(RESTORING_FILE), dir.join(RESTORED_FILE)).and_then(|()| file::sync_dir(dir));
     renamed.map_err(|e| Error::File("write to", dir.to_owned(), e))?;
     Ok(skipped.into_iter().sum())

@@ -29,7 +29,9 @@ pub fn skip_rows(
 ) -> Result<Vec<Row>> {
     let (head_key, deletions_key) = (keys::head(slot, channel), keys::deletions(slot, generation));
     let mut rows = Vec::new();
-    let (mut head, count) = match read_row::<ChannelHead>(db, Family::Raft, head_key.clone())? {
+    let stored_head = read_row::<ChannelHead>(db, Family::Raft, head_key.clone())?;
+    let estimate = info.estimate.filter(|_| stored_head.is_some());
+    let (mut head, mut count) = match stored_head {
         Some(head) => (head, info.seq_skip),
         // The channel had no log yet, so it starts like a channel that is created after the restore. This applies even
         // if this restore skips nothing, because the channel's `Deletions` row may list the seqs of an earlier skip.
@@ -43,6 +45,10 @@ pub fn skip_rows(
     }
     if db.get(Family::Raft, &keys::dirty(slot, channel))?.is_some() {
         commit_tail(db, slot, &mut head, &mut rows)?;
+    }
+    let mut deletions = read_row(db, Family::Meta, deletions_key.clone())?.unwrap_or_else(|| Deletions::empty(channel));
+    if let Some(estimate) = estimate {
+        count = estimate.for_log(info.epoch, head.end.index, |n| nth_newest_ms(db, slot, &head, &deletions.seqs, n))?;
     }
     let (last_seq, end) = (head.end.index, head.end.index.saturating_add(count));
     let skipped = SeqSet::from_iter(std::iter::once(last_seq + 1..end.saturating_add(1)));
@@ -61,10 +67,23 @@ pub fn skip_rows(
     rows.push(Row { family: Family::Raft, key: head_key, value: head.to_bytes() });
     let identity_key = Bytes::copy_from_slice(&keys::log_identity(slot, head.channel_no));
     rows.push(Row { family: Family::Index, key: identity_key, value: head.identity(channel).to_bytes() });
-    let mut deletions = read_row(db, Family::Meta, deletions_key.clone())?.unwrap_or_else(|| Deletions::empty(channel));
     deletions.seqs = deletions.seqs.union(&skipped);
     rows.push(Row { family: Family::Meta, key: deletions_key, value: deletions.to_bytes() });
     Ok(rows)
+}
+
+/// Returns the timestamp of the `n`-th newest message of a log, or `None` unless the log has more than `n` seqs outside
+/// `deleted`. That set includes the skips of earlier restores, which must not count as traffic.
+fn nth_newest_ms(db: &BulkDb, slot: SlotId, head: &ChannelHead, deleted: &SeqSet, n: u64) -> Result<Option<u64>> {
+    let cutoff = deleted.cutoff_keeping(n, head.end.index);
+    if cutoff <= deleted.prefix_end() {
+        return Ok(None);
+    }
+    let seq = deleted.first_outside(cutoff + 1);
+    let value = db.get(Family::Log, &keys::log(slot, head.channel_no, seq))?;
+    let record = value.and_then(|value| Record::decode(seq, &Bytes::from(value)).ok());
+    // A missing message counts as very old, so that the other windows decide.
+    Ok(Some(record.map_or(0, |record| record.timestamp_ms)))
 }
 
 /// Updates `head` with the entries above its high watermark, and adds the rows that hold the last seq of their senders.

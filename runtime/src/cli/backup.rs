@@ -163,7 +163,7 @@ impl BackupSelector {
 
 /// Create a data directory from a backup
 ///
-///   wukongim restore /mnt/backups --data-dir ./restored --seq-skip 10000
+///   wukongim restore /mnt/backups --data-dir ./restored
 ///   wukongim run --data-dir ./restored
 ///
 /// To restore a cluster of any size, restore the same backup for every node and start the nodes as a
@@ -185,8 +185,8 @@ pub struct RestoreArgs {
     salvage: bool,
 
     /// Number of seqs that each channel skips, so that clients that saw messages after the backup still get new ones.
-    /// Use the same value for all nodes, and 0 only if nothing was sent after the backup. Required if the backup is
-    /// older than 15 minutes, and otherwise 1000 by default
+    /// Use the same value for all nodes, and 0 only if nothing was sent after the backup [default: estimated for each
+    /// channel from its message rate and the age of the backup]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(..=backup::SEQ_SKIP_MAX))]
     seq_skip: Option<u64>,
 }
@@ -301,7 +301,6 @@ pub fn restore(args: &RestoreArgs) -> ExitCode {
 
 fn try_restore(args: &RestoreArgs) -> Result<ExitCode> {
     let (mut manifest, repository) = args.selector.open()?;
-    let seq_skip = args.seq_skip.map_or_else(|| backup::default_seq_skip(&manifest), Ok)?;
     let mut loss = None;
     if args.salvage {
         let (salvaged, report) = backup::salvage(&repository, &manifest, &args.data_dir)?;
@@ -309,7 +308,7 @@ fn try_restore(args: &RestoreArgs) -> Result<ExitCode> {
         // Print the losses before the restore, so that no directory can be complete without them having been reported.
         loss.iter().for_each(|loss| print_line(&loss.to_text()));
     }
-    let skipped_slots = backup::restore(&repository, &manifest, &args.data_dir, seq_skip).map_err(|error| {
+    let skipped_slots = backup::restore(&repository, &manifest, &args.data_dir, args.seq_skip).map_err(|error| {
         if args.salvage || repository.faults().is_empty() {
             return error.into();
         }

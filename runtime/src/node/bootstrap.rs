@@ -180,8 +180,8 @@ async fn local_info(
     };
     let mut settings = shared_settings(config, &options.secrets.current);
     // All replicas of a new channel must start its log at the same seq.
-    let skipped_seqs = RestoreInfo::read(dir.path()).map_err(StartError::Restore)?.history().skipped_seqs;
-    settings.insert(SKIPPED_SEQS_KEY.to_owned(), skipped_seqs.to_string());
+    let skipped_seqs = RestoreInfo::read(dir.path()).map_err(StartError::Restore)?.skip_setting();
+    settings.insert(SKIPPED_SEQS_KEY.to_owned(), skipped_seqs);
     if !matches!(dir.bootstrap_state(), BootstrapState::Bootstrapped(_)) {
         let backup = restored_from(dir.path()).map_err(StartError::Restore)?;
         settings.insert(BACKUP_KEY.to_owned(), backup.map_or("no data".to_owned(), |name| format!("backup {name}")));

@@ -79,7 +79,7 @@ fn check_phones(api: &Api, phones: [Phone; 2]) {
 #[test]
 fn phones_get_new_messages_and_old_history_after_restore() {
     let (repository, phones) = back_up_and_lose_messages();
-    let mut server = restore(&repository, "restore", Options::default());
+    let mut server = restore(&repository, "restore --seq-skip 1000", Options::default());
     check_phones(&server.api(), phones);
     server.restart();
     assert_eq!(CHANNELS.map(|channel| send(&server.api(), channel, 1)), [[1_016], [1_016], [1_013]]);
@@ -91,7 +91,7 @@ fn phones_get_new_messages_and_old_history_after_restore() {
 fn restored_cluster_agrees_on_seqs_and_epoch() {
     let (repository, phones) = back_up_and_lose_messages();
     let mut cluster = Cluster::with_node_list(3, &Options::default());
-    cluster.nodes.iter().for_each(|node| drop(repository.run_ok("restore", Some(&node.data_dir()))));
+    cluster.nodes.iter().for_each(|node| drop(repository.run_ok("restore --seq-skip 1000", Some(&node.data_dir()))));
     cluster.launch();
     let epoch = restore_epoch(&cluster.nodes[0].api());
     assert!(epoch > 0 && cluster.nodes.iter().all(|node| restore_epoch(&node.api()) == epoch));
@@ -115,8 +115,8 @@ fn nodes_must_restore_with_same_skip() {
     cluster.nodes[0].spawn().unwrap();
     assert!(cluster.nodes[1].try_launch().is_err());
     assert_contains(&cluster.nodes[1].log(), "with the same --seq-skip for every node");
-    let too_large = &mut repository.command("restore --seq-skip 100001", Some(&cluster.nodes[2].data_dir()));
-    assert_contains(&run(too_large, 2), "100000");
+    let too_large = &mut repository.command("restore --seq-skip 1000001", Some(&cluster.nodes[2].data_dir()));
+    assert_contains(&run(too_large, 2), "1000000");
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn commands_continue_above_skip() {
     wait_for("the command", BACKUP_TIMEOUT, || (sync_commands(&server.api())[0] == [1]).then_some(()));
     send_with(&server.api(), TEAM, command());
     repository.back_up(&server);
-    let restored = restore(&repository, "restore", Options::default());
+    let restored = restore(&repository, "restore --seq-skip 1000", Options::default());
     assert_eq!([TEAM, ANN].map(|channel| send_with(&restored.api(), channel, command())), [1_003, 1_001]);
     assert_eq!(sync_commands(&restored.api()), [vec![2, 1_003, 1_001], vec![]]);
     assert_eq!(sync_commands(&restored.api()), [Vec::<u64>::new(), vec![]]);
@@ -176,10 +176,10 @@ fn restore_keeps_audiences_pending_hook_events_and_bots() {
     // so the second message is normally undistributed in the backup.
     send_with(&api, TEAM, json!({"from_uid": "bob"}));
     repository.back_up(&world.server);
-    world.server = restore(&repository, "restore", world.server.options.clone());
+    world.server = restore(&repository, "restore --seq-skip 1000", world.server.options.clone());
     // A backup must accept the skipped seqs even before the restored server has distributed the old messages.
     repository.back_up(&world.server);
-    world.server = restore(&repository, "restore", world.server.options.clone());
+    world.server = restore(&repository, "restore --seq-skip 1000", world.server.options.clone());
     world.restart_receiver();
 
     let api = world.server.api();
@@ -197,7 +197,7 @@ fn restore_keeps_audiences_pending_hook_events_and_bots() {
 fn server_killed_during_first_start_skips_only_once() {
     let (repository, phones) = back_up_and_lose_messages();
     let mut server = Server::new(Options::default());
-    repository.run_ok("restore", Some(&server.data_dir()));
+    repository.run_ok("restore --seq-skip 1000", Some(&server.data_dir()));
     // The first start reads the plugin records after it has updated the channels. A named pipe blocks it there.
     let pipe = server.data_dir().join("PLUGINS");
     rustix::fs::mkfifoat(CWD, &pipe, Mode::RWXU).unwrap();

@@ -155,7 +155,7 @@ fn backup_and_restore_outlast_restart_of_store() {
     repository.run_ok("backup list", None);
     run_across_restart(&minio, &backup_command(&server), None);
     let mut restored = Server::new(options());
-    run_across_restart(&minio, "restore", Some(&restored.data_dir()));
+    run_across_restart(&minio, "restore --seq-skip 1000", Some(&restored.data_dir()));
     repository.run_ok("verify", Some(&restored.data_dir()));
     restored.launch();
     expected.check(&restored);

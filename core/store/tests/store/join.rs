@@ -158,8 +158,8 @@ fn admitted_node_takes_identity_and_skipped_seqs_of_cluster() {
     let (mut node, (identity, topology)) = (boot(&disk), peer.cluster().unwrap());
     assert_eq!(node.on_node_info(START, &peer), Ok(false));
     assert!(!node.join_info().settings.contains_key(SKIPPED_SEQS_KEY));
-    assert!(!node.on_admitted(identity.clone(), topology.clone(), 1_000), "that topology does not admit the store");
-    assert!(node.on_admitted(identity.clone(), after_join(topology, &request(4, 24, false)), 1_000));
+    assert!(!node.on_admitted(identity.clone(), topology.clone(), "1000"), "that topology does not admit the store");
+    assert!(node.on_admitted(identity.clone(), after_join(topology, &request(4, 24, false)), "1000"));
     assert_eq!((node.identity(), node.info().settings[SKIPPED_SEQS_KEY].as_str()), (Some(identity), "1000"));
 }
 

@@ -79,8 +79,8 @@ impl RecoveryReport {
         );
         if let Some(gap) = self.channels.values().map(|(last_seq, reached)| reached - last_seq).max() {
             lines.push(format!(
-                "{} channel(s) are known to have lost messages, one of them at least {gap}. Restore with a --seq-skip \
-                 above that number.",
+                "{} channel(s) are known to have lost messages, one of them at least {gap}. If a channel may have lost \
+                 more than 25000, restore with a --seq-skip above its loss.",
                 self.channels.len()
             ));
         }

@@ -250,7 +250,7 @@ impl<'a> BootstrapDriver<'a> {
     /// repeats the request, and gets the same response.
     fn on_admitted(&mut self, identity: ClusterIdentity, admitted: Admitted) -> Result<(), StartError> {
         let Admitted { topology, restore_info, plugin_records } = admitted;
-        if !self.bootstrap.on_admitted(identity, topology, restore_info.history().skipped_seqs) {
+        if !self.bootstrap.on_admitted(identity, topology, &restore_info.skip_setting()) {
             return Ok(());
         }
         if restore_info != RestoreInfo::read(self.dir.path()).map_err(StartError::Restore)? {

@@ -12,7 +12,7 @@ pub(super) fn routes() -> Vec<Route> {
 struct RestoreEpoch {
     /// Equal on all nodes. 0 if the data was never restored. Otherwise all responses have it in `X-Restore-Epoch`.
     restore_epoch: u64,
-    /// The total number of seqs that restores have skipped in each channel. A new channel starts at the next seq.
+    /// The total number of seqs that restores have skipped in a new channel, which starts at the next seq.
     skipped_seqs: u64,
 }
 
