@@ -378,7 +378,7 @@ pub const OTHER_ROUTES: &[CompatEntry] = &[
     ),
     entry(
         "6.11",
-        "`GET` and `POST` of v3's `/user/send_ban` and `/channel/send_ban`, except for person channels",
+        "`GET` and `POST` of v3's `/user/send_ban` and `/channel/send_ban`, with the exceptions in KI-388",
         Same,
         "send_ban::send_ban_has_versions_and_applies_to_live_connections",
     ),
