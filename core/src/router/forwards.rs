@@ -14,6 +14,7 @@
 //! rejection, the same happens after `FORWARD_RETRY_WAIT`. A client's SEND is exempt from all of this while it may wait
 //! for a burst to end (`congestion.rs`).
 
+use super::barriers::Barriers;
 use super::congestion::Congestion;
 use super::limits;
 use super::orphans::Orphans;
@@ -130,6 +131,7 @@ pub(super) struct Forwards {
     /// Windows that wait for credit from a remote leader, as (leader, window ID).
     awaiting_credit: BTreeSet<(ShardAddr, u64)>,
     orphans: Orphans,
+    barriers: Barriers,
     congestion: Congestion,
     /// Total size of the buffered SENDs in bytes.
     bytes: usize,
@@ -148,6 +150,7 @@ impl Forwards {
             spare_windows: Vec::new(),
             awaiting_credit: BTreeSet::new(),
             orphans: Orphans::default(),
+            barriers: Barriers::default(),
             congestion: Congestion::new(hash_seed),
             bytes: 0,
             bytes_by_slot: alloc::vec![0; usize::from(slots)],
@@ -259,10 +262,21 @@ impl SendWindow {
         // The client sees both of these outcomes as `SystemError`, so it may resend the message.
         if matches!(outcome, SendOutcome::Unknown | SendOutcome::Refused(ReasonCode::SYSTEM_ERROR)) {
             ctx.forwards.orphans.on_send_failed(ctx.now.mono, &event);
+            ctx.forwards.barriers.set_if_timed_out(&ctx.ctx, &event);
         } else if outcome == SendOutcome::Refused(ReasonCode::RATE_LIMIT) {
             ctx.forwards.orphans.on_send_rate_limited(ctx.ctx.now.mono, &event);
+            ctx.forwards.barriers.set(&ctx.ctx, &event, ReasonCode::RATE_LIMIT);
         }
         ctx.finish_send(&event, outcome);
+    }
+
+    /// Fails the SEND at `index`, and sets a barrier with `reason` for the SENDs behind it.
+    fn fail_with_barrier(&mut self, ctx: &mut Router, index: usize, reason: ReasonCode) {
+        let send = &self.sends[index];
+        ctx.forwards.barriers.set(&ctx.ctx, &send.event, reason);
+        let outcome = if send.outcome_unknown { SendOutcome::Unknown } else { SendOutcome::Refused(reason) };
+        ctx.counters.overload.queue_refusals += u64::from(reason == ReasonCode::RATE_LIMIT);
+        self.finish(ctx, index, outcome);
     }
 
     /// Fails each waiting SEND whose connection has closed and that would overtake an earlier, failed SEND of that
@@ -361,6 +375,9 @@ impl SendWindow {
             SendOutcome::Accepted { .. } if self.sends.range(..index).any(must_ack_first) => {
                 self.set_state(index, SendState::Done(outcome))
             }
+            SendOutcome::Refused(ReasonCode::RATE_LIMIT) if send.outcome_unknown => {
+                self.fail_with_barrier(ctx, index, ReasonCode::RATE_LIMIT)
+            }
             // An earlier attempt may have stored the message, so it could be wrong to report a rejection.
             SendOutcome::Refused(_) if send.outcome_unknown => self.finish(ctx, index, SendOutcome::Unknown),
             SendOutcome::QueueFull => self.on_queue_full(ctx, index),
@@ -426,12 +443,17 @@ impl SendWindow {
         let Route { epoch, leader } = self.route;
         // Search from the back, because usually only the last SEND is waiting.
         let waiting = (0..self.sends.len()).rev().filter(|index| self.sends[*index].state == SendState::Waiting);
-        let Some(first) = waiting.take(self.waiting).last() else { return };
-        for index in first..self.sends.len() {
-            let send = &mut self.sends[index];
-            if send.state != SendState::Waiting {
+        let Some(mut index) = waiting.take(self.waiting).last() else { return };
+        while index < self.sends.len() {
+            if self.sends[index].state != SendState::Waiting {
+                index += 1;
                 continue;
             }
+            if let Some(reason) = ctx.forwards.barriers.check(&self.sends[index].event) {
+                self.fail_with_barrier(ctx, index, reason);
+                continue;
+            }
+            let send = &mut self.sends[index];
             if !ctx.is_local(leader) && !ctx.has_credit(leader, WorkClass::Route) {
                 ctx.forwards.awaiting_credit.insert((leader, window_id));
                 return;
@@ -506,6 +528,7 @@ impl Router {
             self.ctx.counters.overload.queue_refusals += 1;
             self.ctx.counters.router.forwards_refused += 1;
             self.forwards.orphans.on_send_rate_limited(self.ctx.now.mono, &event);
+            self.forwards.barriers.set(&self.ctx, &event, ReasonCode::RATE_LIMIT);
             return self.finish_send(&event, SendOutcome::Refused(ReasonCode::RATE_LIMIT));
         }
         self.ctx.counters.router.sends_routed += 1;
@@ -534,11 +557,11 @@ impl Router {
         if can_send && window.waiting > 0 && self.forwards.orphans.may_overtake(self.ctx.now.mono) {
             window.abandon_orphans(self);
         }
-        if window.sends.is_empty() {
-            return self.forwards.close_window(window);
-        }
         if can_send {
             window.send_waiting(self, window_id);
+        }
+        if window.sends.is_empty() {
+            return self.forwards.close_window(window);
         }
         self.forwards.windows.insert(window_id, window);
     }
@@ -627,6 +650,7 @@ impl Router {
     /// Records that a SEND failed with `SystemError` before it was forwarded. See [`Orphans`].
     pub fn on_unforwarded_send_failed(&mut self, event: &SendEvent) {
         self.forwards.orphans.on_send_failed(self.ctx.now.mono, event);
+        self.forwards.barriers.set_if_timed_out(&self.ctx, event);
     }
 
     /// Updates all windows after a route change.
@@ -648,6 +672,7 @@ impl Router {
     pub(super) fn on_forwards_timer(&mut self) {
         self.forwards.timer.mark_fired();
         self.forwards.orphans.sweep(self.ctx.now.mono);
+        self.forwards.barriers.sweep(self.ctx.now.mono);
         self.forwards.congestion.on_tick(self.ctx.now.mono);
         self.forwards.awaiting_credit.clear();
         let window_ids = self.forwards.window_ids(|window| !window.is_in_flight(self));

@@ -4,10 +4,11 @@
 //! |---|---|
 //! | `messaging.rs`, `remote.rs`, `runs.rs` | Shard messages and their credit |
 //! | `links.rs` | Links to other nodes, and Raft traffic |
-//! | `forwards.rs`, `congestion.rs`, `gaps.rs`, `orphans.rs` | Ordered forwarding and retries of SENDs |
+//! | `forwards.rs`, `congestion.rs`, `gaps.rs`, `orphans.rs`, `barriers.rs` | Ordered forwarding and retries of SENDs |
 //! | `outbound_requests.rs`, `inbound_requests.rs` | Requests to slot leaders |
 //! | `lease.rs`, `caches.rs` | Cached data from other shards |
 
+mod barriers;
 mod caches;
 mod congestion;
 mod counters;

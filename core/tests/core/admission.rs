@@ -527,3 +527,22 @@ fn activation_queue_shrinks_on_a_small_host() {
     (0..20).for_each(|_| api_send(&mut n, "bot", "peer", payload.clone(), true));
     assert_eq!(waiting(&n) - before, 12, "one sender may use half of 16 MiB");
 }
+
+#[test]
+fn waiting_send_does_not_overtake_rate_limited_send() {
+    let mut n = node_with(|_| {});
+    n.send(1, "peer", "first", "x");
+    n.hold_writes = true;
+    n.send(1, "peer", "a", "x");
+    // "c" arrives after the rejection of "a", but before that of "b".
+    for (position, next, outcome) in [(0, "b", SendOutcome::Refused(RATE_LIMIT)), (1, "c", SendOutcome::OutOfOrder)] {
+        n.send(1, "peer", next, "x");
+        advance_tenths(&mut n, 1);
+        let msg = ShardMsg::Response(ShardResponse::Forwarded { window: 2, attempt: 1, position, outcome });
+        n.feed_and_run(0, Input::ShardMsg { from: ShardId(0), msg });
+    }
+    assert_eq!(reasons(&mut n, 1), [OK, RATE_LIMIT, RATE_LIMIT, RATE_LIMIT]);
+    n.release_writes();
+    n.send(1, "peer", "later", "x");
+    assert_eq!(reasons(&mut n, 1), [OK]);
+}

@@ -575,24 +575,43 @@ fn unexpected_result_fails_its_call_and_late_result_is_dropped() {
     assert_eq!((n.responses.len(), n.counter("unexpected_call_results")), (1, 1));
 }
 
-#[test]
-fn contact_check_that_timed_out_is_retried_for_a_later_send() {
+/// Stalls the contact check of a SEND on connection 1 beyond its timeout, while a SEND of the same user on
+/// `later_conn` waits too. Returns the node and the recipient.
+fn node_after_contact_check_timeout(later_conn: u64) -> (Node, String) {
     let mut n = Node::new(config(2));
     let alice = n.uid_on_shard(0, "alice");
     let is_suitable = |bob: &String| n.shard_for_key(bob) == 1 && n.shard_for_key(&compose(&alice, bob)) == 0;
     let bob = (0..).map(|i| format!("bob{i}")).find(is_suitable).unwrap();
     n.log_in(0, 1, &alice);
+    n.connect(0, 3, &alice, "other");
+    n.take_frames(3);
     // Bob's message creates the channel, so that Alice's SENDs wait only for her contact check.
     n.log_in(0, 2, &bob);
     n.send(2, &alice, "first", "x");
     n.idle_for_secs(5);
     let bobs_shard = n.shards[1].take();
-    for msg_no in ["expires", "outlasts the check"] {
-        n.send(1, &bob, msg_no, "x");
+    for (conn, msg_no) in [(1, "first"), (later_conn, "second")] {
+        n.send(conn, &bob, msg_no, "x");
         n.idle_for_secs(6);
     }
     n.shards[1] = bobs_shard;
     n.idle_for_secs(1);
-    let reasons: Vec<_> = n.take_acks(1).into_iter().map(|(reason, ..)| reason).collect();
+    (n, bob)
+}
+
+#[test]
+fn resends_after_timeout_on_open_connection_are_stored_in_order() {
+    let (mut n, bob) = node_after_contact_check_timeout(1);
+    assert_eq!(Vec::from_iter(n.take_acks(1).iter().map(|ack| ack.0)), [ReasonCode::SYSTEM_ERROR; 2]);
+    n.send(1, &bob, "first", "x");
+    n.send(1, &bob, "second", "x");
+    n.idle_for_secs(1);
+    assert_eq!(Vec::from_iter(n.take_acks(1).iter().map(|ack| ack.1)), [2, 3]);
+}
+
+#[test]
+fn contact_check_that_timed_out_is_retried_for_a_later_send() {
+    let (mut n, _) = node_after_contact_check_timeout(3);
+    let reasons: Vec<_> = [1, 3].into_iter().flat_map(|conn| n.take_acks(conn)).map(|(reason, ..)| reason).collect();
     assert_eq!(reasons, [ReasonCode::SYSTEM_ERROR, ReasonCode::SUCCESS]);
 }

@@ -65,11 +65,20 @@ pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
     let (faults, storage_failures) = (ScopedFaults::new(h), storage_failures(h));
     let (interceptor_calls, recovered_at) = (InterceptorCalls::new(h), recovered_at(h));
     let mut cases = Cases::default();
+    // By connection and channel: the time of the last timeout, or of the last failure behind one (semantics 4.4.7).
+    let mut barriers = BTreeMap::<_, u64>::new();
     for send in acked_sends(h) {
         let AckedSend { conn, intent, first_sent_at: from, acked_at: to, .. } = send;
         let has_failed = send.reason == ReasonCode::SYSTEM_ERROR;
         let windows = faults.of_send(conn, intent, from, to);
-        let is_exempt = (send.last_sent_at < recovered_at && may_fail(h, &windows, &storage_failures, &send))
+        let key = (conn, h.intents[intent as usize].channel);
+        let has_timed_out = to - send.last_sent_at >= EARLIEST_TIMEOUT;
+        let follows_timeout = has_failed && !has_timed_out && barriers.get(&key).is_some_and(|at| from < *at);
+        if follows_timeout || (has_failed && to - from >= EARLIEST_TIMEOUT) {
+            barriers.insert(key, to);
+        }
+        let is_exempt = follows_timeout
+            || (send.last_sent_at < recovered_at && may_fail(h, &windows, &storage_failures, &send))
             || (has_failed && interceptor_calls.may_lack_verdict(intent, from, to));
         cases.count(is_exempt);
         if has_failed && !is_exempt {
