@@ -11,6 +11,7 @@
 //! The network can delay a list change until its caller has given up and made another change through another node. The
 //! leader therefore queues a list change from another node, and then *probes* the requester. If the requester still
 //! waits, every change that the caller makes after a timeout is queued behind this one. This needs no clock.
+//! Until the reply, the change is *held* outside the slot's queue, together with the calls that must follow it.
 
 use super::Router;
 use super::limits;
@@ -22,6 +23,20 @@ use crate::shard_msg::{LeaderRequest, LeaderResponse, Notification, RejectReason
 use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use wukong_proto::Text;
+
+/// Identifies API calls that must not overtake each other while one of them is held.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum OrderKey {
+    /// The calls of one shard to one slot.
+    Requester(ShardAddr, SlotId),
+    /// The changes of the lists of one channel ID or uid.
+    Lists(Text),
+}
+
+fn order_keys(from: ShardAddr, call: &LeaderRequest) -> [Option<OrderKey>; 2] {
+    [Some(OrderKey::Requester(from, call.slot)), call.request.changed_list_owner().cloned().map(OrderKey::Lists)]
+}
 
 /// An accepted request that has no response yet.
 #[derive(Clone, Debug)]
@@ -45,12 +60,14 @@ struct InboundRequest {
 pub struct InboundRequests {
     /// Requests by local number.
     accepted: BTreeMap<u64, InboundRequest>,
-    /// API calls that have not started, as (slot, number). The calls of a slot start in arrival order.
+    /// API calls that are neither started nor held, as (slot, number). The calls of a slot start in arrival order.
     waiting_calls: BTreeSet<(SlotId, u64)>,
     /// Numbers of the requests that the shard tries to start at the end of the current turn (event loop iteration).
     recheck: BTreeSet<u64>,
     /// The deadlines of the probes that have no reply, by request number.
     probes: BTreeMap<u64, Instant>,
+    /// The numbers of the held calls, under each of their keys.
+    held: BTreeSet<(OrderKey, u64)>,
     last_number: u64,
 }
 
@@ -59,7 +76,10 @@ impl InboundRequests {
     pub fn in_flight(&self) -> [(&'static str, usize); 2] {
         [
             ("accepted inbound requests", self.accepted.len()),
-            ("queued inbound requests", self.waiting_calls.len() + self.recheck.len() + self.probes.len()),
+            (
+                "queued inbound requests",
+                self.waiting_calls.len() + self.recheck.len() + self.probes.len() + self.held.len(),
+            ),
         ]
     }
 
@@ -92,9 +112,8 @@ impl InboundRequests {
     pub fn get_startable(&self, number: u64) -> Option<&LeaderRequest> {
         let leader_request =
             self.accepted.get(&number).filter(|entry| !entry.unconfirmed)?.leader_request.as_deref()?;
-        let is_next_call =
-            || self.first_call(leader_request.slot) == Some(number) && !self.probes.contains_key(&number);
-        (!leader_request.request.is_call() || is_next_call()).then_some(leader_request)
+        (!leader_request.request.is_call() || self.first_call(leader_request.slot) == Some(number))
+            .then_some(leader_request)
     }
 
     /// Returns whether a request for `slot` has started and not finished. Considers only API calls if `is_call` is
@@ -127,7 +146,57 @@ impl InboundRequests {
         Some(leader_request)
     }
 
+    fn first_held(&self, key: &OrderKey) -> Option<u64> {
+        self.held.range((key.clone(), 0)..=(key.clone(), u64::MAX)).next().map(|(_, number)| *number)
+    }
+
+    /// Holds a new call if it needs a probe or must follow a held call. Otherwise adds it to the slot's queue.
+    fn enqueue_call(&mut self, number: u64, from: ShardAddr, call: &LeaderRequest, needs_probe: bool) {
+        let keys = order_keys(from, call);
+        let is_held = needs_probe || keys.iter().flatten().any(|key| self.first_held(key).is_some());
+        if is_held {
+            self.held.extend(keys.into_iter().flatten().map(|key| (key, number)));
+        } else {
+            self.waiting_calls.insert((call.slot, number));
+        }
+    }
+
+    /// Returns the slot and the keys of a request that has not started.
+    fn slot_and_keys(&self, number: u64) -> Option<(SlotId, [Option<OrderKey>; 2])> {
+        let call = self.get_waiting(number)?;
+        Some((call.slot, order_keys(self.accepted.get(&number)?.from, call)))
+    }
+
+    /// Removes the call `number` from `held`, and returns the calls that are now first under its `keys`.
+    fn remove_held(&mut self, number: u64, keys: [Option<OrderKey>; 2]) -> Vec<u64> {
+        let mut next = Vec::new();
+        for key in keys.into_iter().flatten() {
+            if self.held.remove(&(key.clone(), number)) {
+                next.extend(self.first_held(&key));
+            }
+        }
+        next
+    }
+
+    /// Moves the `candidates` that need no longer be held to their slot's queue, and then the calls behind them.
+    fn release(&mut self, mut candidates: Vec<u64>) {
+        while let Some(number) = candidates.pop() {
+            if !self.probes.contains_key(&number)
+                && let Some((slot, keys)) = self.slot_and_keys(number)
+                && keys.iter().flatten().all(|key| self.first_held(key) == Some(number))
+            {
+                candidates.extend(self.remove_held(number, keys));
+                self.waiting_calls.insert((slot, number));
+                self.recheck(number);
+            }
+        }
+    }
+
     fn remove(&mut self, number: u64) -> Option<InboundRequest> {
+        if let Some((_, keys)) = self.slot_and_keys(number) {
+            let next = self.remove_held(number, keys);
+            self.release(next);
+        }
         // If the request is a waiting API call, this removes it from the queue so that the next call can start.
         self.start(number);
         self.probes.remove(&number);
@@ -178,11 +247,11 @@ impl Router {
         inbound.last_number += 1;
         let number = inbound.last_number;
         *reply_to = ShardAddr::for_request(number);
+        let needs_probe = leader_request.request.changed_list_owner().is_some() && !self.ctx.is_local(from);
         if leader_request.request.is_call() {
-            inbound.waiting_calls.insert((leader_request.slot, number));
+            inbound.enqueue_call(number, from, &leader_request, needs_probe);
         }
         let retry_policy = leader_request.request.retry_policy();
-        let needs_probe = leader_request.request.is_list_change() && !self.ctx.is_local(from);
         inbound.accepted.insert(
             number,
             InboundRequest {
@@ -213,7 +282,7 @@ impl Router {
             return;
         }
         if is_awaited {
-            inbound.recheck(number);
+            inbound.release(alloc::vec![number]);
         } else {
             self.finish_request(number, Err(RejectReason::Busy));
         }

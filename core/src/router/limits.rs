@@ -21,7 +21,7 @@ pub const LEADER_REDIRECTS_MAX: u32 = 2;
 /// Time to wait for a former leader to report the outcome of in-flight writes, if the link to that leader is still up.
 /// Later writes wait during this time, so that the order of writes is preserved.
 pub const LEADER_REQUEST_GRACE: Duration = Duration::from_millis(250);
-/// Time for which a list change from another node, and the slot's calls behind it, wait for the reply to its probe.
+/// Time for which a list change from another node, and the calls held behind it, wait for the reply to its probe.
 pub const REQUEST_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for which a read that met corrupt data waits for the slot's next leader before it fails.
 pub const CORRUPT_LEADER_WAIT: Duration = Duration::from_secs(4);

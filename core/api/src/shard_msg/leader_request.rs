@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use wukong_base::error::{Refusal, StoreFault};
 use wukong_base::ids::{Epoch, SlotId};
 use wukong_base::time::Instant;
+use wukong_proto::Text;
 
 /// Identifies one attempt of a leader request. Only the response to the latest attempt is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,10 +65,15 @@ impl ShardRequest {
         matches!(self, Self::Call { .. })
     }
 
-    /// Returns whether this is a forwarded change of a member, deny or allow list.
-    pub fn is_list_change(&self) -> bool {
-        let Self::Call { request, .. } = self else { return false };
-        matches!(**request, ApiRequest::ChangeList(_) | ApiRequest::ChangeGroup(_) | ApiRequest::BlockUsers(_))
+    /// Returns the channel ID or uid whose member, deny or allow list this request changes. `None` for other requests.
+    pub fn changed_list_owner(&self) -> Option<&Text> {
+        let Self::Call { request, .. } = self else { return None };
+        match &**request {
+            ApiRequest::ChangeList(change) => Some(&change.channel.id),
+            ApiRequest::ChangeGroup(change) => Some(&change.channel.id),
+            ApiRequest::BlockUsers(block) => Some(&block.uid),
+            _ => None,
+        }
     }
 }
 

@@ -273,7 +273,28 @@ fn list_change_of_silent_requester_is_rejected_and_unblocks_later_calls() {
     c.advance(TICK);
     let started_at = c.time;
     assert_eq!(member_count(&mut c, leader), 1);
+    assert!(c.time - started_at < SECOND / 4, "other calls must not wait for the probe");
+    add_bob(&mut c, leader);
     assert!(c.time - started_at < 2 * SECOND);
+    c.delayed.clear();
+    c.advance(SECOND);
+    assert_eq!(member_count(&mut c, leader), 1);
+}
+
+#[test]
+fn list_change_waits_for_the_probe_of_an_earlier_change() {
+    let (mut c, leader, follower) = cluster_with_leader();
+    add_bob(&mut c, follower);
+    c.delayed.insert((leader, follower));
+    start_call(&mut c, follower, remove_bob_request());
+    c.advance(TICK);
+    start_call(&mut c, leader, add_members_request(vec!["bob".into()]));
+    c.advance(TICK);
+    c.delayed.clear();
+    for n in [follower, leader] {
+        assert_eq!(wait_for_responses(&mut c, n, 1), [ApiResponse::Done]);
+    }
+    assert_eq!(member_count(&mut c, leader), 1);
 }
 
 #[test]
