@@ -2,7 +2,7 @@
 //! from this user.
 //!
 //! The *user authority* (the shard that leads the user's slot) has one limiter for all connections of the user (see
-//! `user/rate_limit.rs`). A connection also has its own limiter while the user authority is on another shard (see
+//! `user/rate_limit.rs`). Every other shard has a second limiter for its own connections of that user (see
 //! `conn/rate_limit.rs`).
 
 use crate::config::UserLimits;

@@ -12,7 +12,6 @@ use super::{ConnRun, ConnState, Conns};
 use crate::ctx::Ctx;
 use crate::ids::{ConnId, ConnRef};
 use crate::map::BTreeMap;
-use crate::rate_limit::{RateLimiter, throttle};
 use crate::router::Router;
 use crate::shard_msg::Notification;
 use crate::time::Instant;
@@ -47,22 +46,8 @@ impl Pause {
 pub(super) struct UnreportedUsage {
     messages: u32,
     bytes: u32,
-    /// `None` until it is needed, which keeps an idle connection small.
-    local: Option<Box<LocalUsage>>,
-}
-
-/// The usage of a connection that only its owner tracks.
-#[derive(Clone, Debug, Default)]
-struct LocalUsage {
     /// The number of RECVACKs that matched no tracked RECV and were not charged.
     free_acks: u64,
-    /// A rate limiter on the owner, in addition to the one on the user authority. It is used only while the authority
-    /// is on another shard. It counts only the reported usage of this connection, and throttles the connection if that
-    /// usage alone exceeds the user's limits.
-    ///
-    /// The authority's throttle notification takes time to arrive, and is lost if the link to its node goes down.
-    /// Without this limiter, nothing would slow down a flood of SENDs that this shard rejects without forwarding them.
-    limiter: RateLimiter,
 }
 
 impl UnreportedUsage {
@@ -96,14 +81,9 @@ impl UnreportedUsage {
         let (messages, bytes) = (core::mem::take(&mut self.messages), core::mem::take(&mut self.bytes));
         let authority = ctx.leader_for_key(uid).shard;
         ctx.notify(authority, Notification::UsageReport { conn, uid: uid.clone(), messages, bytes });
-        if authority == conn.shard || ctx.is_system_uid(uid) {
-            return;
-        }
-        let (now, quota) = (ctx.now.mono, ctx.config.user_limits.into());
-        let limiter = &mut self.local.get_or_insert_default().limiter;
-        limiter.add_messages(now, quota, messages, bytes);
-        if let Some(until) = limiter.throttled_until(now, quota) {
-            throttle(ctx, uid, conn, until);
+        // The authority's throttle can be late or lost, so this shard also adds up the user's local connections.
+        if authority != conn.shard {
+            ctx.notify(conn.shard, Notification::UsageReport { conn, uid: uid.clone(), messages, bytes });
         }
     }
 }
@@ -152,9 +132,8 @@ impl Conns {
         if ctx.config.user_limits.strict
             && let Some(conn) = self.map.get_mut(&id)
         {
-            let local = conn.usage.local.get_or_insert_default();
-            if local.free_acks < conn.traffic.out_msgs {
-                local.free_acks += 1;
+            if conn.usage.free_acks < conn.traffic.out_msgs {
+                conn.usage.free_acks += 1;
             } else {
                 self.charge_frame(ctx, id, 0);
             }

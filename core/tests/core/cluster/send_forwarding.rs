@@ -300,3 +300,22 @@ fn send_that_was_retried_with_a_new_id_is_not_echoed_by_a_later_leader() {
     c.advance(5 * SECOND);
     assert_eq!((c.node(4).take_recvs(1), c.node(4).closed.len()), (vec![], 0));
 }
+
+#[test]
+fn connections_share_one_burst_before_remote_authority_responds() {
+    let user_limits = UserLimits { messages: 5, bytes: 0, new_chats: 0, burst: 1, strict: true };
+    let mut c = Cluster::with_config(3, 1, |config| config.user_limits = user_limits);
+    let leader = c.wait_for_leader();
+    let owner = (leader + 1) % 3;
+    for conn in 1..=4 {
+        c.node(owner).connect(0, conn, "alice", &format!("dev{conn}"));
+    }
+    c.advance(SECOND);
+    c.delayed.insert((leader, owner));
+    for conn in 1..=4 {
+        c.node(owner).send_bytes(conn, &send_frame("bob", "", "x").repeat(20));
+    }
+    c.run_until_idle();
+    // Each connection is paused after its first SEND beyond the burst.
+    assert_eq!(sum_counter(&c, |counters| counters.conn.sends), 5 + 4);
+}
