@@ -34,6 +34,8 @@ pub const SCAN_TIME_PER_REQUEST: Duration = Duration::from_millis(5);
 pub const SCAN_COST_MAX: Duration = Duration::from_secs(1);
 /// The maximum time by which the cost of a user's finished requests delays the next one.
 pub const COST_DELAY_MAX: Duration = Duration::from_secs(5);
+/// The maximum time for which a request waits for other users with expensive requests, whose slots may be stalled.
+pub const COST_TURN_WAIT: Duration = Duration::from_secs(1);
 /// The minimum budget for large responses in bytes. It fits the unread responses of ten users (up to 16 MiB each), and
 /// the reservation of a conversation sync.
 pub const RESPONSES_BYTES_MIN: usize = (10 * USER_RUNNING_MAX * 16 + 96) * 1024 * 1024;

@@ -277,10 +277,11 @@ impl ClientApi {
             self.users.charge(uid.as_str(), (body.len() / limits::BODY_BYTES_PER_REQUEST) as u32, Instant::now());
             permit.inspect(|permit| permit.start_request());
             let running = if is_small { in_flight.acquire_running().await } else { running };
-            Ok::<_, HttpError>((body, reservation, running.ok_or_else(rate_limited)?))
+            let running = running.ok_or_else(rate_limited)?;
+            Ok::<_, HttpError>((body, reservation, running, self.users.wait_for_turn(&in_flight).await))
         })
         .await;
-        let (body, _reservation, running) = ready?;
+        let (body, _reservation, running, turn) = ready?;
         let is_registration = route.path == "/notifications/register";
         let login = if is_registration { Some(self.login_scope(head, &uid).await?) } else { None };
         // The client controls these waits, so it could extend them past a logout, a ban or the token's expiry.
@@ -291,7 +292,7 @@ impl ClientApi {
         let claims = if uses_claims { Some(self.jwt_claims(head, &uid).await.unwrap_or_default()) } else { None };
         let (client, shard_call) = (Arc::clone(self), self.acquire_shard_call().await?);
         run_to_completion(async move {
-            let _permit = shard_call;
+            let _permits = (shard_call, turn);
             let mut request = route.authorize(&client.api, &uid, body, claims).await?;
             if let Some(login) = login {
                 request.extensions_mut().insert(login);

@@ -4,14 +4,14 @@
 //! other users have sent.
 
 use super::limits::{
-    BURST, COST_DELAY_MAX, LIMITER_SWEEP_MIN, SCAN_COST_MAX, SCAN_TIME_PER_REQUEST, USER_IN_FLIGHT_MAX,
+    BURST, COST_DELAY_MAX, COST_TURN_WAIT, LIMITER_SWEEP_MIN, SCAN_COST_MAX, SCAN_TIME_PER_REQUEST, USER_IN_FLIGHT_MAX,
     USER_QUEUE_TIMEOUT, USER_RUNNING_MAX,
 };
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash, RandomState};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
 use wukong_util::sync::lock;
 use wukong_util::token_bucket::TokenBucket;
 
@@ -61,6 +61,8 @@ pub struct RateLimiter {
     /// Shortens the keys. Its random seed keeps a caller from choosing a key that shares the limit of another one.
     hasher: RandomState,
     table: Mutex<Table>,
+    /// Held by the running request of a key that has used more than half of its cost budget.
+    turn: Arc<tokio::sync::Mutex<()>>,
 }
 
 #[derive(Default)]
@@ -110,6 +112,15 @@ impl RateLimiter {
         lock(&request.cost).charge(requests, COST_DELAY_MAX, now);
     }
 
+    /// Makes the keys with expensive requests take turns, so that together they delay others as little as one does.
+    /// Returns `None` if `request` needs no turn, or has waited for [`COST_TURN_WAIT`]. It may run in either case.
+    pub async fn wait_for_turn(&self, request: &InFlight) -> Option<OwnedMutexGuard<()>> {
+        if lock(&request.cost).refill_time(Instant::now()) <= BURST / 2 {
+            return None;
+        }
+        tokio::time::timeout(COST_TURN_WAIT, self.turn.clone().lock_owned()).await.ok()
+    }
+
     /// Returns the permits for the running requests of `key`, if the key has used more than half of its burst. A full
     /// burst would not do as the threshold, because the key falls below it after every interval.
     pub fn permits_if_over_rate(&self, key: impl Hash, now: Instant) -> Option<Arc<Semaphore>> {
@@ -122,6 +133,22 @@ impl RateLimiter {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures_util::FutureExt as _;
+
+    #[tokio::test]
+    async fn only_keys_with_expensive_requests_take_turns() {
+        let (limiter, now) = (RateLimiter::new(20), Instant::now());
+        let [eve, mallory, ann] = [("eve", 200), ("mallory", 200), ("ann", 40)].map(|(key, cost)| {
+            let request = limiter.acquire(key, now).unwrap();
+            limiter.add_cost(&request, cost, now);
+            request
+        });
+        let may_run = |request: &InFlight| limiter.wait_for_turn(request).now_or_never().is_some();
+        let turn = limiter.wait_for_turn(&eve).await;
+        assert_eq!([may_run(&mallory), may_run(&ann)], [false, true]);
+        drop(turn);
+        assert!(may_run(&mallory));
+    }
 
     #[test]
     fn each_key_gets_burst_and_then_sustained_rate() {
