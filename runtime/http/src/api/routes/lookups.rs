@@ -201,25 +201,43 @@ async fn list_whitelist(
     let ListPage { entries: mut all, more } = read_page(Text::EMPTY).await?;
     if more {
         reservation = api.response_budget.reserve(FULL_LIST_ENTRIES_MAX * ENTRY_BYTES).await?;
-        all = read_unchanged_list(|| call_shard(&api, ReadChannel { channel: channel.clone() }), read_page).await?;
+        all = read_unchanged_list(|| read_list_version(&api, &channel), read_page).await?;
     }
     reservation.shrink_to(all.len() * ENTRY_BYTES);
     let entries = all.into_iter().map(|entry| streaming::encode(&ListEntry::from(entry)));
     Ok(Either::Right(streaming::json_list(&Array(Vec::new()), entries, reservation)))
 }
 
+/// The state of an allow list, as far as the channel's record shows it.
+#[derive(Default, PartialEq)]
+struct ListVersion {
+    /// Changes with any list or flag of the channel.
+    record: u64,
+    /// Changes when the list is replaced.
+    generation: u64,
+}
+
+async fn read_list_version(api: &Api, channel: &ChannelKey) -> Result<ListVersion, Refusal> {
+    let Some(record) = call_shard(api, ReadChannel { channel: channel.clone() }).await? else {
+        return Ok(ListVersion::default());
+    };
+    Ok(ListVersion { record: record.version, generation: record.list(ListKind::Allowed).generation })
+}
+
 /// Reads all pages of a list, and starts again if the channel's record has changed in the meantime.
-async fn read_unchanged_list<V, R, P>(
-    read_record: impl Fn() -> R,
+///
+/// The record of a busy group changes all the time, so the last attempt fails only if the list was replaced. Its result
+/// has every uid that was listed throughout, and none that was never listed during the attempt.
+async fn read_unchanged_list<R, P>(
+    read_version: impl Fn() -> R,
     read_page: impl Fn(Text) -> P,
 ) -> Result<Vec<api::ListEntry>, HttpError>
 where
-    V: PartialEq,
-    R: Future<Output = Result<V, Refusal>>,
+    R: Future<Output = Result<ListVersion, Refusal>>,
     P: Future<Output = Result<ListPage, Refusal>>,
 {
-    for _ in 0..FULL_LIST_ATTEMPTS {
-        let (record, mut all, mut more) = (read_record().await?, Vec::<api::ListEntry>::new(), true);
+    for attempt in 1..=FULL_LIST_ATTEMPTS {
+        let (first, mut all, mut more) = (read_version().await?, Vec::<api::ListEntry>::new(), true);
         while more {
             if all.len() >= FULL_LIST_ENTRIES_MAX {
                 return Err(HttpError::new(format!(
@@ -231,7 +249,8 @@ where
             more = page.more && !page.entries.is_empty();
             all.extend(page.entries);
         }
-        if read_record().await? == record {
+        let last = read_version().await?;
+        if last == first || (attempt == FULL_LIST_ATTEMPTS && last.generation == first.generation) {
             return Ok(all);
         }
     }
@@ -282,7 +301,12 @@ mod tests {
     #[tokio::test]
     async fn pages_of_a_whole_list_belong_to_one_version() {
         // The list changes after each of the first `changes` pages.
-        for (changes, expected) in [(0, Some(vec![0, 0])), (1, Some(vec![1, 1])), (u64::MAX, None)] {
+        for (changes, is_replaced, expected) in [
+            (0, false, Some(vec![0, 0])),
+            (1, false, Some(vec![1, 1])),
+            (u64::MAX, false, Some(vec![8, 9])),
+            (u64::MAX, true, None),
+        ] {
             let version = Cell::new(0_u64);
             let read_page = |after: Text| {
                 let since_ms = version.replace((version.get() + 1).min(changes));
@@ -291,7 +315,8 @@ mod tests {
                     more: after.is_empty(),
                 }))
             };
-            let list = read_unchanged_list(|| ready(Ok(version.get())), read_page).await;
+            let current = || ListVersion { record: version.get(), generation: version.get() * u64::from(is_replaced) };
+            let list = read_unchanged_list(|| ready(Ok(current())), read_page).await;
             assert_eq!(list.ok().map(|all| Vec::from_iter(all.iter().map(|entry| entry.since_ms))), expected);
         }
     }
