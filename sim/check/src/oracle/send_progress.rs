@@ -167,6 +167,19 @@ mod tests {
     }
 
     #[test]
+    fn timeout_excuses_only_sends_that_waited_behind_it() {
+        let violations = crate::history::ViolationFlags::default();
+        for (sent_at, is_excused) in [(5, true), (12, false)] {
+            let failure = Event::AckOut { conn: 0, intent: 1, id: 2, seq: 0, reason: 15, violations };
+            let mut events = [(0, Event::Ready), (1, send(0)), (sent_at, send(1)), (11, refusal(15)), (13, failure)];
+            events.sort_by_key(|(at, _)| *at);
+            let mut h = History { fault_free: true, ..history(&events) };
+            h.record_input_delay(0, SEC, 12 * SEC);
+            assert_eq!(check(&h, &[]).is_ok(), is_excused, "{sent_at}");
+        }
+    }
+
+    #[test]
     fn fault_excuses_only_sends_that_it_touches() {
         let history_with = |node, ended, failed_at| {
             let mut h = cluster_history(1, &[(10, send(0)), (failed_at, refusal(15))]);
