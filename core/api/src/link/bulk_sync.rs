@@ -147,7 +147,7 @@ pub enum VerifyCursor {
     },
 }
 
-/// The log row of one message, as another replica has it.
+/// A message or a head row, as another replica has it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RowCopy {
     /// The generation of the log.
@@ -167,12 +167,16 @@ pub enum RowOp {
     CheckHead,
     /// Deletes the head row under the same conditions.
     DeleteHead,
+    /// Reads the head row.
+    ReadHead,
+    /// Rebuilds an undecodable head row from this copy, if the stored log is quiesced and has the same messages.
+    RebuildHead(RowCopy),
 }
 
 /// The result of a [`RowOp`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RowResult {
-    /// The requested message.
+    /// The requested row.
     Copy(RowCopy),
     /// The operation has succeeded, and any write is durable.
     Done,
@@ -276,7 +280,7 @@ impl SyncMsg {
             Self::Request(_, SyncRequest::Write(parts)) => parts.iter().map(LogPart::size).sum(),
             Self::Response(_, SyncResponse::Heads { rows, .. }) => rows.iter().map(|r| name_size(&r.channel)).sum(),
             Self::Response(_, SyncResponse::Parts(parts)) => parts.iter().flatten().map(LogPart::size).sum(),
-            Self::Request(_, SyncRequest::Row(_, RowOp::Write(_, Some(copy))))
+            Self::Request(_, SyncRequest::Row(_, RowOp::Write(_, Some(copy)) | RowOp::RebuildHead(copy)))
             | Self::Response(_, SyncResponse::Row(RowResult::Copy(copy))) => copy.row.len(),
             _ => 0,
         }

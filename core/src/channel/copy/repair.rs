@@ -2,6 +2,9 @@
 //!
 //! Only a corrupt row is replaced. The copy must have the generation of the log and the epoch that the log has at that
 //! seq, so it is the same entry. The entry must be committed or the channel locked, so that it is not truncated.
+//!
+//! A head row is rebuilt only for a log without a dirty row, whose entries are all committed. The new row covers all of
+//! them and the log's own epoch markers, so the replica forgets nothing, and one copy is enough.
 
 use super::get;
 use crate::channel::gc::delete_log;
@@ -10,11 +13,11 @@ use crate::channel::replica::write_message_rows;
 use crate::channel::{Channels, limits};
 use crate::ctx::Ctx;
 use crate::error::StoreFault;
-use crate::ids::{ChannelKey, ChannelNo, Epoch, SlotId};
+use crate::ids::{ChannelKey, ChannelNo, Epoch, Position, SlotId};
 use crate::link::bulk_sync::{RowCopy, RowOp, RowResult};
 use crate::router::Router;
 use crate::slot::Slots;
-use crate::store::retention::Deletions;
+use crate::store::retention::{Deletions, SeqSet};
 use crate::store::rows::{ChannelHead, EpochMarkerRow, GenerationRow, LogIdentity, RowFormat};
 use crate::store::{Family, Query, QueryResult, Record, keys};
 use alloc::vec;
@@ -53,10 +56,27 @@ fn epoch_of(seq: u64, markers: QueryResult) -> Option<Epoch> {
     })
 }
 
+/// Returns the end of a quiesced log, if its last row and its epoch markers prove that it ends at the last distributed
+/// message of `copy`, the head row of another replica.
+fn matching_end(copy: &ChannelHead, last_row: QueryResult, markers: QueryResult, deleted: &SeqSet) -> Option<Position> {
+    let (rows, _) = last_row.into_page().ok()?;
+    let (markers, _) = markers.into_page().ok().filter(|(_, more)| !more)?;
+    let (epoch, marker_at) = match markers.last() {
+        Some((key, row)) => (Epoch(keys::parse_log_seq(key)?), EpochMarkerRow::decode(row).ok()?.at),
+        None => (Epoch(0), 0),
+    };
+    let last_seq = rows.first().map_or(Some(0), |(key, _)| keys::parse_log_seq(key))?.max(marker_at);
+    // Pruned messages have no rows, so the log may extend over the deleted seqs that follow.
+    let index = deleted.first_outside(last_seq.checked_add(1)?) - 1;
+    let has_all_markers = index == last_seq || epoch == copy.end.epoch;
+    let is_same_end = index == copy.distributed;
+    (is_same_end && has_all_markers).then_some(Position { epoch, index })
+}
+
 impl RowJob {
-    /// Returns whether the job only reads a message.
+    /// Returns whether the job only reads a row.
     pub const fn is_read(&self) -> bool {
-        matches!(self.op, RowOp::Read(_))
+        matches!(self.op, RowOp::Read(_) | RowOp::ReadHead)
     }
 
     /// Returns the keys of the rows that say whether the channel or a message is deleted.
@@ -74,7 +94,7 @@ impl RowJob {
     ) -> Option<RowAction> {
         let mut results = results.into_iter();
         if self.is_searching {
-            return self.on_identities(ctx, channels, results.next()?);
+            return self.on_identities(ctx, slots, channels, results.next()?);
         }
         let Some((head, _)) = &self.head else { return self.on_head(slots, results.next()?, results.next()?) };
         // A deletion that was applied during the load counts too, because its rows may already be gone.
@@ -99,6 +119,16 @@ impl RowJob {
                 channels.gc.schedule_pruning(ctx, (self.slot, head.generation));
                 Some(action)
             }
+            RowOp::RebuildHead(_) => {
+                let deletions = deletions?.as_ref().map(Deletions::decode).transpose().ok()?;
+                let end = matching_end(head, row, markers, &deletions.map(|row| row.seqs).unwrap_or_default())?;
+                let mut head = ChannelHead { epoch: end.epoch, end, hw: end.index, ..head.clone() };
+                // The other replica may have later messages.
+                head.record_silence(end.index + 1, false, end.index);
+                ctx.batch().put_with(Family::Raft, &keys::head(self.slot, &self.channel), |out| head.encode(out));
+                channels.gc.schedule_pruning(ctx, (self.slot, head.generation));
+                Some(RowAction::Sync)
+            }
             _ => {
                 let copy = RowCopy { generation: head.generation, row: row.into_row().ok()?? };
                 Some(RowAction::Respond(RowResult::Copy(copy)))
@@ -108,18 +138,31 @@ impl RowJob {
 
     /// Handles the first load.
     fn on_head(&mut self, slots: &mut Slots, head: QueryResult, dirty: QueryResult) -> Option<RowAction> {
-        let (slot, head) = (self.slot, head.into_row().ok()?.as_ref().map(ChannelHead::decode).transpose());
+        let (slot, row) = (self.slot, head.into_row().ok()?);
+        let head = row.as_ref().map(ChannelHead::decode).transpose();
         let seq = match self.op {
             RowOp::Read(seq) | RowOp::Write(seq, _) => seq,
+            RowOp::ReadHead => {
+                let copy = RowCopy { generation: head.ok()??.generation, row: row? };
+                return Some(RowAction::Respond(RowResult::Copy(copy)));
+            }
             _ if head.is_ok() => return Some(RowAction::Respond(RowResult::Intact)),
             _ if !self.is_locked => return None,
             RowOp::CheckHead => return Some(RowAction::Respond(RowResult::Done)),
-            RowOp::DeleteHead => {
+            RowOp::RebuildHead(_) if dirty != QueryResult::Point(None) => return None,
+            RowOp::DeleteHead | RowOp::RebuildHead(_) => {
                 self.is_searching = true;
                 return Some(self.load_identities(keys::table_end(slot, keys::table::LOG_IDENTITY)));
             }
         };
         let (head, is_dirty) = (head.ok()??, dirty.into_row().ok()?.is_some());
+        let message = get(Family::Log, Bytes::copy_from_slice(&keys::log(slot, head.channel_no, seq)));
+        Some(self.load_log(slots, head, is_dirty, message))
+    }
+
+    /// Loads the [`Self::deletion_keys`], `message` and the epoch markers of the log of `head`.
+    fn load_log(&mut self, slots: &mut Slots, head: ChannelHead, is_dirty: bool, message: Query) -> RowAction {
+        let slot = self.slot;
         let mut queries = Vec::from(self.deletion_keys(&head).map(|key| {
             slots.start_read(slot, &key);
             get(Family::Meta, key)
@@ -127,10 +170,10 @@ impl RowJob {
         let [from, to] =
             [0, u64::MAX].map(|epoch| Bytes::copy_from_slice(&keys::epoch_marker(slot, head.channel_no, Epoch(epoch))));
         let (rows_max, bytes_max) = (limits::LOAD_KEYS_MAX as u32, limits::SYNC_INDEX_PAGE_BYTES);
-        queries.push(get(Family::Log, Bytes::copy_from_slice(&keys::log(slot, head.channel_no, seq))));
+        queries.push(message);
         queries.push(Query::page(Family::EpochMarkers, (from, to), rows_max, bytes_max));
         self.head = Some((head, is_dirty));
-        Some(RowAction::Load(queries))
+        RowAction::Load(queries)
     }
 
     /// Loads the identity rows below the key `to`, newest first.
@@ -140,8 +183,15 @@ impl RowJob {
         RowAction::Load(vec![Query::Range { family: Family::Index, from, to, rows_max, bytes_max, reverse: true }])
     }
 
-    /// Deletes the head row once `page` names its log. Erasure and retention could not find a log without a head row.
-    fn on_identities(&self, ctx: &mut Ctx, channels: &mut Channels, page: QueryResult) -> Option<RowAction> {
+    /// Continues with the head row once `page` names its log. Erasure and retention could not find a log without a head
+    /// row, so both are deleted together.
+    fn on_identities(
+        &mut self,
+        ctx: &mut Ctx,
+        slots: &mut Slots,
+        channels: &mut Channels,
+        page: QueryResult,
+    ) -> Option<RowAction> {
         let (slot, (mut rows, more)) = (self.slot, page.into_page().ok()?);
         let found = rows.iter().find_map(|(key, row)| {
             let identity = LogIdentity::decode(row).ok().filter(|identity| identity.channel == self.channel)?;
@@ -150,6 +200,14 @@ impl RowJob {
         let Some((channel_no, generation)) = found else {
             return rows.pop().filter(|_| more).map(|(key, _)| self.load_identities(key));
         };
+        if let RowOp::RebuildHead(copy) = &self.op {
+            let head = ChannelHead::decode(&copy.row).ok().filter(|head| head.generation == generation)?;
+            let [from, to] = [0, u64::MAX].map(|seq| Bytes::copy_from_slice(&keys::log(slot, channel_no, seq)));
+            let bytes_max = limits::SYNC_CHUNK_BYTES as u32;
+            let last_row = Query::Range { family: Family::Log, from, to, rows_max: 1, bytes_max, reverse: true };
+            self.is_searching = false;
+            return Some(self.load_log(slots, ChannelHead { channel_no, ..head }, false, last_row));
+        }
         // A purge in the background would also delete the message id rows that the new copy writes.
         delete_log(ctx, slot, channel_no);
         ctx.batch().delete(Family::Raft, &keys::head(slot, &self.channel));

@@ -4,6 +4,7 @@
 //!
 //! - A corrupt message is overwritten with the copy of any other member (`channel/copy/repair.rs`).
 //! - An undecodable head row is deleted with its log while a store is under repair. A pass then copies the channel.
+//! - If that is not safe, or if a voter is retired, the head row is rebuilt from the copy of any other member.
 //!
 //! # Why a head row may be deleted
 //!
@@ -46,6 +47,10 @@ enum RepairStep {
     VerifyLog(ChannelKey, SourceHeads, Option<(u64, u64)>),
     /// The target deletes its head row and its log.
     DeleteHead(ChannelKey),
+    /// A source reads its whole head row.
+    ReadHead(ChannelKey),
+    /// The target rebuilds its head row from this copy.
+    RebuildHead(ChannelKey, RowCopy),
 }
 
 const FIRST_STEP: RepairStep = RepairStep::Scan(VerifyCursor::Logs { from: None, seqs: None });
@@ -72,6 +77,11 @@ pub(super) struct RowRepair {
 
 fn is_store_under_repair(env: &SyncEnv) -> bool {
     env.ctx.config.topology.as_ref().is_some_and(|topology| topology.store_under_repair().is_some())
+}
+
+fn has_retired_voter(env: &SyncEnv, slot: SlotId) -> bool {
+    let Some(topology) = &env.ctx.config.topology else { return false };
+    topology.placement(slot).is_some_and(|placement| placement.moving_from.iter().any(|v| !topology.admits(*v)))
 }
 
 /// Returns whether a move of `slot` or the repair of a store is in progress.
@@ -141,6 +151,8 @@ impl RowRepair {
                 (source?, SyncRequest::Verify { cursor, applied_min: 0 })
             }
             RepairStep::DeleteHead(channel) => (target, SyncRequest::Row(channel, RowOp::DeleteHead)),
+            RepairStep::ReadHead(channel) => (source?, SyncRequest::Row(channel, RowOp::ReadHead)),
+            RepairStep::RebuildHead(channel, copy) => (target, SyncRequest::Row(channel, RowOp::RebuildHead(copy))),
         })
     }
 
@@ -178,6 +190,7 @@ impl RowRepair {
             },
             (RepairStep::CheckHead(channel), result) => match result? {
                 RowResult::Done if is_store_under_repair(env) => Some(RepairStep::CompareHeads(channel, Vec::new())),
+                RowResult::Done if has_retired_voter(env, self.slot) => Some(RepairStep::ReadHead(channel)),
                 // The scan has failed on a whole page of head rows, so it cannot continue.
                 RowResult::Intact => None,
                 _ => skip_channel(channel),
@@ -196,12 +209,26 @@ impl RowRepair {
                         Some(RepairStep::VerifyLog(channel, heads, None))
                     }
                     (false, false) => Some(RepairStep::CompareHeads(channel, heads)),
-                    (false, true) => skip_channel(channel),
+                    (false, true) => Some(self.start_rebuild(env, channel)),
                 }
             }
             (RepairStep::VerifyLog(channel, heads, _), _) => self.on_log_verified(env, channel, heads, response),
-            (RepairStep::DeleteHead(channel), _) => skip_channel(channel),
+            (RepairStep::DeleteHead(channel), _) | (RepairStep::RebuildHead(channel, _), Some(RowResult::Done)) => {
+                skip_channel(channel)
+            }
+            (RepairStep::ReadHead(channel), Some(RowResult::Copy(copy))) => {
+                Some(RepairStep::RebuildHead(channel, copy))
+            }
+            (RepairStep::ReadHead(channel) | RepairStep::RebuildHead(channel, _), _) => {
+                self.sources.pop();
+                if self.sources.is_empty() { skip_channel(channel) } else { Some(RepairStep::ReadHead(channel)) }
+            }
         }
+    }
+
+    fn start_rebuild(&mut self, env: &SyncEnv, channel: ChannelKey) -> RepairStep {
+        self.sources = self.other_members(env);
+        RepairStep::ReadHead(channel)
     }
 
     fn on_scanned(&mut self, env: &SyncEnv, response: SyncResponse) -> Option<RepairStep> {
@@ -229,7 +256,7 @@ impl RowRepair {
             Some(VerifyCursor::Logs { from: Some(from), seqs }) if from == channel => {
                 self.sources.pop_if(|_| is_corrupt);
                 if self.sources.is_empty() {
-                    return skip_channel(channel);
+                    return Some(self.start_rebuild(env, channel));
                 }
                 Some(RepairStep::VerifyLog(channel, heads, seqs))
             }

@@ -85,6 +85,17 @@ fn repair(c: &mut Cluster, n: usize) {
     c.join(n);
 }
 
+/// Gives node `n` a new store without a verification.
+fn replace(c: &mut Cluster, n: usize) {
+    c.crash(n);
+    c.advance(10 * SECOND);
+    let store = Some(c.stores[n]);
+    c.change(&ClusterChange::Replace { node: replica(n).node, store });
+    c.change(&ClusterChange::SetPaused(false));
+    c.wipe(n);
+    c.join(n);
+}
+
 #[track_caller]
 fn wait_until_filled(c: &mut Cluster, n: usize) {
     c.wait_for(120, |c| c.log_rows(n).len() == CHANNELS * MESSAGES);
@@ -241,24 +252,48 @@ fn repair_finishes_if_voters_have_corrupt_head_rows_of_different_channels() {
 }
 
 #[test]
-fn corrupt_head_row_stays_while_its_log_has_the_only_copy_of_a_message() {
+fn corrupt_head_row_is_rebuilt_if_its_log_has_the_only_copy_of_a_message() {
     let mut c = start_with_messages(3);
     let only_copy = message_key(&mut c, 1, 3);
     corrupt_head(&mut c, 1, "u2");
     [0, 2].into_iter().for_each(|n| corrupt_message(&mut c, n, 3));
     c.advance(5 * SECOND);
-    c.change(&ClusterChange::Repair { node: replica(2).node, store: None });
-    c.advance(30 * SECOND);
+    repair(&mut c, 2);
     assert!(c.node(1).disk.0.contains_key(&only_copy));
-    c.node(0).corrupt_rows.clear();
-    c.wait_for(90, |c| !c.node(1).disk.0.contains_key(&only_copy));
+    wait_until_filled(&mut c, 2);
 }
 
 #[test]
-fn corrupt_head_row_stays_unless_a_quorum_has_the_channel() {
+fn corrupt_head_rows_of_a_majority_are_rebuilt() {
     let mut c = start_with_messages(3);
     (1..3).for_each(|n| corrupt_head(&mut c, n, "u0"));
     c.advance(5 * SECOND);
+    repair(&mut c, 2);
+    wait_until_filled(&mut c, 2);
+    c.crash(0);
+    c.advance(10 * SECOND);
+    c.log_in(2, 1, "alice");
+    assert_eq!(c.send_acked(2, 1, "u0", "next").1, 7);
+}
+
+#[test]
+fn corrupt_head_row_is_rebuilt_while_another_voter_is_replaced() {
+    let mut c = start_with_messages(3);
+    corrupt_head(&mut c, 1, "u0");
+    replace(&mut c, 2);
+    wait_until_filled(&mut c, 2);
+}
+
+#[test]
+fn corrupt_head_row_stays_if_the_only_intact_one_is_behind() {
+    let mut c = start_with_messages(3);
+    c.crash(0);
+    c.advance(10 * SECOND);
+    call_all(&mut c, 1, vec![message("alice", "u0", MESSAGES, 1)]);
+    c.advance(90 * SECOND);
+    (1..3).for_each(|n| corrupt_head(&mut c, n, "u0"));
+    c.start(0);
+    c.advance(15 * SECOND);
     c.change(&ClusterChange::Repair { node: replica(2).node, store: None });
     c.advance(20 * SECOND);
     (1..3).for_each(|n| assert_eq!(c.node(n).disk.0[&head_key("u0")], b"corrupt"));
