@@ -183,6 +183,7 @@ export interface components {
       healthy: boolean;
       moves: components["schemas"]["SlotMoveStatus"][];
       moves_left: number;
+      needs_operator: boolean;
       node_id: number;
       nodes: components["schemas"]["NodeStatus"][];
       paused: boolean;

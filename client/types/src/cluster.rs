@@ -167,6 +167,8 @@ pub struct ChangeProgress {
     pub moves: Vec<SlotMoveStatus>,
     /// The number of moves, started or not, that can be completed with the nodes that are running now.
     pub moves_left: usize,
+    /// True if corrupt data blocks a change or a move until an operator acts. Its `waits_for` names the procedure.
+    pub needs_operator: bool,
 }
 
 impl ChangeProgress {

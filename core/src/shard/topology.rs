@@ -7,6 +7,7 @@ use crate::ctx::TimerState;
 use crate::ids::{NodeId, PeerProcess, ShardAddr, ShardId, SlotId, shard_of};
 use crate::output::Output;
 use crate::shard_msg::{Notification, ShardReport};
+use crate::status::MoveWait;
 use crate::store::topology::{NodeReport, NodeState, SlotCondition, SlotPlacement, Topology};
 use crate::tables::Outcome;
 use alloc::boxed::Box;
@@ -181,6 +182,7 @@ impl Shard {
             feature_level: self.ctx.feature_level(),
             led_slots: led.collect(),
             deleted_slots: deleted.map(|(slot, _)| slot).collect(),
+            stopped_slots: owned().map(|(slot, _)| slot).filter(|slot| self.slots.has_stopped(*slot)).collect(),
             is_drained: is_leaving && self.conns.session_count() == 0,
             node: self.cluster.as_ref().zip(config.state.as_ref()).map(|(cluster, state)| NodeReport {
                 addr: config.peer_addr.clone(),
@@ -200,13 +202,31 @@ impl Shard {
         self.slots.serving_epoch(slot)?;
         let reached_target = self.mover.reached_target(self.move_env(), slot);
         let verified = self.mover.verify_result(self.move_env(), slot);
+        let is_stuck = self.bulk_sync.has_exhausted_repairs(&self.ctx, slot)
+            && (verified.as_ref().is_some_and(|result| !result.is_readable)
+                || self.awaits_failing_copy(topology, slot, placement));
         if placement.is_moving() {
-            return Some(SlotCondition { reached_target, in_sync: Vec::new(), verified });
+            return Some(SlotCondition { reached_target, in_sync: Vec::new(), verified, is_stuck });
         }
         let voters = &placement.target.voters;
         topology.store_under_repair().filter(|store| voters.contains(store))?;
         let in_sync = voters.iter().filter(|voter| self.bulk_sync.is_in_sync(&self.ctx, &self.slots, slot, **voter));
-        Some(SlotCondition { reached_target, in_sync: in_sync.copied().collect(), verified })
+        Some(SlotCondition { reached_target, in_sync: in_sync.copied().collect(), verified, is_stuck })
+    }
+
+    /// Returns whether the move or the repair of `slot` waits for a pass or a snapshot that keeps failing.
+    fn awaits_failing_copy(&self, topology: &Topology, slot: SlotId, placement: &SlotPlacement) -> bool {
+        let has_corrupt_snapshot = self.slots.corrupt_snapshot_at(slot).is_some();
+        let Some(progress) = self.move_progress(slot) else {
+            let mut others = placement.target.voters.iter().filter(|v| Some(**v) != topology.store_under_repair());
+            return has_corrupt_snapshot || others.any(|voter| self.bulk_sync.is_stalled(&self.ctx, slot, *voter));
+        };
+        let has_wait = |reason: MoveWait| progress.waits_for.iter().any(|(_, wait)| *wait == reason);
+        if has_wait(MoveWait::CatchingUp) {
+            has_corrupt_snapshot
+        } else {
+            has_wait(MoveWait::Stalled) && !has_wait(MoveWait::Syncing)
+        }
     }
 
     /// Handles the report of the shard `from`.

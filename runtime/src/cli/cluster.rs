@@ -37,7 +37,7 @@ use wukong_util::time_format::format_duration;
 /// Exit codes: 0 success, 1 request rejected or server unreachable, 2 invalid options,
 /// 3 `status` found a node that is not ready, a slot without a leader, a replica that is
 /// not in sync or an unfinished change, `can-stop` found that the node must keep running,
-/// or --wait timed out.
+/// or --wait timed out or met corrupt data that needs an operator.
 #[derive(Clone, Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub struct Args {

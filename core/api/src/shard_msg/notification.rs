@@ -230,6 +230,8 @@ pub struct ShardReport {
     pub led_slots: Vec<(SlotId, SlotCondition)>,
     /// The slots in which the sender's store is obsolete, and whose replica the sender has deleted.
     pub deleted_slots: Vec<SlotId>,
+    /// The slots whose replica on the sender has stopped because of a corrupt row.
+    pub stopped_slots: Vec<SlotId>,
     /// Whether the sender's node is leaving and no client is logged in on the sender.
     pub is_drained: bool,
     /// The report on the whole node. Only the shard of the cluster slot sends one.

@@ -70,5 +70,7 @@ pub const VERIFY_REPEAT_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// Time from the first sign that a slot is blocked to its row repair. It doubles with each round.
 pub const ROW_REPAIR_DELAY_MIN: Duration = Duration::from_secs(5);
+/// Number of attempts without progress after which the status asks for an operator. Four rounds take at least 75 s.
+pub const ROW_REPAIR_ATTEMPTS: u64 = 4;
 /// Maximum delay before a round of a row repair.
 pub const ROW_REPAIR_DELAY_MAX: Duration = Duration::from_secs(600);

@@ -68,7 +68,7 @@ use alloc::vec::Vec;
 use barrier::SlotBarrier;
 use jobs::{Jobs, Requester};
 use replica::{ReplicaSync, SyncState};
-use row_repair::RowRepair;
+use row_repair::{RepairAttempts, RowRepair};
 use verify::Verification;
 
 /// The timer of bulk sync.
@@ -107,6 +107,7 @@ pub struct BulkSync {
     verifications: BTreeMap<SlotId, Verification>,
     /// The row repairs of the slots that this shard leads.
     row_repairs: BTreeMap<SlotId, RowRepair>,
+    repair_attempts: RepairAttempts,
     /// For each slot that this shard follows, the earliest time of the next report of dropped entries.
     next_report_at: BTreeMap<SlotId, Instant>,
     jobs: Jobs,
@@ -298,6 +299,7 @@ impl BulkSync {
         let is_member =
             |slot| slots.membership(slot).is_none_or(|config| config.members().iter().any(|m| m.node == node));
         self.row_repairs.retain(|slot, _| !is_member(*slot));
+        self.repair_attempts = RepairAttempts::default();
         self.inherited.values_mut().for_each(|state| state.members.retain(|member| member.node != node));
         for replica in self.replicas.values_mut().filter(|replica| replica.member.node == node) {
             replica.on_link_changed(ctx, slots);

@@ -16,10 +16,12 @@
 
 use super::pass::PassWork;
 use super::{BulkSync, BulkSyncTimer, SyncEnv, limits};
+use crate::ctx::Ctx;
 use crate::ids::{ChannelKey, Epoch, SlotId};
 use crate::link::bulk_sync::{
     HeadStatus, HeadSummary, RowCopy, RowOp, RowResult, SyncRequest, SyncResponse, VerifyCursor,
 };
+use crate::map::BTreeMap;
 use crate::raft::config::Replica;
 use crate::time::Instant;
 use alloc::string::String;
@@ -73,6 +75,37 @@ pub(super) struct RowRepair {
     due_at: Instant,
     /// The delay before the next round.
     delay: Duration,
+}
+
+/// The attempts to unblock each slot since its last progress. An *attempt* is a round, or a leadership in which the
+/// slot was blocked. The counts outlast a leadership, because corrupt voters take turns.
+#[derive(Clone, Debug, Default)]
+pub(super) struct RepairAttempts {
+    /// The version of the topology for which `counts` is valid.
+    topology_version: u64,
+    counts: BTreeMap<SlotId, u64>,
+}
+
+impl RepairAttempts {
+    fn count(&self, ctx: &Ctx, slot: SlotId) -> u64 {
+        self.counts.get(&slot).copied().filter(|_| self.topology_version == topology_version(ctx)).unwrap_or(0)
+    }
+
+    fn record(&mut self, ctx: &Ctx, slot: SlotId) {
+        if self.topology_version != topology_version(ctx) {
+            *self = Self { topology_version: topology_version(ctx), counts: BTreeMap::new() };
+        }
+        *self.counts.entry(slot).or_default() += 1;
+    }
+
+    /// Records that rows of `slot` were copied or replaced.
+    pub fn on_progress(&mut self, slot: SlotId) {
+        self.counts.remove(&slot);
+    }
+}
+
+fn topology_version(ctx: &Ctx) -> u64 {
+    ctx.config.topology.as_ref().map_or(0, |topology| topology.version)
 }
 
 fn is_store_under_repair(env: &SyncEnv) -> bool {
@@ -275,16 +308,32 @@ impl RowRepair {
 }
 
 impl BulkSync {
+    /// Returns whether repeated attempts to unblock `slot` have changed nothing. They continue nevertheless.
+    pub fn has_exhausted_repairs(&self, ctx: &Ctx, slot: SlotId) -> bool {
+        self.repair_attempts.count(ctx, slot) >= limits::ROW_REPAIR_ATTEMPTS
+    }
+
     /// Schedules a round for each blocked slot, and sends the requests that are due.
     pub(super) fn run_row_repairs(&mut self, env: &mut SyncEnv) {
         let now = env.ctx.now.mono;
         let epoch_of = |slot| env.slots.serving_epoch(slot).filter(|_| !self.is_stopping && is_changing(env, slot));
-        self.row_repairs.retain(|slot, repair| epoch_of(*slot) == Some(repair.epoch));
-        let stalled = self.replicas.iter().filter(|(_, r)| r.active.as_ref().is_some_and(|a| a.pass.is_stuck(now)));
+        self.row_repairs.retain(|slot, repair| {
+            let is_current = epoch_of(*slot) == Some(repair.epoch);
+            if !is_current && is_changing(env, *slot) {
+                self.repair_attempts.record(env.ctx, *slot);
+            }
+            is_current
+        });
+        let stalled = self.replicas.iter().filter(|((slot, _), r)| {
+            r.active.as_ref().is_some_and(|a| a.pass.is_stuck(now)) || env.slots.corrupt_snapshot_at(*slot).is_some()
+        });
         let failed = self.verifications.iter().filter(|(_, verification)| verification.has_failed());
         for slot in stalled.map(|((slot, _), _)| *slot).chain(failed.map(|(slot, _)| *slot)) {
             let Some(epoch) = epoch_of(slot) else { continue };
-            let repair = self.row_repairs.entry(slot).or_insert_with(|| RowRepair::new(slot, epoch));
+            // If the voters take turns, each turn could end before a delayed round starts.
+            let due_at = if self.repair_attempts.count(env.ctx, slot) > 0 { now } else { Instant::NEVER };
+            let repair =
+                self.row_repairs.entry(slot).or_insert_with(|| RowRepair { due_at, ..RowRepair::new(slot, epoch) });
             if repair.due_at == Instant::NEVER {
                 repair.due_at = now + repair.delay;
                 repair.delay = (2 * repair.delay).min(limits::ROW_REPAIR_DELAY_MAX);
@@ -329,7 +378,13 @@ impl BulkSync {
             _ => limits::VERIFY_LOAD_COST,
         };
         let was_deleting = matches!(repair.step, RepairStep::DeleteHead(_));
+        if response == SyncResponse::Row(RowResult::Done) && !matches!(repair.step, RepairStep::CheckHead(_)) {
+            self.repair_attempts.on_progress(slot);
+        }
         repair.on_response(env, response);
+        if !repair.is_running() {
+            self.repair_attempts.record(env.ctx, slot);
+        }
         // No earlier result counts for a target that loses a log, even if its response is late.
         if was_deleting || matches!(repair.step, RepairStep::DeleteHead(_)) {
             self.verifications.entry(slot).and_modify(super::Verification::restart);

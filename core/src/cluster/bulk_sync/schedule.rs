@@ -148,6 +148,9 @@ impl BulkSync {
         let request = active.pass.on_response(env, response);
         let work = core::mem::take(&mut active.pass.work);
         replica.record_work(env.ctx, work);
+        if work.bytes_copied > 0 {
+            self.repair_attempts.on_progress(id.0);
+        }
         let config = env.slots.membership(id.0);
         self.charge(env.ctx, work, config.is_some_and(|config| config.is_joint() || !config.is_voter(id.1)));
         if work.has_changed_leader {

@@ -53,6 +53,7 @@ impl StoreReports {
                 (self.unlinked_since.is_none() && has_no_clients) || now.since(since) >= limits::DRAIN_TIMEOUT
             }),
             deleted_slots: deleted_slots.collect(),
+            stopped_slots: self.shards.values().flat_map(|report| &report.stopped_slots).copied().collect(),
         }
     }
 }

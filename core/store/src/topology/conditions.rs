@@ -44,6 +44,8 @@ pub struct NodeCondition {
     pub is_drained: bool,
     /// The slots in which the store is obsolete, and whose replica it has deleted.
     pub deleted_slots: Vec<SlotId>,
+    /// The slots whose replica in the store has stopped because of a corrupt row.
+    pub stopped_slots: Vec<SlotId>,
 }
 
 /// The current condition of one slot, as its leader reports it.
@@ -55,6 +57,8 @@ pub struct SlotCondition {
     pub in_sync: Vec<Replica>,
     /// The result of the verification that the slot's move or a repair needs. `None` if there is none yet.
     pub verified: Option<VerifyResult>,
+    /// Whether a copy or the verification still fails after repeated row repairs that have changed nothing.
+    pub is_stuck: bool,
 }
 
 /// The result of reading all rows of a slot from the replicas that would remain after a change.
@@ -96,6 +100,11 @@ impl ClusterConditions {
     /// Returns whether `replica` is linked and has reported corrupt data.
     pub(super) fn is_corrupt(&self, replica: Replica) -> bool {
         self.report(replica).is_some_and(|report| report.is_corrupt)
+    }
+
+    /// Returns whether `replica` has reported that a corrupt row has stopped its replica of `slot`.
+    pub(super) fn has_stopped(&self, replica: Replica, slot: SlotId) -> bool {
+        self.nodes.get(&replica).is_some_and(|node| node.stopped_slots.contains(&slot))
     }
 
     pub(super) fn is_unlinked_for(&self, replica: Replica, time: Duration) -> bool {

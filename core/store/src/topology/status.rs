@@ -104,20 +104,20 @@ pub enum Blocker {
     #[error("other changes must finish first")]
     OtherChanges,
     /// The replica of this slot on this node is not known to have all data, and that node has corrupt data too.
-    #[error(
-        "the replica of slot {0} on node {1} is not in sync, and that node has corrupt data too; if this persists, \
-         cancel the repair and repair that node first, or see \"Repair several corrupt nodes\" in the runbook"
-    )]
+    #[error("the replica of slot {0} on node {1} is not in sync, and that node has corrupt data too")]
     AlsoCorrupt(SlotId, NodeId),
     /// The remaining replicas of this slot have not read all its rows yet.
     #[error("the other replicas of slot {0} are reading their data")]
     Verifying(SlotId),
     /// None of the replicas that would remain can read some rows of this slot.
-    #[error(
-        "some data of slot {0} is corrupt on all replicas that would remain; if this persists, cancel the change and \
-         repair their nodes first, or see \"Repair several corrupt nodes\" in the runbook"
-    )]
+    #[error("some data of slot {0} is corrupt on all replicas that would remain")]
     RemainingCorrupt(SlotId),
+    /// Corrupt data of this slot blocks the work until an operator acts.
+    #[error(
+        "slot {0} has corrupt data that the running cluster cannot replace; keep all data directories, and follow \
+         \"Resolve corruption that blocks a change\" in the runbook"
+    )]
+    Unrepairable(SlotId),
 }
 
 impl Blocker {
@@ -193,7 +193,10 @@ impl Topology {
                 NodeState::Active => None,
                 NodeState::Joining => Some((PendingWork::Join(node), join_blocker(replica, conditions))),
                 NodeState::Leaving => Some((PendingWork::Remove(node), self.removal_blocker(replica, conditions))),
-                NodeState::Repairing => Some((PendingWork::Repair(node), self.repair_blocker(replica, conditions))),
+                NodeState::Repairing => {
+                    let blocker = self.repair_blocker(replica, conditions);
+                    Some((PendingWork::Repair(node), blocker.map(|blocker| self.escalate(blocker, conditions))))
+                }
                 NodeState::AwaitingStore => Some((PendingWork::Replace(node), Some(Blocker::NoStore))),
             });
             if self.slots.iter().any(|placement| placement.obsolete.contains(&replica)) {
@@ -204,6 +207,37 @@ impl Topology {
         pending
     }
 
+    /// Replaces the `blocker` of a repair with one that needs an operator, if waiting does not help.
+    fn escalate(&self, blocker: Blocker, conditions: &ClusterConditions) -> Blocker {
+        let lasting = match blocker {
+            Blocker::AlsoCorrupt(slot, node)
+                if self.node(node).is_some_and(|record| conditions.has_stopped(record.replica, slot)) =>
+            {
+                Some(Blocker::Unrepairable(slot))
+            }
+            Blocker::AlsoCorrupt(slot, _)
+            | Blocker::RemainingCorrupt(slot)
+            | Blocker::OutOfSync(slot, _)
+            | Blocker::Verifying(slot) => self.corruption_blocker(slot, conditions),
+            _ => None,
+        };
+        lasting.unwrap_or(blocker)
+    }
+
+    /// Returns why corrupt data of `slot` is not replaced, or `None` if the cluster may still succeed by itself.
+    fn corruption_blocker(&self, slot: SlotId, conditions: &ClusterConditions) -> Option<Blocker> {
+        let placement = self.placement(slot)?;
+        let voters = placement.reached_voters();
+        let running = voters.iter().filter(|voter| self.admits(**voter) && !conditions.has_stopped(**voter, slot));
+        let is_stuck = conditions.slots.get(&slot).map_or(2 * running.count() <= voters.len(), |led| led.is_stuck);
+        if !is_stuck || !placement.holders.iter().any(|holder| conditions.is_corrupt(*holder)) {
+            return None;
+        }
+        // An unreachable replica may have an intact copy, and a full one replaces no row.
+        let mut active = placement.holders.iter().filter(|holder| self.state_of(**holder) == Some(NodeState::Active));
+        active.find_map(|holder| Blocker::for_destination(*holder, conditions)).or(Some(Blocker::Unrepairable(slot)))
+    }
+
     /// Returns why a moving slot makes no progress. The slot's leader knows further reasons.
     fn move_blocker(&self, slot: SlotId, placement: &SlotPlacement, conditions: &ClusterConditions) -> Option<Blocker> {
         let destination = placement.new_voters().find_map(|voter| Blocker::for_destination(voter, conditions));
@@ -211,6 +245,8 @@ impl Topology {
             destination
         } else if !self.can_finish_move(placement, conditions) {
             Some(Blocker::NoQuorum)
+        } else if let Some(blocker) = self.corruption_blocker(slot, conditions) {
+            Some(blocker)
         } else if self.is_readable(slot, None, conditions) == Some(false) {
             Some(Blocker::RemainingCorrupt(slot))
         } else {

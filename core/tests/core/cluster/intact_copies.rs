@@ -303,6 +303,32 @@ fn corrupt_head_row_stays_if_the_only_intact_one_is_behind() {
     assert!(pending.iter().any(|(_, other)| *other == blocker), "{pending:?}");
 }
 
+fn needs_operator(c: &mut Cluster) -> bool {
+    let report = c.newest_cluster_report();
+    let pending = report.topology.status(&report.conditions).pending;
+    pending.iter().any(|(_, blocker)| *blocker == Some(Blocker::Unrepairable(SLOT)))
+}
+
+#[test]
+fn repair_without_an_intact_copy_needs_an_operator_until_a_copy_returns() {
+    let mut c = start_with_messages(3);
+    (0..3).for_each(|n| corrupt_message(&mut c, n, 3));
+    c.change(&ClusterChange::Repair { node: replica(2).node, store: None });
+    wait_until_blocked(&mut c);
+    assert!(!needs_operator(&mut c));
+    c.wait_for(120, needs_operator);
+    c.node(0).corrupt_rows.clear();
+    c.wait_for(30, |c| c.newest_cluster_report().topology.nodes[2].state == NodeState::AwaitingStore);
+}
+
+#[test]
+fn replacement_without_an_intact_copy_needs_an_operator() {
+    let mut c = start_with_messages(3);
+    (0..2).for_each(|n| corrupt_message(&mut c, n, 3));
+    replace(&mut c, 2);
+    c.wait_for(240, needs_operator);
+}
+
 #[test]
 fn follower_reports_its_corrupt_head_row() {
     let mut c = start_with_messages(3);

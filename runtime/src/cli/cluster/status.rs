@@ -257,7 +257,8 @@ mod tests {
             waits_for: reason.into(),
             ..Default::default()
         });
-        let progress = ChangeProgress { paused: false, changes, moves: moves.into(), moves_left: 9 };
+        let progress =
+            ChangeProgress { paused: false, changes, moves: moves.into(), moves_left: 9, needs_operator: false };
         let state = ClusterStatus { nodes, progress, ..Default::default() };
         assert_eq!(
             format_progress(&state),

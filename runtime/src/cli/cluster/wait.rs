@@ -40,6 +40,15 @@ pub enum Goal {
 }
 
 impl Goal {
+    /// Returns whether waiting is useless. A status from before the change does not count.
+    const fn is_blocked(self, state: &ClusterStatus) -> bool {
+        let version = match self {
+            Self::Healthy(_) => 0,
+            Self::Finished(version) | Self::NoMoves(version) => version,
+        };
+        state.progress.needs_operator && state.topology_version >= version
+    }
+
     fn is_reached(self, state: &ClusterStatus) -> bool {
         let has_no_moves = |version: u64| state.topology_version >= version && state.progress.moves.is_empty();
         let is_postponed = |change: &UnfinishedChange| change.kind == "balance" && !change.waits_for.is_empty();
@@ -51,7 +60,7 @@ impl Goal {
     }
 }
 
-/// Prints the progress until `goal` is reached or `timeout` has passed. Returns the final status and the exit code.
+/// Prints the progress until `goal` is reached or blocked, or for `timeout`. Returns the last status and the exit code.
 pub fn wait_for(api: &Api, goal: Goal, timeout: Duration) -> Result<(String, u8), ApiError> {
     let started_at = Instant::now();
     let (mut responded_at, mut next_report_at, mut last_report) = (started_at, started_at, String::new());
@@ -62,6 +71,13 @@ pub fn wait_for(api: &Api, goal: Goal, timeout: Duration) -> Result<(String, u8)
         }
         let report = match response {
             Ok(state) if goal.is_reached(&state) => return Ok((format_status(&state).0, 0)),
+            Ok(state) if goal.is_blocked(&state) => {
+                let status = format_status(&state).0;
+                return Ok((
+                    format!("{status}\nStopped waiting, because corrupt data blocks the work."),
+                    EXIT_DEGRADED,
+                ));
+            }
             Ok(state) if is_overdue => {
                 let status = format_status(&state).0;
                 return Ok((
@@ -110,6 +126,14 @@ mod tests {
         let mut moving = ClusterStatus { topology_version: 7, ..Default::default() };
         moving.progress.moves.push(SlotMoveStatus::default());
         assert!(!Goal::NoMoves(7).is_reached(&moving));
+    }
+
+    #[test]
+    fn wait_ends_if_a_current_status_needs_an_operator() {
+        let mut state = ClusterStatus { topology_version: 7, ..Default::default() };
+        assert!(!Goal::Finished(7).is_blocked(&state));
+        state.progress.needs_operator = true;
+        assert!(Goal::Finished(7).is_blocked(&state) && !Goal::Finished(8).is_blocked(&state));
     }
 
     #[test]

@@ -114,6 +114,7 @@ impl Model {
             report: Some(NodeReport { zone, is_space_low, has_cluster_state: true, ..NodeReport::default() }),
             is_drained: true,
             deleted_slots: obsolete.map(|(slot, _)| slot).collect(),
+            stopped_slots: Vec::new(),
         }
     }
 
@@ -130,7 +131,12 @@ impl Model {
             let replicas = placement.target.voters.iter().copied().filter(remains).collect();
             (
                 slot,
-                SlotCondition { reached_target, in_sync, verified: Some(VerifyResult { replicas, is_readable: true }) },
+                SlotCondition {
+                    reached_target,
+                    in_sync,
+                    verified: Some(VerifyResult { replicas, is_readable: true }),
+                    is_stuck: false,
+                },
             )
         });
         let nodes = stores.map(|store| (store, self.node_condition(store))).collect();

@@ -26,6 +26,7 @@ pub(super) async fn change_progress(
 fn progress_without_estimate(report: &ClusterReport, status: &TopologyStatus, slots: &[SlotReport]) -> ChangeProgress {
     let mut progress = ChangeProgress { paused: report.topology.is_paused, ..ChangeProgress::default() };
     for &(work, blocker) in &status.pending {
+        progress.needs_operator |= matches!(blocker, Some(Blocker::Unrepairable(_)));
         let waits_for = blocker.map(|blocker| blocker.to_string()).unwrap_or_default();
         let (kind, node_id) = match work {
             PendingWork::Move(slot) => {
@@ -161,6 +162,19 @@ pub(super) mod tests {
         let texts = Vec::from_iter(changes.iter().map(|c| format!("{}: {}", c.description, c.waits_for)));
         assert_eq!(texts[0], "node 4 is being removed: the node still has 48 replicas");
         assert_eq!(texts[1..], ["48 slots must move: the planner is paused; run `wukongim cluster resume`"]);
+    }
+
+    #[test]
+    fn repair_needs_an_operator_if_the_replica_of_another_voter_has_stopped() {
+        let (mut report, slots) = new_cluster(3, 3);
+        report.topology.nodes[2].state = NodeState::Repairing;
+        for stopped_slots in [Vec::new(), vec![SlotId(0)]] {
+            let expected = !stopped_slots.is_empty();
+            let corrupt = Some(NodeReport { is_corrupt: true, ..NodeReport::default() });
+            let condition = NodeCondition { report: corrupt, stopped_slots, ..NodeCondition::default() };
+            report.conditions.nodes.insert(report.topology.nodes[1].replica, condition);
+            assert_eq!(progress_of(&report, &slots).needs_operator, expected);
+        }
     }
 
     #[test]
