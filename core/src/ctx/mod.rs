@@ -139,6 +139,8 @@ pub struct Ctx {
     low_space_bytes: u64,
     /// The moving slots whose leader may exceed the usual limit of these bytes, because a transfer has not helped.
     pub collecting_slots: SlotSet,
+    /// The slots in which this shard has failed a leader request because of corrupt data.
+    pub unreadable_slots: SlotSet,
     /// The slots in which the voters that have disk space are not a quorum, according to the other nodes' reports.
     pub slots_without_space: SlotSet,
     /// The other nodes that report low disk space.
@@ -224,6 +226,7 @@ impl Ctx {
             space_low: false,
             low_space_bytes: 0,
             collecting_slots: SlotSet::default(),
+            unreadable_slots: SlotSet::default(),
             slots_without_space: SlotSet::default(),
             nodes_without_space: Vec::new(),
             impairments: Impairments::default(),

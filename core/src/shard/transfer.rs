@@ -54,7 +54,7 @@ enum TransferCause {
     Shutdown,
     /// This node yields the slot (see `cluster/health/mod.rs`).
     Impaired,
-    /// This node has corrupt data or a full disk, and a pass of the slot keeps failing.
+    /// This node has corrupt data or a full disk, and passes or reads of the slot fail.
     StalledSync,
     Balance,
     /// A move removes this replica from the voters.
@@ -237,6 +237,7 @@ impl Shard {
         if self.shutdown_deadline.is_none() {
             self.transfer_for_impairment();
             self.transfer_for_stalled_sync();
+            self.transfer_for_failed_reads();
             self.transfer_for_full_disk();
         }
         let slots = (0..self.ctx.config.slots).map(SlotId);
@@ -286,6 +287,27 @@ impl Shard {
             if (self.bulk_sync.has_stalled_pass(&self.ctx, slot) || self.slots.corrupt_snapshot_at(slot).is_some())
                 && !self.transfers.active.contains_key(&slot)
                 && let Some(to) = self.choose_successor(slot, is_candidate).or_else(|| self.next_copy_source(slot))
+            {
+                self.start_transfer(slot, to, TransferCause::StalledSync);
+            }
+        }
+    }
+
+    /// Transfers each slot in which a read has met corrupt data to a healthy voter, even if most voters are impaired.
+    /// A moving slot stays, because its move could transfer it back.
+    fn transfer_for_failed_reads(&mut self) {
+        if !self.health.has_found_corruption() {
+            return;
+        }
+        for slot in (0..self.ctx.config.slots).map(SlotId) {
+            let is_candidate = |to: Replica| {
+                self.health.target_fitness(&self.ctx, to.node) == Some(Fitness::Healthy) && self.can_take_over(slot, to)
+            };
+            if self.ctx.unreadable_slots.contains(slot)
+                && self.slots.leads(slot)
+                && !self.transfers.active.contains_key(&slot)
+                && self.move_progress(slot).is_none()
+                && let Some(to) = self.choose_successor(slot, is_candidate)
             {
                 self.start_transfer(slot, to, TransferCause::StalledSync);
             }

@@ -309,6 +309,19 @@ fn read_that_meets_corruption_is_served_by_the_next_leader() {
 }
 
 #[test]
+fn read_is_served_by_the_only_healthy_voter() {
+    let mut c = start_cluster();
+    c.advance(15 * SECOND);
+    for n in [1, 0] {
+        corrupt_messages(&mut c, n);
+        c.feed_all_shards(n, &wukong_core::Input::DataCorrupt);
+        c.advance(5 * SECOND);
+    }
+    assert_eq!(slot_leader(&c, SlotId(0)), Some(0));
+    assert_eq!(read(&mut c, 2), Ok(1));
+}
+
+#[test]
 fn invalid_row_with_correct_checksum_impairs_no_node() {
     let mut c = start_cluster();
     c.advance(15 * SECOND);
