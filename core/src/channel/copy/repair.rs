@@ -120,6 +120,11 @@ impl RowJob {
                 Some(action)
             }
             RowOp::RebuildHead(_) => {
+                // If the identity row of the current log is corrupt, the search can find a previous log.
+                let is_obsolete = results.next()? != QueryResult::Point(None);
+                if is_obsolete {
+                    return None;
+                }
                 let deletions = deletions?.as_ref().map(Deletions::decode).transpose().ok()?;
                 let end = matching_end(head, row, markers, &deletions.map(|row| row.seqs).unwrap_or_default())?;
                 let mut head = ChannelHead { epoch: end.epoch, end, hw: end.index, ..head.clone() };
@@ -160,7 +165,7 @@ impl RowJob {
         Some(self.load_log(slots, head, is_dirty, message))
     }
 
-    /// Loads the [`Self::deletion_keys`], `message` and the epoch markers of the log of `head`.
+    /// Loads the [`Self::deletion_keys`], `message`, the epoch markers and the obsolete row of the log of `head`.
     fn load_log(&mut self, slots: &mut Slots, head: ChannelHead, is_dirty: bool, message: Query) -> RowAction {
         let slot = self.slot;
         let mut queries = Vec::from(self.deletion_keys(&head).map(|key| {
@@ -172,6 +177,7 @@ impl RowJob {
         let (rows_max, bytes_max) = (limits::LOAD_KEYS_MAX as u32, limits::SYNC_INDEX_PAGE_BYTES);
         queries.push(message);
         queries.push(Query::page(Family::EpochMarkers, (from, to), rows_max, bytes_max));
+        queries.push(get(Family::Raft, keys::obsolete_log(slot, head.channel_no)));
         self.head = Some((head, is_dirty));
         RowAction::Load(queries)
     }

@@ -303,6 +303,20 @@ fn corrupt_head_row_stays_if_the_only_intact_one_is_behind() {
     assert!(pending.iter().any(|(_, other)| *other == blocker), "{pending:?}");
 }
 
+#[test]
+fn head_row_is_not_rebuilt_for_an_obsolete_log() {
+    let mut c = start_with_messages(3);
+    let log = keys::parse_log_channel_no(&message_key(&mut c, 1, 1).1).unwrap();
+    corrupt_head(&mut c, 1, "u2");
+    // No quorum can read this message, so the head row is not deleted either.
+    [0, 2].into_iter().for_each(|n| corrupt_message(&mut c, n, 3));
+    c.advance(5 * SECOND);
+    c.node(1).disk.0.insert((Family::Raft, keys::obsolete_log(SLOT, log).to_vec()), Vec::new());
+    c.change(&ClusterChange::Repair { node: replica(2).node, store: None });
+    c.advance(60 * SECOND);
+    assert_eq!(c.node(1).disk.0[&head_key("u2")], b"corrupt");
+}
+
 fn needs_operator(c: &mut Cluster) -> bool {
     let report = c.newest_cluster_report();
     let pending = report.topology.status(&report.conditions).pending;
