@@ -99,6 +99,8 @@ pub struct ShardConfig {
     pub state: Option<ClusterState>,
     /// The highest settings revision with which this node has run a hook that `state` neither has nor removes, if any.
     pub dropped_hook_revision: Option<u64>,
+    /// The free disk space in bytes below which the node is low on space.
+    pub reserve_bytes: u64,
     /// The feature levels at the start of the process. They take precedence over the level in `state`.
     pub levels: FeatureLevels,
     /// The time after startup for which the node opens no link unless all other nodes have checked its store. Without
@@ -200,6 +202,7 @@ impl Default for ShardConfig {
             levels: FeatureLevels::default(),
             store_check_wait: Duration::ZERO,
             dropped_hook_revision: None,
+            reserve_bytes: 512 << 20,
             accept_rollback: false,
             seq_skip: SeqSkip::default(),
             content_epoch: 0,

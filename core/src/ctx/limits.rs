@@ -17,8 +17,7 @@ pub const TIMELINE_OFFLINE_UIDS_MAX: usize = 100;
 pub const ENTRY_INDEX_BYTES: usize = 128;
 /// Number of bytes of channel log entries that all shards together accept from other nodes while disk space is low.
 pub const LOW_SPACE_ENTRIES_BYTES: u64 = 32 * MIB as u64;
-/// Replaces [`LOW_SPACE_ENTRIES_BYTES`] for the entries without which no voter can complete a move. It is a quarter of
-/// the default reserve, of which a compaction step may use half.
+/// Replaces [`LOW_SPACE_ENTRIES_BYTES`] for the entries without which no voter can complete a move.
 pub const LOW_SPACE_COLLECT_BYTES: u64 = 128 * MIB as u64;
 /// Time from the end of the last link to a retired store until all leases that it has granted or received have expired.
 pub const RETIRED_LEASE_EXPIRY: Duration = Duration::from_millis(3_500);

@@ -606,13 +606,19 @@ impl Ctx {
     /// Returns whether the disk has space for channel entries from other nodes. While space is low, it takes a limited
     /// number of bytes, so that messages that were already accepted can commit.
     pub fn has_space_for_entries(&self) -> bool {
-        !self.space_low || self.low_space_bytes <= limits::LOW_SPACE_ENTRIES_BYTES / u64::from(self.config.shards)
+        !self.space_low || self.is_within_reserve(limits::LOW_SPACE_ENTRIES_BYTES)
     }
 
     /// Returns whether the leader of `slot` may store entries that it lacks beyond [`Self::has_space_for_entries`].
     pub fn has_space_to_collect(&self, slot: SlotId) -> bool {
-        self.collecting_slots.contains(slot)
-            && self.low_space_bytes <= limits::LOW_SPACE_COLLECT_BYTES / u64::from(self.config.shards)
+        self.collecting_slots.contains(slot) && self.is_within_reserve(limits::LOW_SPACE_COLLECT_BYTES)
+    }
+
+    /// Returns whether this shard has used at most its share of `node_bytes`, and of a quarter of the reserve. A
+    /// compaction step may use half of the reserve, and a memtable flush stores the entries a second time.
+    fn is_within_reserve(&self, node_bytes: u64) -> bool {
+        let usable_reserve = self.config.reserve_bytes / 4;
+        self.low_space_bytes <= node_bytes.min(usable_reserve) / u64::from(self.config.shards)
     }
 
     /// Counts `bytes` toward the limit of [`Self::has_space_for_entries`].

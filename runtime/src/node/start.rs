@@ -290,6 +290,7 @@ pub(super) async fn start(
             cluster: cluster_identity.map_or(0, |cluster_identity| cluster_identity.cluster),
             state: expected_state.clone(),
             dropped_hook_revision,
+            reserve_bytes: config.storage.reserve_bytes,
             levels,
             store_check_wait: wukong_api::limits::STORE_CHECK_WAIT,
             accept_rollback,

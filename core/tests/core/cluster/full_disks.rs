@@ -94,21 +94,38 @@ fn lost_replica_is_replaced_while_a_full_voter_is_behind() {
     }
 }
 
-#[test]
-fn move_completes_if_each_full_voter_lacks_a_message_of_the_other() {
-    let mut c = start_with_full_voter(&[]);
+/// Starts to replace the lost node 0, while nodes 1 and 2 are full and each lacks a message of the other. A full node
+/// with this reserve must accept `limit` large messages.
+fn start_move_from_full_voters(reserve_bytes: u64, limit: usize) -> Cluster {
+    let mut c = start(4, 3, |config| config.reserve_bytes = reserve_bytes);
+    fill_disk(&mut c, 2);
+    send_large(&mut c, "large", limit);
+    c.advance(15 * SECOND);
     // The leader accepts these messages before it learns of the second full disk.
     fill_disk(&mut c, 1);
     send_large(&mut c, "u1", 1);
     // Node 2 starts counting again, so it accepts one message more than node 1.
     c.feed_all_shards(2, &Input::DiskSpace { low: false });
     fill_disk(&mut c, 2);
-    send_large(&mut c, "u2", LIMIT);
+    send_large(&mut c, "u2", limit);
     c.advance(15 * SECOND);
-    assert_eq!([0, 1, 2].map(|n| count_rows(&mut c, n)), [2 * LIMIT + 1, 2 * LIMIT, 2 * LIMIT]);
+    assert_eq!([0, 1, 2].map(|n| count_rows(&mut c, n)), [2 * limit + 1, 2 * limit, 2 * limit]);
     c.crash(0);
     c.advance(10 * SECOND);
     c.start_move(SLOT, 0, 3);
+    c
+}
+
+#[test]
+fn small_reserve_limits_the_messages_that_full_voters_store() {
+    let mut c = start_move_from_full_voters(4 << 20, 3);
+    c.advance(120 * SECOND);
+    assert_eq!([1, 2].map(|n| count_rows(&mut c, n)), [6, 6]);
+}
+
+#[test]
+fn move_completes_if_each_full_voter_lacks_a_message_of_the_other() {
+    let mut c = start_move_from_full_voters(512 << 20, LIMIT);
     c.wait_for(240, |c| c.has_voters(SLOT, &[1, 2, 3]));
     assert_eq!(count_rows(&mut c, 3), 2 * LIMIT + 1);
 }
