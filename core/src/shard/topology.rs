@@ -206,12 +206,21 @@ impl Shard {
             && (verified.as_ref().is_some_and(|result| !result.is_readable)
                 || self.awaits_failing_copy(topology, slot, placement));
         if placement.is_moving() {
-            return Some(SlotCondition { reached_target, in_sync: Vec::new(), verified, is_stuck });
+            // Full voters take turns, and each turn ends as soon as its pass stalls.
+            let is_stalled = (self.transfers.has_lacked_space(slot) && !self.ctx.has_space_to_collect(slot))
+                || self.awaits_failing_copy(topology, slot, placement);
+            return Some(SlotCondition { reached_target, in_sync: Vec::new(), verified, is_stuck, is_stalled });
         }
         let voters = &placement.target.voters;
         topology.store_under_repair().filter(|store| voters.contains(store))?;
         let in_sync = voters.iter().filter(|voter| self.bulk_sync.is_in_sync(&self.ctx, &self.slots, slot, **voter));
-        Some(SlotCondition { reached_target, in_sync: in_sync.copied().collect(), verified, is_stuck })
+        Some(SlotCondition {
+            reached_target,
+            in_sync: in_sync.copied().collect(),
+            verified,
+            is_stuck,
+            is_stalled: false,
+        })
     }
 
     /// Returns whether the move or the repair of `slot` waits for a pass or a snapshot that keeps failing.

@@ -124,6 +124,11 @@ impl Transfers {
         self.active.iter().map(|(slot, transfer)| (*slot, transfer.to.node, transfer.phase == TransferPhase::Election))
     }
 
+    /// Returns whether this node has lacked the disk space for entries that the current move of `slot` needs.
+    pub fn has_lacked_space(&self, slot: SlotId) -> bool {
+        self.lacked_space.contains(&slot)
+    }
+
     /// Returns whether a transfer of `slot` to `to` has failed, and its backoff has not ended.
     pub fn has_failed_recently(&self, slot: SlotId, to: Replica) -> bool {
         self.backoff.contains_key(&(slot, to.node))
@@ -323,6 +328,12 @@ impl Shard {
             return;
         }
         for slot in (0..self.ctx.config.slots).map(SlotId) {
+            let placement = self.ctx.config.topology.as_ref().and_then(|topology| topology.placement(slot));
+            if !placement.is_some_and(|placement| placement.is_moving()) {
+                self.transfers.lacked_space.remove(&slot);
+                self.ctx.collecting_slots.remove(slot);
+                continue;
+            }
             let is_candidate = |to: Replica| {
                 self.bulk_sync.lacks_space_to_collect(&self.ctx, slot, to)
                     && self.is_target_ready(slot, to)

@@ -59,6 +59,8 @@ pub struct SlotCondition {
     pub verified: Option<VerifyResult>,
     /// Whether a copy or the verification still fails after repeated row repairs that have changed nothing.
     pub is_stuck: bool,
+    /// Whether the slot's move waits for a copy that keeps failing, or that the leader has no disk space for.
+    pub is_stalled: bool,
 }
 
 /// The result of reading all rows of a slot from the replicas that would remain after a change.

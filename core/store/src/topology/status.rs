@@ -118,6 +118,9 @@ pub enum Blocker {
          \"Resolve corruption that blocks a change\" in the runbook"
     )]
     Unrepairable(SlotId),
+    /// The move needs messages on voters that cannot store them.
+    #[error("too few running replicas have disk space; follow \"Make space on a full majority\" in the runbook")]
+    FullMajority,
 }
 
 impl Blocker {
@@ -161,6 +164,12 @@ pub enum Warning {
         /// The number of such slots.
         slots: usize,
     },
+}
+
+/// Returns whether full disks keep `voters` from having a majority that can store messages.
+fn lacks_majority_with_space(voters: &[Replica], conditions: &ClusterConditions) -> bool {
+    voters.iter().any(|voter| conditions.report(*voter).is_some_and(|report| report.is_space_low))
+        && 2 * voters.iter().filter(|voter| conditions.can_receive(**voter)).count() <= voters.len()
 }
 
 impl Topology {
@@ -247,6 +256,10 @@ impl Topology {
             Some(Blocker::NoQuorum)
         } else if let Some(blocker) = self.corruption_blocker(slot, conditions) {
             Some(blocker)
+        } else if conditions.slots.get(&slot).is_some_and(|led| led.is_stalled)
+            && lacks_majority_with_space(placement.reached_voters(), conditions)
+        {
+            Some(Blocker::FullMajority)
         } else if self.is_readable(slot, None, conditions) == Some(false) {
             Some(Blocker::RemainingCorrupt(slot))
         } else {

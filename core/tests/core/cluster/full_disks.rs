@@ -5,12 +5,14 @@ use super::leases::{call_all, slot_leader};
 use super::moves::{SLOT, progress, start};
 use super::{Cluster, Family, replica};
 use crate::support::SECOND;
+use std::collections::BTreeSet;
 use wukong_core::Input;
 use wukong_core::api::retention::{Deletion, Selection};
 use wukong_core::api::{ApiResponse, ChangeList, ListChange, QuitDevices, TransferSlot};
 use wukong_core::ids::ChannelKey;
 use wukong_core::status::MoveStage;
 use wukong_core::store::lists::ListKind;
+use wukong_core::store::topology::{Blocker, PendingWork};
 
 /// The number of large messages that use up `LOW_SPACE_ENTRIES_BYTES`.
 const LIMIT: usize = 68;
@@ -121,6 +123,28 @@ fn small_reserve_limits_the_messages_that_full_voters_store() {
     let mut c = start_move_from_full_voters(4 << 20, 3);
     c.advance(120 * SECOND);
     assert_eq!([1, 2].map(|n| count_rows(&mut c, n)), [6, 6]);
+}
+
+#[test]
+fn full_majority_is_reported_and_space_on_either_voter_completes_the_move() {
+    let mut blocked = start_move_from_full_voters(4 << 20, 3);
+    blocked.wait_for(90, |c| {
+        let report = c.newest_cluster_report();
+        let pending = report.topology.status(&report.conditions).pending;
+        pending.contains(&(PendingWork::Move(SLOT), Some(Blocker::FullMajority)))
+    });
+    let message_ids = |c: &Cluster, n| BTreeSet::from_iter(c.log_rows(n).into_iter().map(|(_, id, _)| id));
+    // A larger disk may need a restart.
+    for (n, is_restarted) in [(1, false), (2, false), (1, true)] {
+        let mut c = blocked.clone();
+        if is_restarted {
+            c.crash(n);
+            c.start(n);
+        }
+        c.feed_all_shards(n, &Input::DiskSpace { low: false });
+        c.wait_for(120, |c| c.has_voters(SLOT, &[1, 2, 3]));
+        assert_eq!(message_ids(&c, 3), message_ids(&blocked, 0));
+    }
 }
 
 #[test]

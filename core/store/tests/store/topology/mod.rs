@@ -136,6 +136,7 @@ impl Model {
                     in_sync,
                     verified: Some(VerifyResult { replicas, is_readable: true }),
                     is_stuck: false,
+                    is_stalled: false,
                 },
             )
         });
