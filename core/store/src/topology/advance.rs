@@ -160,11 +160,24 @@ impl Topology {
             let mut behind = others.filter(|voter| !in_sync.contains(voter) || !self.is_live(**voter, conditions));
             let corrupt = behind.clone().find(|voter| conditions.is_corrupt(**voter));
             match corrupt {
+                // A corrupt voter may never get in sync, so two of them would wait for each other.
+                Some(_) if self.has_intact_majority(slot, conditions) => None,
                 Some(voter) => Some(Blocker::AlsoCorrupt(slot, voter.node)),
                 None => behind.next().map(|voter| Blocker::OutOfSync(slot, voter.node)),
             }
         })
         .or_else(|| self.verification_blocker(replica, conditions))
+    }
+
+    /// Returns whether a majority of the voters of `slot` is active and in sync, and has reported no corrupt data.
+    pub(super) fn has_intact_majority(&self, slot: SlotId, conditions: &ClusterConditions) -> bool {
+        let (Some(placement), Some(led)) = (self.placement(slot), conditions.slots.get(&slot)) else { return false };
+        let intact = placement.target.voters.iter().copied().filter(|voter| {
+            led.in_sync.contains(voter)
+                && self.state_of(*voter) == Some(NodeState::Active)
+                && conditions.report(*voter).is_some_and(|report| !report.is_corrupt)
+        });
+        2 * intact.count() > placement.target.voters.len()
     }
 
     /// Returns a blocker until the other voters have read all rows of the slots in which `replica` votes.

@@ -224,6 +224,7 @@ impl Topology {
             {
                 Some(Blocker::Unrepairable(slot))
             }
+            Blocker::Verifying(slot) if self.has_intact_majority(slot, conditions) => None,
             Blocker::AlsoCorrupt(slot, _)
             | Blocker::RemainingCorrupt(slot)
             | Blocker::OutOfSync(slot, _)

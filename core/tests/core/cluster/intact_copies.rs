@@ -317,6 +317,25 @@ fn head_row_is_not_rebuilt_for_an_obsolete_log() {
     assert_eq!(c.node(1).disk.0[&head_key("u2")], b"corrupt");
 }
 
+#[test]
+fn corrupt_minority_of_five_voters_is_repaired_without_a_row_repair() {
+    let mut c = start(5, 5, |_| {});
+    call_all(&mut c, 0, vec![message("alice", "u0", 0, 1)]);
+    c.advance(QUIESCE_WAIT);
+    for n in [3, 4] {
+        c.crash(n);
+        c.start(n);
+        c.node(n).corrupt_rows.push(head_key("u0"));
+        c.feed_all_shards(n, &Input::DataCorrupt);
+    }
+    c.advance(5 * SECOND);
+    for n in [3, 4] {
+        repair(&mut c, n);
+        c.wait_for(120, |c| c.log_rows(n).len() == 1 && !c.newest_cluster_report().topology.has_unfinished_work());
+    }
+    c.finish_moves(SLOT, &[0, 1, 2, 3, 4]);
+}
+
 fn needs_operator(c: &mut Cluster) -> bool {
     let report = c.newest_cluster_report();
     let pending = report.topology.status(&report.conditions).pending;
