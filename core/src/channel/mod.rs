@@ -49,7 +49,7 @@ mod waiters;
 mod write;
 
 pub(crate) use change_filter::ChangeFilter;
-pub(crate) use copy::{ChunkReader, ChunkWriter, RaftProgress, RowAction, RowJob, head_status};
+pub(crate) use copy::{ChunkReader, ChunkWriter, RaftProgress, RowAction, RowJob, deleted_run_end, head_status};
 pub(crate) use counters::ChannelCounters;
 pub(crate) use fanout::{hint_channel, hint_users, push_to_users};
 pub(crate) use lifecycle::dirty;

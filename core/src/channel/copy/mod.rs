@@ -23,6 +23,7 @@ use crate::ids::{ChannelKey, Position, SlotId};
 use crate::link::bulk_sync::{HeadStatus, LogPart};
 use crate::map::BTreeMap;
 use crate::raft::config::Replica;
+use crate::store::retention::Deletions;
 use crate::store::rows::ChannelHead;
 use crate::store::{Family, Query, QueryResult};
 use crate::time::Instant;
@@ -82,6 +83,13 @@ pub(crate) const fn head_status(head: &ChannelHead, is_dirty: bool) -> HeadStatu
 /// Returns whether the target needs its deleted seqs to check `part`.
 const fn needs_deletions(part: &LogPart) -> bool {
     part.prev.index + part.rows.len() as u64 != part.last_seq
+}
+
+/// Returns the last seq of the deleted and distributed messages that start at `first`, if there are any. `deletions` is
+/// the loaded row. A copy omits these seqs in a corrupt block, where even a missing row fails a read.
+pub(crate) fn deleted_run_end(deletions: Option<QueryResult>, first: u64, distributed: u64) -> Option<u64> {
+    let deleted = QueryResult::decode_row::<Deletions>(deletions).ok()??.seqs;
+    Some(deleted.first_outside(first).checked_sub(1)?.min(distributed)).filter(|last| *last >= first)
 }
 
 const fn get(family: Family, key: Bytes) -> Query {

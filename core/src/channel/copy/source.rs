@@ -4,7 +4,7 @@
 //! with its head row and dirty row, so that all rows of a part come from one state of the store. A query returns at
 //! least one row of any size, so each of these loads reads only a few logs.
 
-use super::{get, head_status, needs_deletions};
+use super::{deleted_run_end, get, head_status, needs_deletions};
 use crate::channel::limits;
 use crate::channel::log::{LogId, SeqRange};
 use crate::ctx::Ctx;
@@ -18,6 +18,17 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
+/// The search for deleted seqs at the start of a read that has met a corrupt block.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum DeletedRun {
+    Unknown,
+    /// The next load reads only the deleted seqs.
+    Loading,
+    Absent,
+    /// All seqs of the read are deleted, so its rows are not needed.
+    Found,
+}
+
 /// A log that the first load has found.
 #[derive(Clone, Debug)]
 struct SourceLog {
@@ -26,6 +37,7 @@ struct SourceLog {
     has_deletions: bool,
     /// The last seq to read. It is lowered to find the readable rows before a corrupt one.
     read_to: u64,
+    deleted_run: DeletedRun,
 }
 
 /// Reads one chunk.
@@ -62,6 +74,7 @@ impl ChunkReader {
             *log = match (head, QueryResult::decode_row::<GenerationRow>(results.next())) {
                 (Ok(Some(head)), Ok(generation_row)) if head.generation == cursor.generation => Ok(SourceLog {
                     read_to: head.end.index,
+                    deleted_run: DeletedRun::Unknown,
                     head,
                     has_deletions: generation_row.is_some_and(|a| a.has_deletions),
                 }),
@@ -85,6 +98,10 @@ impl ChunkReader {
     pub fn on_logs_loaded(&mut self, ctx: &mut Ctx, results: Vec<QueryResult>) -> Option<Vec<Query>> {
         let mut results = results.into_iter();
         for _ in 0..limits::SYNC_LOAD_LOGS_MAX {
+            let (cursor, log) = self.remaining.front_mut()?;
+            if log.as_mut().is_ok_and(|log| log.find_deleted_run(cursor, results.as_mut_slice())) {
+                break;
+            }
             let (cursor, log) = self.remaining.pop_front()?;
             let mut loaded = None;
             let mut is_corrupt = false;
@@ -144,9 +161,36 @@ fn decode_page<T>(
 }
 
 impl SourceLog {
+    /// Advances [`DeletedRun`] with `results`, which start with those of this log. Returns whether to load it again.
+    fn find_deleted_run(&mut self, cursor: &CopyCursor, results: &mut [QueryResult]) -> bool {
+        match (self.deleted_run, results) {
+            (DeletedRun::Unknown, [_, _, _, QueryResult::Unreadable(StoreFault::Corrupt), ..])
+                if self.has_deletions =>
+            {
+                self.deleted_run = DeletedRun::Loading;
+                true
+            }
+            (DeletedRun::Loading, results) => {
+                let first = cursor.prev.index.saturating_add(1);
+                let last = deleted_run_end(results.first().cloned(), first, self.head.distributed);
+                self.deleted_run = if last.is_some() { DeletedRun::Found } else { DeletedRun::Absent };
+                self.read_to = last.unwrap_or(self.read_to);
+                true
+            }
+            (DeletedRun::Found, [_, _, _, rows, ..]) => {
+                *rows = QueryResult::Page { rows: Vec::new(), more: false };
+                false
+            }
+            _ => false,
+        }
+    }
+
     /// Adds the queries for the head row, the dirty row, the epoch markers and the log rows. The chunk is shared by
     /// `log_count` logs.
     fn add_queries(&self, ctx: &Ctx, slot: SlotId, cursor: &CopyCursor, log_count: usize, queries: &mut Vec<Query>) {
+        if self.deleted_run == DeletedRun::Loading {
+            return queries.push(get(Family::Meta, keys::deletions(slot, self.head.generation)));
+        }
         let (channel_no, last_seq, rows_max) = (self.head.channel_no, self.head.end.index, ctx.config.page_sizes.log);
         let page =
             |family, from, to, rows_max| Query::page(family, (from, to), rows_max, limits::SYNC_INDEX_PAGE_BYTES);

@@ -3,6 +3,7 @@
 //! Each read can return 1 MiB, and a node that was offline lags in all channels at once. The number of concurrent reads
 //! is therefore limited, to bound the memory that they use.
 
+use crate::channel::copy::deleted_run_end;
 use crate::channel::log::{SeqRange, decode_row};
 use crate::channel::{ChannelLoad, Channels, limits};
 use crate::ctx::Ctx;
@@ -12,7 +13,7 @@ use crate::raft::group::Input;
 use crate::raft::message::{Body, Entry};
 use crate::router::Router;
 use crate::slot::Slots;
-use crate::store::{Query, QueryResult, Record};
+use crate::store::{Family, Query, QueryResult, Record, keys};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::ops::RangeInclusive;
@@ -48,20 +49,37 @@ impl FollowerReads {
 impl Channels {
     /// Repeats a read that has met a corrupt block with the first half of its seqs, or returns `None`. The follower
     /// needs the rows before that block, because they may be corrupt on the next leader.
+    ///
+    /// If the read starts with deleted seqs, it is limited to them instead, and `results` becomes an empty page.
     fn shorten_corrupt_read(
         &mut self,
         ctx: &mut Ctx,
         read_id: LogReadId,
-        results: Option<&[QueryResult]>,
+        results: Option<&mut Vec<QueryResult>>,
     ) -> Option<()> {
-        let [QueryResult::Unreadable(StoreFault::Corrupt)] = results? else { return None };
+        let results = results?;
+        let deletions = if results.len() > 1 { results.pop() } else { None };
+        let [QueryResult::Unreadable(StoreFault::Corrupt)] = results.as_slice() else { return None };
         let (index, replica_instance, request) = read_id;
-        let log = self.get_by_instance(index, replica_instance)?.log_id();
-        let seqs = self.replicas.log_reads.in_flight.get_mut(&read_id).filter(|seqs| seqs.start() < seqs.end())?;
-        let (first, last) = (*seqs.start(), seqs.start().midpoint(*seqs.end()));
+        let channel = self.get_by_instance(index, replica_instance)?;
+        let (log, head) = (channel.log_id(), &channel.replica.head);
+        let deletions_query = (head.has_deletions() && deletions.is_none())
+            .then(|| Query::Get { family: Family::Meta, key: keys::deletions(log.slot, head.row().generation) });
+        let distributed = channel.replica.group.as_ref()?.distributed();
+        let seqs = self.replicas.log_reads.in_flight.get_mut(&read_id)?;
+        let (first, mut last) = (*seqs.start(), *seqs.end());
+        if let Some(deleted_to) = deleted_run_end(deletions, first, distributed) {
+            *seqs = first..=last.min(deleted_to);
+            results[0] = QueryResult::Page { rows: Vec::new(), more: false };
+            return None;
+        }
+        if deletions_query.is_none() {
+            last = (first < last).then(|| first.midpoint(last))?;
+        }
         *seqs = first..=last;
         let query = log.scan(SeqRange::ascending(first, last), ctx.config.page_sizes.append, limits::APPEND_BYTES_MAX);
-        ctx.load(ChannelLoad::Entries { index, replica_instance, request }, [query]);
+        let queries = core::iter::once(query).chain(deletions_query);
+        ctx.load(ChannelLoad::Entries { index, replica_instance, request }, queries);
         Some(())
     }
 
@@ -73,9 +91,9 @@ impl Channels {
         ctx: &mut Router,
         slots: &mut Slots,
         read_id: LogReadId,
-        results: Option<Vec<QueryResult>>,
+        mut results: Option<Vec<QueryResult>>,
     ) {
-        if self.shorten_corrupt_read(ctx, read_id, results.as_deref()).is_some() {
+        if self.shorten_corrupt_read(ctx, read_id, results.as_mut()).is_some() {
             return;
         }
         let entries = QueryResult::page(results).ok().and_then(|(rows, more)| {

@@ -208,11 +208,12 @@ impl RowRepair {
                 let copy = if let Some(RowResult::Copy(copy)) = result { Some(copy) } else { None };
                 Some(RepairStep::Write(channel, seq, copy))
             }
-            (RepairStep::Write(channel, seq, _), result) => match result? {
+            (RepairStep::Write(channel, seq, copy), result) => match result? {
                 RowResult::Rejected if !self.sources.is_empty() => Some(RepairStep::Read(channel, seq)),
                 _ if seq >= self.last_seq => skip_channel(channel),
-                // Corrupt rows are usually adjacent, and a scan needs several loads to find one.
-                RowResult::Done => {
+                // Corrupt rows are usually adjacent, and a scan needs several loads to find one. But a row that needed
+                // no copy is deleted, and only a scan skips the deleted seqs that follow.
+                RowResult::Done if copy.is_some() => {
                     self.sources = self.other_members(env);
                     Some(RepairStep::Read(channel, seq + 1))
                 }

@@ -1,6 +1,7 @@
 //! Reads one page of a verification (`verify.rs`) on a replica, and checks the checksum of each row.
 
 use super::limits;
+use crate::channel::deleted_run_end;
 use crate::ctx::Ctx;
 use crate::error::StoreFault;
 use crate::ids::{ChannelKey, SlotId};
@@ -99,7 +100,7 @@ impl PageVerifier {
         let next = match self.cursor {
             Some(VerifyCursor::Section { section, .. }) => self.on_section_page(section, results.next()),
             _ if self.logs.is_empty() => self.on_heads(ctx, results.next(), results.next()),
-            _ => self.on_log_page(ctx, results.next(), results.next()),
+            _ => self.on_log_page(ctx, core::array::from_fn(|_| results.next())),
         };
         let is_corrupt = match next {
             Ok(Some(queries)) => return ControlFlow::Continue(queries),
@@ -172,12 +173,29 @@ impl PageVerifier {
         queries
     }
 
-    fn on_log_page(&mut self, ctx: &Ctx, generation_row: Option<QueryResult>, page: Option<QueryResult>) -> NextLoad {
+    fn on_log_page(&mut self, ctx: &Ctx, [generation_row, mut page, deletions]: [Option<QueryResult>; 3]) -> NextLoad {
         let generation_row = QueryResult::decode_row::<GenerationRow>(generation_row).ok().flatten();
+        let has_deletions = generation_row.as_ref().is_some_and(|row| row.has_deletions);
         let is_deleted = generation_row.is_some_and(|row| {
             self.logs[0].1.as_ref().map_or(row.deleted, |head| head.generation <= row.last_stale_generation())
         });
         if !is_deleted {
+            // A copy skips the deleted seqs in a corrupt block, but the history reads of a sole voter do not.
+            if has_deletions
+                && page == Some(QueryResult::Unreadable(StoreFault::Corrupt))
+                && !is_sole_voter(ctx, self.slot)
+                && let Some(VerifyCursor::Logs { seqs: Some((first, last)), .. }) = self.cursor
+                && let Some(ChannelHead { generation, distributed, .. }) = self.logs[0].1
+            {
+                if deletions.is_none() && self.read_to == last {
+                    let mut queries = self.log_queries(ctx, first, last);
+                    queries.push(Query::Get { family: Family::Meta, key: keys::deletions(self.slot, generation) });
+                    return Ok(Some(queries));
+                }
+                if let Some(deleted_to) = deleted_run_end(deletions, first, distributed) {
+                    (self.read_to, page) = (deleted_to, Some(QueryResult::Page { rows: Vec::new(), more: false }));
+                }
+            }
             let page = self.check_page(page);
             let Some(VerifyCursor::Logs { seqs: Some((first, last)), .. }) = &mut self.cursor else {
                 return Err(StoreFault::Corrupt);

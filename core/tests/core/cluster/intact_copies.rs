@@ -9,8 +9,9 @@ use crate::support::SECOND;
 use crate::updates::recall;
 use std::time::Duration;
 use wukong_core::Input;
-use wukong_core::api::ClusterChange;
 use wukong_core::api::hooks::{HookItem, HookPayload, HookResult};
+use wukong_core::api::retention::{Deletion, Selection};
+use wukong_core::api::{ApiResponse, ClusterChange};
 use wukong_core::config::FeedConfig;
 use wukong_core::ids::{FeedKind, Receiver};
 use wukong_core::status::MoveStage;
@@ -406,6 +407,46 @@ fn corrupt_block_is_not_searched_beyond_the_end_of_an_idle_log() {
     for n in 0..2 {
         let (_, beyond) = message_key(&mut c, n, MESSAGES as u64 + 2);
         assert!(c.node(n).scanned_ranges.iter().all(|(family, from, _)| *family != Family::Log || *from != beyond));
+    }
+}
+
+#[test]
+fn skipped_seqs_in_a_corrupt_block_are_not_read_one_by_one() {
+    let mut c = start(3, 3, |config| config.seq_skip.count = 1_000);
+    call_all(&mut c, 0, vec![message("alice", "u2", 0, 1)]);
+    c.advance(QUIESCE_WAIT);
+    (0..2).for_each(|n| corrupt_block(&mut c, n));
+    repair(&mut c, 2);
+    c.wait_for(120, |c| c.log_rows(2).iter().any(|(seq, ..)| *seq == 1_001));
+    for n in 0..2 {
+        assert!(c.node(n).scanned_ranges.iter().filter(|(family, ..)| *family == Family::Log).count() < 500);
+    }
+}
+
+#[test]
+fn deleted_message_needs_no_readable_copy() {
+    let mut initial = start_with_messages(3);
+    let mut deletion = Deletion::new(chat_with("u2"), Selection::Range { from: 2, to: 3 });
+    while !deletion.is_done() {
+        match call_all(&mut initial, 0, vec![deletion.into()]).remove(0) {
+            ApiResponse::Deletion(next) => deletion = *next,
+            other => panic!("{other:?}"),
+        }
+    }
+    initial.advance(QUIESCE_WAIT);
+    (0..3).for_each(|n| corrupt_message(&mut initial, n, 3));
+    repair(&mut initial, 2);
+    let is_kept = |row: &(u64, i64, String)| [1, 4, 5, 6].contains(&row.0);
+    for is_active in [false, true] {
+        let mut c = initial.clone();
+        let is_filled = (MESSAGES..60).any(|n| {
+            if is_active {
+                call_all(&mut c, 0, vec![message("alice", "u2", n, 1)]);
+            }
+            c.advance(2 * SECOND);
+            c.log_rows(2).into_iter().filter(is_kept).count() == 4 * CHANNELS
+        });
+        assert!(is_filled, "{is_active}: {:?}", c.slot_report(SLOT));
     }
 }
 
