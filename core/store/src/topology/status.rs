@@ -144,6 +144,12 @@ pub enum Warning {
         /// The number of nodes that are not leaving.
         nodes: usize,
     },
+    /// This many slots have corrupt voters, and no running majority without them.
+    #[error(
+        "{0} slots have no running majority without corrupt data, so reads can fail. Keep all data directories, start \
+         any stopped node, and follow \"Repair several corrupt nodes\" in the runbook."
+    )]
+    CorruptMajority(usize),
     /// Moves have filled the disk of this node repeatedly.
     #[error(
         "node {0} gets no more replicas, because moves have filled its disk repeatedly. Free space or enlarge the \
@@ -191,7 +197,7 @@ impl Topology {
         }
         let voter_sets = self.slots.iter().flat_map(|p| [p.reached_voters(), p.target.voters.as_slice()]);
         let failures_survived = voter_sets.map(|voters| self.spare_voters(voters, conditions)).min().flatten();
-        TopologyStatus { pending, warnings: self.warnings(), failures_survived }
+        TopologyStatus { pending, warnings: self.warnings(conditions), failures_survived }
     }
 
     fn pending_node_work(&self, conditions: &ClusterConditions) -> Vec<(PendingWork, Option<Blocker>)> {
@@ -286,11 +292,16 @@ impl Topology {
         }
     }
 
-    fn warnings(&self) -> Vec<Warning> {
+    fn warnings(&self, conditions: &ClusterConditions) -> Vec<Warning> {
         let (mut warnings, replication_factor, nodes) = (Vec::new(), self.replication_factor, self.staying_count());
         if nodes < usize::from(replication_factor) {
             warnings.push(Warning::TooFewNodes { replication_factor, nodes });
         }
+        let corrupt = self.slots.iter().map(SlotPlacement::reached_voters).filter(|voters| {
+            let intact = voters.iter().filter(|v| self.is_live(**v, conditions) && !conditions.is_corrupt(**v));
+            voters.iter().any(|voter| conditions.is_corrupt(*voter)) && 2 * intact.count() <= voters.len()
+        });
+        warnings.extend(Some(corrupt.count()).filter(|slots| *slots > 0).map(Warning::CorruptMajority));
         let staying = || self.nodes.iter().filter(|record| record.state != NodeState::Leaving);
         warnings.extend(staying().filter(|r| r.is_too_small()).map(|r| Warning::NodeTooSmall(r.replica.node)));
         let zones: BTreeSet<&str> = staying().map(|record| record.zone.as_str()).filter(|z| !z.is_empty()).collect();

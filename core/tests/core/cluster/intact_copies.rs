@@ -17,7 +17,7 @@ use wukong_core::ids::{FeedKind, Receiver};
 use wukong_core::status::MoveStage;
 use wukong_core::store::redaction::REDACTED_PAYLOAD;
 use wukong_core::store::rows::{ChannelHead, RowFormat};
-use wukong_core::store::topology::{Blocker, NodeState};
+use wukong_core::store::topology::{Blocker, NodeState, Warning};
 use wukong_core::store::{Family, keys};
 
 const MESSAGES: usize = 6;
@@ -302,6 +302,19 @@ fn corrupt_head_row_stays_if_the_only_intact_one_is_behind() {
     let pending = report.topology.status(&report.conditions).pending;
     let blocker = Some(Blocker::AlsoCorrupt(SLOT, replica(1).node));
     assert!(pending.iter().any(|(_, other)| *other == blocker), "{pending:?}");
+    c.wait_for(120, needs_operator);
+}
+
+#[test]
+fn status_warns_of_a_corrupt_majority_before_any_repair() {
+    let mut c = start(3, 3, |_| {});
+    let has_warning = [1, 2].map(|n| {
+        c.feed_all_shards(n, &Input::DataCorrupt);
+        c.advance(3 * SECOND);
+        let report = c.newest_cluster_report();
+        matches!(report.topology.status(&report.conditions).warnings[..], [Warning::CorruptMajority(_)])
+    });
+    assert_eq!(has_warning, [false, true]);
 }
 
 #[test]
