@@ -8,11 +8,13 @@ use page::{Hosts, Procedure};
 use serde_json::{Value, json};
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
+use std::time::Duration;
 use wukong_api::ids::{ChannelKey, SlotId, channel_type, slot_of};
+use wukong_api::store::rows::{ChannelHead, RowFormat};
 use wukong_api::store::{Family, keys};
 use wukong_storage::BulkDb;
 use wukong_tests::support::backup::{self, ExpectedState, GROUPS, assert_contains, files, post};
-use wukong_tests::support::{Server, wait_until};
+use wukong_tests::support::{Server, wait_for, wait_until};
 use wukong_util::limits::SLOTS;
 
 /// Bootstraps a cluster on the first `size` hosts, and writes some data.
@@ -178,6 +180,41 @@ fn two_corrupt_nodes_lose_no_channel() {
     for (channel_id, message) in sent {
         assert_eq!(api.channel_messages("ann", &channel_id, 2, 1), [message]);
     }
+}
+
+#[test]
+#[ignore = "slow: waits for four row repairs, restores a backup and fills two new nodes"]
+fn corrupt_majority_is_recovered_with_the_messages_that_only_it_has() {
+    let (mut hosts, mut expected) = start_cluster(3);
+    // Without the third node, each write needs the disk of the first one.
+    kill(&mut hosts, &[2], 0);
+    expected.write_round(&hosts.servers[0].api());
+    hosts.servers[2].spawn().unwrap();
+    hosts.run("host1$ wukongim cluster status --wait");
+    kill(&mut hosts, &[0], 1);
+    expected.write_round(&hosts.servers[1].api());
+    hosts.servers[1..3].iter_mut().for_each(|server| assert!(server.sigterm().success()));
+    // Neither log with the last message of the group names its channel any more.
+    let (slot, channel) = (slot_of("g0", SLOTS), ChannelKey { id: "g0".into(), kind: channel_type::GROUP });
+    for server in &hosts.servers[1..3] {
+        let (head_key, db) = (keys::head(slot, &channel), BulkDb::open(&server.data_dir()).unwrap());
+        let head = ChannelHead::decode(&db.get(Family::Raft, &head_key).unwrap().unwrap().into()).unwrap();
+        let identity_key = keys::log_identity(slot, head.channel_no);
+        let rows = [(Family::Raft, &head_key[..]), (Family::Index, &identity_key[..])];
+        db.write(rows.into_iter().map(|(family, key)| (family, key, &b"corrupt"[..]))).unwrap();
+    }
+    hosts.servers[..3].iter_mut().for_each(|server| server.spawn().unwrap());
+    hosts
+        .run("host1$ wukongim cluster status\n...64 of 64 slots have a leader.\nWarning: ...Repair several corrupt...");
+    hosts.run("host1$ wukongim cluster repair 1003");
+    let blocked = wait_for("the status to ask for an operator", Duration::from_secs(300), || {
+        Some(status(&hosts.servers[0])).filter(|status| status["needs_operator"] == true)
+    });
+    assert_contains(&blocked.to_string(), "Resolve corruption that blocks a change");
+
+    Procedure::load("Resolve corruption that blocks a change").run_example(&mut hosts);
+    kill(&mut hosts, &[0], 1);
+    expected.check(&hosts.servers[1]);
 }
 
 /// Flips a bit in the SST block that stores `payload`, which must be incompressible.

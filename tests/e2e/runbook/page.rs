@@ -105,8 +105,10 @@ impl Hosts {
         let line = (0..HOSTS).fold(line.to_owned(), |line, n| {
             line.replace(&format!("--join 10.0.0.{}", n + 1), &format!("--join {}", self.peer_addr(n)))
         });
-        line.replace(" /mnt/", &format!(" {}/", server.dir().display()))
+        line.replace("scp -r ", "cp -r ")
+            .replace(" /mnt/", &format!(" {}/", server.dir().display()))
             .replace(" /var/lib/wukongim", &format!(" {}", server.data_dir().display()))
+            .replace(" host1:/mnt/", &format!(" {}/", self.servers[0].dir().display()))
     }
 
     fn run_command(&mut self, index: usize, line: &str, expected: &[&str]) {
@@ -152,6 +154,10 @@ impl Hosts {
         command.args(args.split(' ')).env_clear().env("WK_DATADIR", server.data_dir());
         if args.starts_with("cluster ") {
             command.arg(format!("--http={}", server.http()));
+        }
+        if args.starts_with("restore ") {
+            // The default depends on the time, and the tests check the exact seqs.
+            command.args(["--seq-skip", "1000"]);
         }
         if args.contains("--wait") {
             command.args(["--timeout", WAIT_TIMEOUT]);
