@@ -213,6 +213,9 @@ pub(crate) fn put_u64(v: u64, out: &mut Vec<u8>) {
 }
 
 /// The channel of a log. It repeats the head row in another column family, in case that row becomes corrupt.
+///
+/// The default value marks a log that a row repair has deleted. Some of its message ID rows may remain, which is
+/// harmless, because its channel number is never used again.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogIdentity {
     /// The channel.

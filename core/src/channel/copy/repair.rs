@@ -216,6 +216,7 @@ impl RowJob {
         }
         // A purge in the background would also delete the message id rows that the new copy writes.
         delete_log(ctx, slot, channel_no);
+        ctx.batch().put(Family::Index, &keys::log_identity(slot, channel_no), &LogIdentity::default().to_bytes());
         ctx.batch().delete(Family::Raft, &keys::head(slot, &self.channel));
         ctx.batch().delete(Family::Raft, &keys::dirty(slot, &self.channel));
         // The new copy may have messages that this replica has already pruned.

@@ -16,7 +16,7 @@ use wukong_core::config::FeedConfig;
 use wukong_core::ids::{FeedKind, Receiver};
 use wukong_core::status::MoveStage;
 use wukong_core::store::redaction::REDACTED_PAYLOAD;
-use wukong_core::store::rows::{ChannelHead, RowFormat};
+use wukong_core::store::rows::{ChannelHead, LogIdentity, RowFormat};
 use wukong_core::store::topology::{Blocker, NodeState, Warning};
 use wukong_core::store::{Family, keys};
 
@@ -249,6 +249,8 @@ fn repair_finishes_if_voters_have_corrupt_head_rows_of_different_channels() {
         repair(&mut c, 2);
         wait_until_filled(&mut c, 2);
         assert_eq!([0, 1].map(|n| c.log_rows(n).len()), [CHANNELS * MESSAGES; 2], "an old log remains");
+        let mark = LogIdentity::default().to_bytes();
+        assert!(c.node(1).disk.0.iter().any(|((family, _), row)| *family == Family::Index && *row == mark));
     }
 }
 

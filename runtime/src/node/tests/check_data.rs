@@ -6,8 +6,10 @@ use crate::node::{NodeConfig, ShutdownOutcome};
 use rocksdb::{DB, IteratorMode, Options};
 use std::fs;
 use std::path::Path;
+use wukong_api::ids::{ChannelNo, SlotId};
 use wukong_api::store::Family;
-use wukong_api::store::keys::table;
+use wukong_api::store::keys::{log_identity, message_id, table};
+use wukong_api::store::rows::{LogIdentity, MessageLocation, RowFormat};
 use wukong_storage::check_data;
 
 /// Runs a node on which three users exchange 20 messages in each of three channels, then shuts it down cleanly. Also
@@ -46,11 +48,21 @@ fn remove(db: &DB, family: Family, key: &[u8]) {
     db.delete_cf(db.cf_handle(family.name()).unwrap(), key).unwrap();
 }
 
+fn add_id_row_without_log(db: &DB, is_repaired: bool) {
+    let (index, channel_no) = (db.cf_handle(Family::Index.name()).unwrap(), ChannelNo(999_999));
+    db.put_cf(index, message_id(SlotId(0), 1), MessageLocation { channel_no, seq: 1 }.to_bytes()).unwrap();
+    if is_repaired {
+        db.put_cf(index, log_identity(SlotId(0), channel_no), LogIdentity::default().to_bytes()).unwrap();
+    }
+}
+
 /// A case name, a function that corrupts the database, and text fragments that the report must contain.
 type CorruptionCase = (&'static str, fn(&DB), &'static [&'static str]);
 
 const CORRUPTION_CASES: &[CorruptionCase] = &[
     ("no corruption", |_| {}, &[]),
+    ("message ID row without a log", |db| add_id_row_without_log(db, false), &["does not exist"]),
+    ("message ID row after a row repair", |db| add_id_row_without_log(db, true), &[]),
     (
         "missing middle message",
         |db| remove(db, Family::Log, &keys(db, Family::Log, None)[9]),

@@ -12,7 +12,8 @@ use wukong_api::store::keys::{self, NODE_SLOT, table};
 use wukong_api::store::record::Record;
 use wukong_api::store::retention::{Deletions, SeqSet};
 use wukong_api::store::rows::{
-    AppliedIndex, ChannelHead, CommitHint, Counter, DedupRow, EpochMarkerRow, MessageLocation, RowFormat, RowReader,
+    AppliedIndex, ChannelHead, CommitHint, Counter, DedupRow, EpochMarkerRow, LogIdentity, MessageLocation, RowFormat,
+    RowReader,
 };
 use wukong_api::tables::Command;
 use wukong_api::tables::Table;
@@ -230,6 +231,13 @@ impl Verifier<'_> {
                 let id = key_id as i64;
                 let description = format!("location of message id {id}, slot {slot}");
                 let Some(row) = self.decode::<MessageLocation>(&description, FAMILY, key, value) else { return };
+                // A row repair has deleted this log.
+                if !channels.heads.contains_key(&row.channel_no.0)
+                    && self.get(FAMILY, &keys::log_identity(slot, row.channel_no))
+                        == Some(LogIdentity::default().to_bytes())
+                {
+                    return;
+                }
                 self.check_index_target(slot, row.channel_no.0, row.seq, &description, |record| {
                     record.message_id == id
                 });
