@@ -151,7 +151,7 @@ fn add_meta_rows(suite: &mut Suite) {
         "deletions": keys::deletions(SLOT, 6)
             => Deletions { unswept: <_>::default(), recalled: <_>::default(), unlisted_recalls_to: 0, ..deletions(s) };
         "unswept-deletions": keys::deletions(SLOT, 6) => deletions(s);
-        "replacements": keys::replacements(SLOT, 6) => s.value::<Replacements>();
+        "replacements": keys::replacements(SLOT, 6) => build!(s, Replacements { count, blocks: vec![seqs()] });
         "erased": keys::erased(SLOT, 6) => seqs();
         "retention-rule": keys::retention_rule(SLOT, &channel()) => s.value::<RetentionRule>();
         "membership": keys::membership(SLOT, "u", &channel()) => build!(s, Membership {

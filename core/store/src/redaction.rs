@@ -2,6 +2,7 @@
 //! (`core/src/channel/gc/redact.rs`).
 
 use crate::Record;
+use crate::retention::SeqSet;
 use crate::rows::codec::row;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -10,6 +11,8 @@ use serde::{Deserialize, Serialize};
 
 /// The payload in a redacted log row. A reader gets it only if the current content of the message is lost.
 pub const REDACTED_PAYLOAD: &[u8] = br#"{"type":1006,"content":"This message is unavailable."}"#;
+/// Maximum number of runs in a block of [`Replacements`]. All replicas must use the same value.
+const BLOCK_RUNS_MAX: usize = 32;
 
 /// A summary of the messages of one log whose original payload was replaced. It tells a replica where to look for them.
 /// Its size is logarithmic in their number.
@@ -17,9 +20,9 @@ pub const REDACTED_PAYLOAD: &[u8] = br#"{"type":1006,"content":"This message is 
 pub struct Replacements {
     /// The number of replacements.
     pub count: u64,
-    /// The lowest seq in each block of consecutive replacements, oldest first. The sizes of the blocks are the powers
-    /// of two that add up to `count`, largest first.
-    pub lowest_seqs: Vec<u64>,
+    /// A superset of the seqs in each block of consecutive replacements, oldest first. The sizes of the blocks are the
+    /// powers of two that add up to `count`, largest first.
+    pub blocks: Vec<SeqSet>,
 }
 
 impl Replacements {
@@ -27,22 +30,30 @@ impl Replacements {
     #[must_use]
     pub fn with(mut self, seq: u64) -> Self {
         self.count = self.count.saturating_add(1);
-        let first_merged = self.lowest_seqs.len().saturating_sub(self.count.trailing_zeros() as usize);
-        let lowest = self.lowest_seqs.drain(first_merged..).fold(seq, u64::min);
-        self.lowest_seqs.push(lowest);
+        let first_merged = self.blocks.len().saturating_sub(self.count.trailing_zeros() as usize);
+        let merged = self.blocks.drain(first_merged..).fold(SeqSet::from_iter([seq]), |all, block| all.union(&block));
+        self.blocks.push(fill_smallest_gaps(&merged));
         self
     }
 
-    /// Returns a lower bound on the seqs of the replacements after the first `count`, or `u64::MAX` if there are none.
+    /// Returns a superset of the seqs of the replacements after the first `count`. It is empty if there are none.
     #[must_use]
-    pub fn lowest_seq_after(&self, count: u64) -> u64 {
+    pub fn seqs_after(&self, count: u64) -> SeqSet {
         let block_ends = core::iter::successors(Some(self.count), |end| Some(end & end.wrapping_sub(1)));
         let new_blocks = block_ends.take_while(|end| *end > count).count();
-        self.lowest_seqs.iter().rev().take(new_blocks).copied().fold(u64::MAX, u64::min)
+        self.blocks.iter().rev().take(new_blocks).flat_map(SeqSet::runs).cloned().collect()
     }
 }
 
-row!(Replacements { 1 count, 2 lowest_seqs });
+row!(Replacements { 1 count, 2 blocks });
+
+/// Returns the smallest superset of `seqs` that has at most [`BLOCK_RUNS_MAX`] runs.
+fn fill_smallest_gaps(seqs: &SeqSet) -> SeqSet {
+    let mut gaps = Vec::from_iter(seqs.runs().windows(2).map(|pair| pair[0].end..pair[1].start));
+    gaps.sort_by_key(|gap| gap.end - gap.start);
+    gaps.truncate(seqs.runs().len().saturating_sub(BLOCK_RUNS_MAX));
+    seqs.runs().iter().cloned().chain(gaps).collect()
+}
 
 /// The progress of one replica in redacting one log. With the default, the whole log is examined.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,13 +93,17 @@ mod tests {
 
     #[test]
     fn summary_bounds_every_suffix_of_the_replacements() {
-        let (seqs, mut summary) = (Vec::from_iter((1..100).map(|n| n + n * 37 % 23)), Replacements::default());
+        let (seqs, mut summary) = (Vec::from_iter((1..100_u64).map(|n| n * 379 % 1_009)), Replacements::default());
         for (last, seq) in seqs.iter().enumerate() {
             summary = summary.with(*seq);
-            assert!((0..=last).all(|n| seqs[n..=last].iter().all(|seq| summary.lowest_seq_after(n as u64) <= *seq)));
-            assert_eq!(summary.lowest_seq_after(summary.count), u64::MAX);
+            for first in 0..=last {
+                let covered = summary.seqs_after(first as u64);
+                assert!(seqs[first..=last].iter().all(|seq| covered.contains(*seq)));
+            }
+            assert_eq!(summary.seqs_after(summary.count), SeqSet::default());
         }
-        assert_eq!((summary.lowest_seqs.len(), summary.lowest_seq_after(98)), (4, seqs[98]));
+        assert_eq!((summary.blocks.len(), summary.blocks[0].runs().len()), (4, BLOCK_RUNS_MAX));
+        assert_eq!(summary.seqs_after(98), SeqSet::from_iter([seqs[98]]));
     }
 
     #[test]

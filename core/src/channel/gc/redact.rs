@@ -11,6 +11,7 @@ use crate::ids::{ChannelNo, SlotId};
 use crate::output::PersistClass;
 use crate::reclaim::JobId;
 use crate::store::redaction::{RedactionCursor, Replacements};
+use crate::store::retention::SeqSet;
 use crate::store::rows::{ChannelHead, CorruptRow, RowFormat};
 use crate::store::updates::{UpdateRow, parse_update_seq};
 use crate::store::{Family, Query, QueryResult, keys};
@@ -22,6 +23,8 @@ use core::ops::Range;
 pub(super) struct Redaction {
     /// `None` if no payload of the log was replaced.
     cursor: Option<RedactionCursor>,
+    /// The seqs to examine. A page of updates stays within one of their runs.
+    seqs: SeqSet,
     /// The seq at which the next page of updates starts, or `u64::MAX` after the last page.
     page_from: u64,
     /// If the scan of that page has failed, the seqs whose updates the next load reads by key instead.
@@ -37,15 +40,17 @@ pub(super) struct Redaction {
 }
 
 impl Redaction {
-    /// Finds the first seq to examine. `rows` are the log's [`Replacements`] and its [`RedactionCursor`].
+    /// Finds the seqs to examine. `rows` are the log's [`Replacements`] and its [`RedactionCursor`].
     pub fn start(&mut self, mut rows: Vec<QueryResult>) {
         // If either row is undecodable, the whole log is examined.
         let stored: RedactionCursor = QueryResult::decode_row(rows.pop()).ok().flatten().unwrap_or_default();
-        let resume = |all: Replacements| RedactionCursor {
-            count: all.count,
-            next_seq: stored.next_seq.min(all.lowest_seq_after(stored.count)),
+        let Some(row) = QueryResult::decode_row::<Replacements>(rows.pop()).transpose() else {
+            self.cursor = None;
+            return;
         };
-        self.cursor = QueryResult::decode_row(rows.pop()).transpose().map(|row| row.map(resume).unwrap_or_default());
+        let (all, unfinished_from) = row.map(|all| (all, stored.next_seq)).unwrap_or_default();
+        self.seqs = all.seqs_after(stored.count).union(&core::iter::once(unfinished_from..u64::MAX).collect());
+        self.cursor = Some(RedactionCursor { count: all.count, next_seq: self.seqs.first_inside(1) });
         self.page_from = self.cursor.unwrap_or_default().next_seq;
     }
 
@@ -54,9 +59,14 @@ impl Redaction {
         self.cursor.is_some_and(|cursor| cursor.next_seq < u64::MAX || self.is_outdated)
     }
 
+    /// Returns the highest seq that the next page of updates can include.
+    fn page_to(&self) -> u64 {
+        self.seqs.run_at(self.page_from).1.end - 1
+    }
+
     /// Returns the queries of the next load.
     pub fn queries(&self, ctx: &Ctx, id: JobId, channel_no: ChannelNo) -> Vec<Query> {
-        let (log, seqs) = (LogId { slot: id.0, channel_no }, SeqRange::ascending(self.page_from, u64::MAX));
+        let (log, seqs) = (LogId { slot: id.0, channel_no }, SeqRange::ascending(self.page_from, self.page_to()));
         let applied = Query::Get { family: Family::Meta, key: keys::singleton(log.slot, keys::table::APPLIED) };
         let rows = self.messages.iter().map(|(seq, _)| log.get(*seq));
         let page = update_scan(id, seqs, ctx.config.page_sizes.find, limits::APPEND_BYTES_MAX);
@@ -111,7 +121,7 @@ impl Redaction {
             return if self.first_skipped.is_some() { Err(CorruptRow) } else { Ok(false) };
         }
         if !self.probed.is_empty() {
-            self.page_from = self.probed.end;
+            self.page_from = self.seqs.first_inside(self.probed.end);
             for (seq, row) in core::mem::take(&mut self.probed).zip(results) {
                 self.add_update(seq, QueryResult::decode_row(Some(row)));
             }
@@ -127,7 +137,8 @@ impl Redaction {
             last_seq = parse_update_seq(key).ok_or(CorruptRow)?;
             self.add_update(last_seq, UpdateRow::decode(row).map(Some));
         }
-        self.page_from = if more { last_seq.saturating_add(1) } else { u64::MAX };
+        let scanned_to = if more { last_seq } else { self.page_to() };
+        self.page_from = self.seqs.first_inside(scanned_to.saturating_add(1));
         Ok(true)
     }
 

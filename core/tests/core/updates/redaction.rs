@@ -159,3 +159,17 @@ fn redaction_continues_after_a_failed_scan() {
     n.idle_for_secs(3);
     assert_eq!(redacted(&n), [true; 5]);
 }
+
+#[test]
+fn recall_of_an_old_message_does_not_read_redacted_rows_again() {
+    let (mut n, ids) = node_with_messages();
+    for positions in [1..5, 0..1] {
+        for id in &ids[positions] {
+            n.request(recall(*id));
+        }
+        n.scanned_ranges.clear();
+        n.idle_for_secs(5);
+    }
+    let point_reads = n.scanned_ranges.iter().filter(|(family, from, to)| *family == Family::Log && from == to);
+    assert_eq!((point_reads.count(), redacted(&n)), (1, vec![true; 5]));
+}
