@@ -199,6 +199,10 @@ pub const HOOK_BATCH_SCALE_MAX: usize = 5;
 pub const HOOK_BATCH_SLICE_MESSAGES: usize = 256;
 /// Maximum total size in bytes of the recently appended log rows that a shard caches for its feeds.
 pub const RECENT_CACHE_BYTES: usize = 32 * MIB;
+/// Maximum encoded size in bytes of the `Deletions` rows that a shard caches. A decoded row is about 8 times as large.
+pub const DELETIONS_CACHE_BYTES: usize = 2 * MIB;
+/// Size in bytes from which a `Deletions` row is cached.
+pub const DELETIONS_CACHE_ROW_BYTES_MIN: usize = 2_048;
 /// Maximum number of lists of offline recipients per channel that are not stored as hook tasks yet. At the limit, the
 /// channel's pushes wait until the lists are stored.
 pub const OFFLINE_LISTS_MAX: usize = 1_024;

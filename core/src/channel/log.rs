@@ -12,11 +12,12 @@
 //! rule.
 
 use super::Channel;
+use super::deleted_seqs::DeletedSeqs;
 use super::limits;
 use crate::ctx::Ctx;
 use crate::ids::{ChannelNo, SlotId};
 use crate::shard_msg::{ReadJob, ReadKind};
-use crate::store::retention::{Deletions, SeqSet};
+use crate::store::retention::Deletions;
 use crate::store::rows::{CorruptRow, RowFormat};
 use crate::store::updates::{UpdateRow, parse_update_seq};
 use crate::store::{Family, Query, QueryResult, Record, keys};
@@ -133,7 +134,7 @@ pub(super) struct LogReader {
     pub id: LogId,
     /// The last committed seq that the read may return.
     pub last_seq: u64,
-    pub deleted: SeqSet,
+    pub deleted: DeletedSeqs,
 }
 
 impl LogReader {

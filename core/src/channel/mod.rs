@@ -36,6 +36,7 @@ mod change_filter;
 mod chunked_slab;
 mod copy;
 mod counters;
+mod deleted_seqs;
 mod fanout;
 mod gc;
 mod lifecycle;

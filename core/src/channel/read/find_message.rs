@@ -6,6 +6,7 @@
 
 use super::{CORRUPT, respond};
 use crate::channel::Channels;
+use crate::channel::deleted_seqs::DeletedSeqs;
 use crate::channel::limits;
 use crate::channel::log::{LogId, LogReader, Visibility, decode_point};
 use crate::channel::stream::StreamMessage;
@@ -15,7 +16,6 @@ use crate::router::Router;
 use crate::shard_msg::{MessageQuery, ReadJob, ReadResponse, Reader};
 use crate::slot::Slots;
 use crate::store::record::Extras;
-use crate::store::retention::SeqSet;
 use crate::store::rows::{CorruptRow, DedupRow, MessageLocation, RowFormat};
 use crate::store::{Family, Query, QueryResult, Record, keys};
 use crate::tables::events::EventTarget;
@@ -54,7 +54,7 @@ impl Candidates {
     }
 
     /// Returns the seqs of the messages that `query` may identify. There are several if only expiry can decide.
-    fn select(mut self, query: &MessageQuery, deleted: &SeqSet) -> Result<Vec<u64>, Refusal> {
+    fn select(mut self, query: &MessageQuery, deleted: &DeletedSeqs) -> Result<Vec<u64>, Refusal> {
         if query.is_exact && !query.from_uid.is_empty() {
             return Ok(Vec::from_iter(self.by_sender));
         }

@@ -27,6 +27,7 @@ pub(super) use quiesced::voter_shard;
 pub(super) use recent_cache::CachedRowIds;
 
 use super::access_rows::ListGenerations;
+use super::deleted_seqs::{DeletedSeqs, DeletionsCache};
 use super::log::{LogId, LogReader};
 use super::{ChannelLoad, Channels};
 use crate::ctx::Ctx;
@@ -36,10 +37,11 @@ use crate::map::BTreeMap;
 use crate::router::Router;
 use crate::shard_msg::{Access, ReadJob, ReadKind, ReadResponse, ShardResponse};
 use crate::slot::Slots;
-use crate::store::retention::{Deletions, SeqSet};
+use crate::store::retention::Deletions;
 use crate::store::rows::{ChannelHead, Counter};
 use crate::store::{Family, Query, QueryResult, keys};
 use alloc::boxed::Box;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use event_summary::EventSummaryRead;
 use find::FindRead;
@@ -96,6 +98,7 @@ pub(super) struct Reads {
     next_id: u64,
     quiesced: QuiescedReads,
     recent_cache: RecentCache,
+    deletions_cache: DeletionsCache,
 }
 
 impl Reads {
@@ -214,19 +217,17 @@ impl Channels {
             ReadStage::Deletions(..) if !slots.leads(slot) => refuse(ctx, &job, Refusal::Busy),
             ReadStage::Deletions(mut head, last_seq) => {
                 let mut results = results.into_iter();
-                let row = QueryResult::decode_row::<Deletions>(results.next());
+                let Some(QueryResult::Point(row)) = results.next() else { return refuse(ctx, &job, CORRUPT) };
+                let row = row.map(|row| self.reads.deletions_cache.decode(&row)).transpose();
                 let (Ok(row), Ok(updated_to)) = (row, QueryResult::decode_row::<Counter>(results.next())) else {
                     return refuse(ctx, &job, CORRUPT);
                 };
-                let has_reactions = row.as_ref().is_some_and(|row| row.has_reactions);
-                let uncounted = UncountedSeqs::new(ctx, &head, last_seq, row.as_ref());
-                let (deleted, non_expiring_to) = row.map(|row| (row.seqs, row.non_expiring_to)).unwrap_or_default();
                 // If all messages with an expiry time are deleted, the read need not look for expired ones.
-                if head.expiring_to <= non_expiring_to {
+                if head.expiring_to <= row.as_ref().map_or(0, |row| row.non_expiring_to) {
                     head.expiring_to = 0;
                 }
                 let updated_to = updated_to.unwrap_or_default().value;
-                self.read_messages(ctx, slots, job, &head, last_seq, (deleted, uncounted, updated_to, has_reactions));
+                self.read_messages(ctx, slots, job, &head, last_seq, (row, updated_to));
             }
             ReadStage::Log(read) => self.on_messages_loaded(ctx, slots, job, read, results),
             ReadStage::Outdated => self.on_read(ctx, slots, job),
@@ -244,8 +245,7 @@ impl Channels {
         has_deletions: bool,
     ) {
         if !has_deletions || job.kind == ReadKind::END {
-            let uncounted = UncountedSeqs::new(ctx, head, last_seq, None);
-            return self.read_messages(ctx, slots, job, head, last_seq, (SeqSet::default(), uncounted, 0, false));
+            return self.read_messages(ctx, slots, job, head, last_seq, (None, 0));
         }
         let slot = slot_of(&job.channel.id, ctx.config.slots);
         let row_keys = [keys::deletions(slot, head.generation), keys::updated_to(slot, head.generation)];
@@ -261,12 +261,13 @@ impl Channels {
         mut job: Box<ReadJob>,
         head: &ChannelHead,
         last_seq: u64,
-        (deleted, uncounted, updated_to, has_reactions): (SeqSet, UncountedSeqs, u64, bool),
+        (deletions, updated_to): (Option<Arc<Deletions>>, u64),
     ) {
+        let has_reactions = deletions.as_ref().is_some_and(|row| row.has_reactions);
+        let uncounted = UncountedSeqs::new(ctx, head, last_seq, deletions.as_deref());
         job.mark = job.mark.filter(|_| head.expiring_to == 0);
         let last_seq = job.kind.last_visible_seq(head.generation, last_seq);
-        let below_floor = 1..job.floor.min(last_seq) + 1;
-        let deleted = if below_floor.is_empty() { deleted } else { deleted.union(&SeqSet::from_iter([below_floor])) };
+        let deleted = DeletedSeqs::new(deletions, job.floor.min(last_seq));
         let mut response = ReadResponse { last: last_seq, ..ReadResponse::empty(Ok(())) };
         response.reactions_generation = if has_reactions { head.generation } else { 0 };
         let selection = match &job.kind {
