@@ -11,6 +11,7 @@ use wukong_core::api::{
     ListPage, MessageSync, MoveCursor, OnlineStatus, QuitDevices, ReadList, SendBatch, SendRequest, SendResult,
     SetChannel, SetToken, SyncByChannels, SystemUids,
 };
+use wukong_core::config::AccessRules;
 use wukong_core::ids::{ChannelKey, slot_of};
 use wukong_core::limits;
 use wukong_core::store::Family;
@@ -119,6 +120,25 @@ fn with_group(mut n: Node) -> Node {
 }
 
 const ORDINARY: Flags = Flags::RED_DOT;
+
+#[test]
+fn strict_rules_hide_whether_a_group_exists() {
+    let mut config = config(1);
+    config.access = AccessRules { content: None, ..AccessRules::new(true) };
+    let (mut n, active) = (with_group(Node::new(config)), ChannelFlags::default());
+    for (msg_no, flags, reason_for_member) in [
+        ("1", active, ReasonCode::SUCCESS),
+        ("2", ChannelFlags { send_ban: true, ..active }, ReasonCode::SEND_BAN),
+        ("3", ChannelFlags { ban: true, ..active }, ReasonCode::BAN),
+        ("4", ChannelFlags { disband: true, ..active }, ReasonCode::DISBAND),
+    ] {
+        n.set_flags("g", GROUP, flags);
+        assert_eq!(n.send_acked(1, "g", GROUP, msg_no, ORDINARY).0, reason_for_member);
+        for id in ["g", "nowhere"] {
+            assert_eq!(n.send_acked(3, id, GROUP, msg_no, ORDINARY).0, ReasonCode::SUBSCRIBER_NOT_EXIST, "{id}");
+        }
+    }
+}
 
 #[test]
 fn only_group_members_send_and_receive() {

@@ -85,6 +85,9 @@ impl UserRules<'_> {
     pub fn send(&self) -> Result {
         let input = self.input;
         require(kind::passes_visitor_rule(input.channel, self.uid), ReasonCode::NOT_ALLOW_SEND)?;
+        // The later checks would tell an outsider whether the group exists, and in which state it is.
+        let is_private = self.class == Group && input.rules.strict;
+        require(!is_private || input.is_member()? || input.is_denied()?, ReasonCode::SUBSCRIBER_NOT_EXIST)?;
         input.require_active()?;
         if self.class == Person {
             // A person channel has no lists and no send ban of its own.

@@ -4,6 +4,7 @@
 use super::{Maybe, Model};
 use crate::history::{BACKEND, History, IntentIx, SendDefect};
 use std::collections::BTreeSet;
+use wukong_api::ids::kind::{ChannelClass, class};
 use wukong_api::ids::{ChannelKey, channel_type as t};
 use wukong_api::store::lists::ListKind;
 use wukong_proto::ReasonCode;
@@ -82,6 +83,11 @@ impl Model {
             let own = key.kind == t::VISITORS || (key.kind == t::CUSTOMER_SERVICE && c.users.contains(&i.from));
             v.check(Maybe::from_bool(is_visitor(uid) && !own), ReasonCode::NOT_ALLOW_SEND);
             v.check(self.flag(&user_channel, |f| f.send_ban, from, to), ReasonCode::SEND_BAN);
+            if self.strict && class(key.kind) == ChannelClass::Group {
+                let is_listed =
+                    self.is_member(key, uid, from, to).or(self.on_list(key, ListKind::Denied, uid, from, to));
+                v.check(is_listed.or(self.is_system(uid, from, to)).not(), ReasonCode::SUBSCRIBER_NOT_EXIST);
+            }
         }
         if !self.is_implicit(key.kind) {
             v.check(self.flag(key, |f| f.ban, from, to), ReasonCode::BAN);
