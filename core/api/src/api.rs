@@ -79,7 +79,7 @@ use notifications::{
 };
 use retention::{
     Deletion, EraseRows, FindUserLists, ReadAppliedIndex, ReadClock, ReadLocalStatus, ReadLogStates, ReadRules,
-    ScanRetention, SetRule, TruncateLog,
+    ScanHookRows, ScanRetention, SetRule, TruncateLog,
 };
 use serde::{Deserialize, Serialize};
 use wukong_base::error::Refusal;
@@ -184,6 +184,7 @@ macro_rules! with_api_requests {
             ListDueNotifications(Box<ListDueNotifications>),
             PrepareNotification(Box<PrepareNotification>),
             FinishNotification(Box<FinishNotification>),
+            ScanHookRows(Box<ScanHookRows>),
         }
     };
 }
@@ -339,6 +340,7 @@ define_responses! {
     NotifiedMembers(Box<notifications::NotifiedMembers>),
     DueNotifications(Vec<notifications::DueNotification>),
     PreparedNotification(Box<notifications::PreparedNotification>),
+    HookRows(Box<retention::HookRowPage>),
 }
 
 fn page_size(page: &MessagePage) -> usize {

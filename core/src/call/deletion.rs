@@ -11,7 +11,7 @@
 //! messages. Only the leader evaluates message ages, and only while it trusts its clock. The other replicas
 //! receive explicit seqs.
 
-use super::hook_rows::{self, HookRows};
+use super::hook_rows;
 use super::step::Step;
 use super::updates::DeletionReport;
 use super::{CallEnv, Execute, NOT_A_MEMBER, StepResult, check_outcome, cleanup, limits, live_generation, respond};
@@ -174,12 +174,9 @@ impl DeleteMessagesCall {
             }
             (DeletionStage::HookTasks(position), _) => {
                 let scan = hook_rows::scan(env, slot, &position);
-                env.load((existing, scan)).while_leading(slot).then(move |env, (existing, page)| {
-                    let (rows, deleted) = (HookRows::decode(&position, &page)?, existing.map(|row| row.seqs));
-                    let progress = &mut self.deletion.progress;
-                    rows.record_in(env.ctx, &self.deletion.channel, &deleted.unwrap_or_default(), progress);
-                    progress.hook_tasks_checked = rows.next.is_none();
-                    self.finish_step(rows.next.map_or(DeletionStage::Scan, DeletionStage::HookTasks))
+                env.load(scan).while_leading(slot).then(move |env, page| {
+                    self.deletion.record_hook_rows(&hook_rows::decode(env.ctx, &position, &page)?);
+                    respond(self.deletion)
                 })
             }
             (stage, _) => env.load(existing).while_leading(slot).then(move |env, existing| {
@@ -379,7 +376,7 @@ impl DeleteMessagesCall {
             Selection::Rule(_) => {
                 let exceeds_rule = !progress.retained
                     && (record.seq <= progress.cutoff_seq || is_older_than(ctx, record, progress.rule.age_ms));
-                let is_pending = progress.pending_seq.is_some_and(|seq| record.seq >= seq);
+                let is_pending = progress.pending.contains(record.seq);
                 // Hook receivers do not get expired messages, so a hook task does not keep such a message.
                 let is_expired = is_older_than(ctx, record, u64::from(record.expire) * 1000);
                 let is_selected = is_expired || (exceeds_rule && !is_pending);

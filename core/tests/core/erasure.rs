@@ -3,7 +3,7 @@
 
 use crate::support::{Node, SECOND, config, expiring_send};
 use wukong_core::api::hooks::{HookItem, HookPayload, HookResult, ReplayChannel};
-use wukong_core::api::retention::{Deletion, ReadAppliedIndex, Selection, TruncateLog};
+use wukong_core::api::retention::{Deletion, HookRowPage, ReadAppliedIndex, Selection, TruncateLog};
 use wukong_core::api::{
     ApiRequest, ApiResponse, ChangeList, CommandPage, CommandSync, ConversationSync, CursorMove, ListChange,
     MessageSync, MoveCursor, SendRequest, SyncByChannels,
@@ -351,4 +351,16 @@ fn erasure_deletes_the_messages_that_were_addressed_to_the_user_alone() {
         ..MessageSync::default()
     });
     assert_eq!(Vec::from_iter(page.messages.iter().map(|record| record.seq)), [3, 4, 5, 6]);
+}
+
+#[test]
+fn hook_tasks_beyond_the_limit_still_keep_their_messages() {
+    let mut deletion = Deletion::new(chat(), Selection::Rule(RetentionRule::default()));
+    let seqs = Vec::from_iter((1..2 * limits::DELETE_PAGE as u64).map(|n| (chat(), 2 * n..2 * n + 1)));
+    for page in seqs.chunks(600).rev() {
+        deletion.record_hook_rows(&HookRowPage { seqs: page.to_vec(), ..HookRowPage::default() });
+    }
+    let pending = deletion.progress.pending;
+    assert!(seqs.iter().all(|(_, run)| pending.contains(run.start)));
+    assert_eq!((pending.runs().len(), pending.contains(1)), (limits::DELETE_PAGE + 1, false));
 }

@@ -1,6 +1,6 @@
 //! The API request that runs one step of a deletion of messages (semantics 6.9).
 
-use super::retention::HookRowPosition;
+use super::retention::{HookRowPage, HookRowPosition};
 use super::spec::{CheckResult, NO_MESSAGES, Properties, RequestSpec, Target, check_stored_id, check_uid, invalid};
 use crate::limits;
 use alloc::vec::Vec;
@@ -124,6 +124,22 @@ impl Deletion {
     pub fn is_done(&self) -> bool {
         self.progress.stage == DeletionStage::Done
     }
+
+    /// Runs a step of [`DeletionStage::HookTasks`]. `page` must have been read after the deletion reached that stage.
+    ///
+    /// No task for a message is then missed. The deletion ends at or below the channel's `distributed` watermark, which
+    /// advances only after the hook tasks for the messages up to it are committed.
+    pub fn record_hook_rows(&mut self, page: &HookRowPage) {
+        let progress = &mut self.progress;
+        let known = if page.is_dead_letter { &mut progress.dead_lettered } else { &mut progress.pending };
+        let found = page.seqs.iter().filter(|(channel, _)| *channel == self.channel).map(|(_, seqs)| seqs);
+        // The deletion has passed the seqs below `from`, so they must not count toward the limit.
+        let all: SeqSet = found.filter(|seqs| seqs.end > progress.from).chain(known.runs()).cloned().collect();
+        let rest = all.runs().get(limits::DELETE_PAGE).filter(|_| !page.is_dead_letter).map(|run| run.start..u64::MAX);
+        *known = all.runs().iter().take(limits::DELETE_PAGE).cloned().chain(rest).collect();
+        progress.hook_tasks_checked = page.next.is_none();
+        progress.stage = page.next.clone().map_or(DeletionStage::Scan, DeletionStage::HookTasks);
+    }
 }
 
 /// The state that a [`Deletion`] carries from one step to the next.
@@ -149,8 +165,8 @@ pub struct DeletionProgress {
     pub retained_expiring: bool,
     /// Whether the [`DeletionStage::HookTasks`] stage has finished, so that the following fields are complete.
     pub hook_tasks_checked: bool,
-    /// The lowest seq that a hook receiver still needs, if any. The rule keeps this message and all later ones.
-    pub pending_seq: Option<u64>,
+    /// The seqs that a hook receiver still needs. After `DELETE_PAGE` ranges, one more covers all later seqs.
+    pub pending: SeqSet,
     /// The seqs that are in dead letters. Holds at most `DELETE_PAGE` ranges.
     pub dead_lettered: SeqSet,
 }

@@ -17,6 +17,7 @@ use crate::clock::ClockStatus;
 use crate::limits;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use core::ops::Range;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::{ChannelKey, SlotId};
 use wukong_proto::Text;
@@ -265,6 +266,39 @@ pub struct HookRowPosition {
     pub is_dead_letter: bool,
     /// The last key that was scanned, without its slot and table prefix. Empty at the start of a table.
     pub after: Bytes,
+}
+
+/// Reads one page of a slot's hook tasks or dead letters. Deletions that have all reached
+/// [`DeletionStage::HookTasks`] can share these pages, instead of each reading them in its own steps.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScanHookRows {
+    /// The slot to scan.
+    pub slot: SlotId,
+    /// The `next` of the previous response, or the default for the first page.
+    pub position: HookRowPosition,
+}
+
+impl RequestSpec for ScanHookRows {
+    type Response = HookRowPage;
+
+    fn properties(&self) -> Properties<'_> {
+        Properties::read_slot(Target::Slot(self.slot), NO_MESSAGES)
+    }
+
+    fn check(&self) -> CheckResult {
+        Ok(())
+    }
+}
+
+/// The result of a [`ScanHookRows`], for [`Deletion::record_hook_rows`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HookRowPage {
+    /// `true` if the rows are dead letters.
+    pub is_dead_letter: bool,
+    /// The channel and the seqs of each row that refers to messages.
+    pub seqs: Vec<(ChannelKey, Range<u64>)>,
+    /// The position of the next page, or `None` after the last page of the dead letters.
+    pub next: Option<HookRowPosition>,
 }
 
 /// Reads the index of the last entry that a slot's leader has applied.

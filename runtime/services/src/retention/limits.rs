@@ -30,7 +30,7 @@ pub const CONCURRENT_SCANS_MAX: usize = 32;
 pub const CONCURRENT_TABLE_SCANS_MAX: usize = 5 * CONCURRENT_SCANS_MAX;
 /// The maximum number of table scans of all erasures together. It leaves half of a shard's call queue to other callers.
 pub const NODE_TABLE_SCANS_MAX: usize = wukong_net::inbox::CALLS_WAITING_MAX / 2;
-/// The maximum number of concurrent steps of a pass. Each may read a page of messages or of hook tasks.
+/// The maximum number of concurrent steps of a pass. Each may read a page of messages.
 pub const PASS_STEPS_MAX: usize = 32;
 /// The maximum number of rows that the concurrent steps of one erasure or pass read. A single step may exceed it.
 pub const BATCH_ROWS_MAX: u64 = 1_024;

@@ -31,7 +31,10 @@ use throttle::Throttle;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 use wukong_api::api::RequestSpec;
-use wukong_api::api::retention::{Deletion, ReadLocalStatus, ReadRules, ScanRetention, Selection, default_rule};
+use wukong_api::api::retention::{
+    Deletion, DeletionStage, HookRowPosition, ReadLocalStatus, ReadRules, ScanHookRows, ScanRetention, Selection,
+    default_rule,
+};
 use wukong_api::error::Refusal;
 use wukong_api::ids::{ChannelKey, SlotId};
 use wukong_api::store::retention::RetentionRule;
@@ -265,7 +268,7 @@ impl Retention {
             let page = self.call_with_retries(ScanRetention { slot, defaults: rules.clone(), after }).await?;
             self.throttle.pause_after(started).await;
             stats.channels += page.scanned;
-            self.enforce_channels(page.channels, rules, stats).await?;
+            self.enforce_channels(slot, page.channels, rules, stats).await?;
             after = page.next;
             if after.is_none() {
                 break;
@@ -278,11 +281,12 @@ impl Retention {
     /// channel has no rule of its own.
     async fn enforce_channels(
         &self,
+        slot: SlotId,
         channels: Vec<ChannelKey>,
         mut rules: Vec<(u8, RetentionRule)>,
         stats: &mut PassStats,
     ) -> Result<(), Refusal> {
-        let mut pending = VecDeque::new();
+        let (mut pending, mut needing_hook_rows) = (VecDeque::new(), Vec::new());
         for channel in channels {
             let deletion = Deletion::new(channel, Selection::Rule(RetentionRule::default()));
             pending.push_back(Deletion { dry_run: stats.dry_run, ..deletion });
@@ -299,7 +303,9 @@ impl Retention {
                 match result {
                     Ok(next) => {
                         stats.record_step(step, &next);
-                        if !next.is_done() {
+                        if matches!(next.progress.stage, DeletionStage::HookTasks(_)) {
+                            needing_hook_rows.push(next);
+                        } else if !next.is_done() {
                             pending.push_front(next);
                         }
                     }
@@ -312,10 +318,30 @@ impl Retention {
                 return Err(Refusal::Timeout);
             }
             self.throttle.pause_after(started).await;
+            if pending.is_empty() && !needing_hook_rows.is_empty() {
+                match self.check_hook_rows(slot, std::mem::take(&mut needing_hook_rows)).await {
+                    Ok(deletions) => pending.extend(deletions),
+                    Err(Refusal::Timeout) => return Err(Refusal::Timeout),
+                    Err(error) => stats.record_result(|| format!("slot {slot}"), Err(error)),
+                }
+            }
             // Reload the rules, so that removing a rule stops the deletions after the current batch.
             rules = self.read_rules(Text::EMPTY).await?;
         }
         Ok(())
+    }
+
+    /// Runs [`DeletionStage::HookTasks`] for all `deletions` with one scan, which is long while a receiver is down.
+    async fn check_hook_rows(&self, slot: SlotId, mut deletions: Vec<Deletion>) -> Result<Vec<Deletion>, Refusal> {
+        let mut next = Some(HookRowPosition::default());
+        while let Some(position) = next {
+            let started = Instant::now();
+            let page = self.call_with_retries(ScanHookRows { slot, position }).await?;
+            deletions.iter_mut().for_each(|deletion| deletion.record_hook_rows(&page));
+            next = page.next;
+            self.throttle.pause_after(started).await;
+        }
+        Ok(deletions)
     }
 
     /// Removes deleted messages from this node's search index. If `compact` is `true`, also rewrites the index file, so

@@ -68,7 +68,7 @@ impl<M: SimStateMachine> World<M> {
         } else {
             let request = self.retention.restored_request(channel, kind, self.now);
             self.retention.cost.before = Some(totals);
-            self.start_job(super::Job { channel, request, started_at: self.now, retry_at: self.now });
+            self.start_job(super::Job { channel, request, deletion: None, started_at: self.now, retry_at: self.now });
         }
         self.schedule(delay, Event::Check { stage: 9 });
     }

@@ -26,7 +26,9 @@ use wukong_check::rng::Rng;
 use wukong_check::scenario::Scenario;
 use wukong_check::scenario::retention::{CHANNEL_PREFIX, Retention};
 use wukong_core::Input;
-use wukong_core::api::retention::{Deletion, ScanRetention, Selection, SetRule, TruncateLog};
+use wukong_core::api::retention::{
+    Deletion, DeletionStage, ScanHookRows, ScanRetention, Selection, SetRule, TruncateLog,
+};
 use wukong_core::api::{
     ApiRequest, ApiResponse, ChangeList, ChannelLocator, FindMessages, ListChange, MessageSync, SendRequest,
 };
@@ -61,6 +63,8 @@ struct Job {
     /// Index into `RetentionWorkload::models`.
     channel: usize,
     request: ApiRequest,
+    /// The deletion for which `request` scans the hook rows.
+    deletion: Option<Box<Deletion>>,
     /// Time of the first attempt, or of the first step of a multi-step deletion, in nanoseconds.
     started_at: u64,
     /// Time of the next attempt, in nanoseconds.
@@ -141,7 +145,7 @@ impl RetentionWorkload {
 
     fn add_job(&mut self, channel: usize, request: ApiRequest, now: u64) {
         self.last_call_id += 1;
-        self.jobs.insert(self.last_call_id, Job { channel, request, started_at: now, retry_at: now });
+        self.jobs.insert(self.last_call_id, Job { channel, request, deletion: None, started_at: now, retry_at: now });
     }
 
     fn delete_request(&mut self, channel: usize, selection: Selection) -> ApiRequest {
@@ -280,6 +284,16 @@ impl<M: SimStateMachine> World<M> {
         self.retention.jobs.insert(call, job);
     }
 
+    /// Starts the next step of `deletion` with the request that a retention pass would make.
+    fn continue_deletion(&mut self, job: Job, deletion: Box<Deletion>) {
+        if let DeletionStage::HookTasks(position) = deletion.progress.stage.clone() {
+            let scan = ScanHookRows { slot: slot_of(&deletion.channel.id, self.retention.slots), position };
+            self.start_job(Job { request: scan.into(), deletion: Some(deletion), ..job });
+        } else {
+            self.start_job(Job { request: ApiRequest::Delete(deletion), deletion: None, ..job });
+        }
+    }
+
     /// Handles the response if `call` belongs to the retention workload, and returns `true` in that case. A late
     /// response to a call that was already retried is dropped.
     pub(crate) fn try_take_retention_response(&mut self, call: CallId, response: &ApiResponse) -> bool {
@@ -319,8 +333,11 @@ impl<M: SimStateMachine> World<M> {
             // Only `SetRule` and `ChangeList` respond with `Done`.
             (_, ApiResponse::Done) => model.pending_setup_calls -= 1,
             (_, ApiResponse::Deletion(done)) if done.is_done() => model.on_delete_done(done, job.started_at, now)?,
-            (_, ApiResponse::Deletion(next)) => {
-                self.start_job(Job { request: ApiRequest::Delete(next.clone()), ..job })
+            (_, ApiResponse::Deletion(next)) => self.continue_deletion(job, next.clone()),
+            (_, ApiResponse::HookRows(page)) => {
+                let mut deletion = job.deletion.clone().ok_or("no deletion has requested the hook rows")?;
+                deletion.record_hook_rows(page);
+                self.continue_deletion(job, deletion);
             }
             (ApiRequest::ScanRetention(scan), ApiResponse::RetentionCandidates(page)) => {
                 if page.channels.contains(&model.key) {
