@@ -6,7 +6,7 @@ import statistics
 TITLES = {"memory": "Resident memory (MiB)", "disk": "Data directory (MiB)", "descriptors": "File descriptors"}
 # In a shorter run, the caches are still filling during the third quarter.
 GROWTH_SECONDS_MIN = 3000
-# The factor by which the median may rise in each of the last two quarters. Latency is noisier than the rest.
+# The factor by which the median may rise per quarter in the second half. Latency is noisier than the rest.
 GROWTH_MAX = {"memory1": 1.05, "disk1": 1.1, "descriptors1": 1.1, "p99": 1.5}
 
 
@@ -17,7 +17,8 @@ def find_growth(samples):
         quarters = ([s[name] for s in samples[n * size:(n + 1) * size] if not math.isnan(s[name])] for n in range(4))
         medians = [statistics.median(values or [math.nan]) for values in quarters]
         print(f"soak: {name:12} by quarter:", *(f"{median:8.1f}" for median in medians))
-        if medians[2] > factor * medians[1] and medians[3] > factor * medians[2]:
+        # A value that has risen early and then stays level is a cache that has filled. A NaN fails.
+        if not medians[3] <= max(factor * medians[2], factor**2 * min(medians[1:3])):
             growing.append(name)
     return growing if samples[-1]["seconds"] >= GROWTH_SECONDS_MIN else []
 
