@@ -184,6 +184,11 @@ impl Entry {
         self.audience.as_ref().is_none_or(|hashes| hashes.chunks(user.len()).any(|hash| hash == user))
     }
 
+    /// Returns [`Self::text`] from a result of `SELECT * FROM messages`, without copying it.
+    pub fn text_of<'a>(row: &'a Row) -> rusqlite::Result<&'a str> {
+        Ok(row.get_ref(11)?.as_str()?)
+    }
+
     /// Reads the result of `SELECT * FROM messages`.
     pub fn from_row(row: &Row) -> rusqlite::Result<Self> {
         Ok(Self {

@@ -39,7 +39,7 @@ pub(super) struct Filter {
     /// Pairs of a [`Field::label`] and the terms that the field must contain. Unless the list is empty, at least one
     /// pair must match.
     pub field_terms: Vec<(String, Vec<String>)>,
-    /// A term that every match contains, or empty if there is none. SQLite uses it to skip most other entries early.
+    /// A term that every match contains, or empty if there is none. A scan uses it to skip most other entries early.
     pub required_term: String,
     /// The accepted payload types. Empty accepts any type.
     pub payload_types: Vec<i64>,

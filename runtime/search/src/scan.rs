@@ -12,12 +12,12 @@ use std::time::Instant;
 use wukong_api::ids::ChannelKey;
 use wukong_util::clock::wall_ms;
 
-/// Selects the entries in a rowid range whose text contains a string, highest seq first.
-const SCAN_SQL: &str = "SELECT * FROM messages WHERE id BETWEEN ?1 AND ?2 AND instr(text, ?3) ORDER BY id DESC";
+/// Selects the entries in a rowid range, highest seq first.
+const SCAN_SQL: &str = "SELECT * FROM messages WHERE id BETWEEN ?1 AND ?2 ORDER BY id DESC";
 /// Like [`SCAN_SQL`], but reads only the entries that an FTS5 expression selects. `CROSS JOIN` forces SQLite to use the
 /// FTS5 table as the outer loop, so the rows need no sort.
 const LOOKUP_SQL: &str = "SELECT messages.* FROM postings CROSS JOIN messages ON id = postings.rowid
-    WHERE postings MATCH ?4 AND postings.rowid BETWEEN ?1 AND ?2 AND instr(text, ?3) ORDER BY postings.rowid DESC";
+    WHERE postings MATCH ?3 AND postings.rowid BETWEEN ?1 AND ?2 ORDER BY postings.rowid DESC";
 
 /// The location of a matching message.
 #[derive(Clone, Debug)]
@@ -89,8 +89,8 @@ impl Scan<'_> {
         let expression = if log.has_postings { postings::expression(log.id, &self.filter) } else { None };
         let mut statement = db.prepare_cached(if expression.is_some() { LOOKUP_SQL } else { SCAN_SQL })?;
         let rows = match expression {
-            Some(expression) => statement.query(params![from, to, self.filter.required_term, expression])?,
-            None => statement.query(params![from, to, self.filter.required_term])?,
+            Some(expression) => statement.query(params![from, to, expression])?,
+            None => statement.query(params![from, to])?,
         };
         self.collect(log, rows)
     }
@@ -99,6 +99,10 @@ impl Scan<'_> {
     fn collect(&mut self, log: &Log, mut rows: Rows<'_>) -> rusqlite::Result<()> {
         let mut arrival = (u64::MAX, i64::MAX);
         while let Some(row) = rows.next()? {
+            // Unlike SQL's `instr`, this takes linear time for any text.
+            if !Entry::text_of(row)?.contains(self.filter.required_term.as_str()) {
+                continue;
+            }
             let entry = Entry::from_row(row)?;
             let seq = logs::seq_of(entry.id);
             if !self.filter.accepts(&entry) || self.states.is_deleted(&log.channel, log.generation, seq) {
