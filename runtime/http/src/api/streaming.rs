@@ -21,7 +21,7 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
@@ -228,7 +228,14 @@ pub fn json_list<T: Serialize>(
         let suffix = if buffer.ends_with(b"}") { "]}" } else { "]" };
         buffer.truncate(buffer.len() - suffix.len());
         debug_assert!(buffer.ends_with(b"["), "the response must end with an empty array");
-        let mut body = ListBody { buffer, is_first: true, elements: Some(Box::new(elements)), suffix, reservation };
+        let mut body = ListBody {
+            buffer,
+            is_first: true,
+            must_yield: false,
+            elements: Some(Box::new(elements)),
+            suffix,
+            reservation,
+        };
         body.buffer = body.next_chunk()?;
         if body.elements.is_none() && body.buffer.len() < 2 * CHUNK_BYTES {
             return Ok(response::json_text(body.buffer));
@@ -248,6 +255,8 @@ struct ListBody {
     /// Serialized bytes that have not been sent yet.
     buffer: Vec<u8>,
     is_first: bool,
+    /// Whether the other connections of this thread get a turn before the next chunk.
+    must_yield: bool,
     /// The remaining elements, or `None` after the suffix has been written.
     elements: Option<Box<dyn Iterator<Item = EncodeResult> + Send>>,
     suffix: &'static str,
@@ -279,7 +288,12 @@ impl hyper::body::Body for ListBody {
     type Data = Bytes;
     type Error = serde_json::Error;
 
-    fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+        if std::mem::take(&mut self.must_yield) && self.elements.is_some() {
+            // Unlike a direct wake-up, this makes tokio poll for I/O first.
+            ready!(pin!(tokio::task::yield_now()).poll(cx));
+        }
+        self.must_yield = true;
         Poll::Ready(match self.next_chunk() {
             Ok(chunk) if chunk.is_empty() => None,
             Ok(chunk) => Some(Ok(Frame::data(chunk.into()))),
@@ -320,6 +334,17 @@ mod tests {
                 assert_eq!(serde_json::from_slice::<serde_json::Value>(&text).unwrap(), expected);
             });
         }
+    }
+
+    #[test]
+    fn other_tasks_run_between_chunks() {
+        block_on(async {
+            let reservation = ResponseBudget::new(4 * MIB, Duration::ZERO).reserve(MIB).await.unwrap();
+            let response = json_list(&[0; 0], (0..90_000).map(|n| encode(&n)), reservation).into_response();
+            let other = tokio::spawn(async {});
+            drop(to_bytes(response.into_body(), usize::MAX).await.unwrap());
+            assert!(other.is_finished());
+        });
     }
 
     #[test]
