@@ -42,8 +42,6 @@ struct Results {
     latencies: BTreeMap<(&'static str, Phase), Vec<Duration>>,
     /// The kind and the error of each failed request of an ordinary user.
     failures: Vec<(&'static str, String)>,
-    /// The numbers of accepted and rejected hostile requests, by kind.
-    hostile: BTreeMap<&'static str, [usize; 2]>,
     is_finished: bool,
 }
 
@@ -52,6 +50,9 @@ struct Bench {
     tcp: String,
     client_api: String,
     results: Mutex<Results>,
+    /// The numbers of accepted and rejected hostile requests, by kind. With a shared lock, ordinary users would wait
+    /// for the low-priority hostile thread.
+    hostile: Mutex<BTreeMap<&'static str, [usize; 2]>>,
 }
 
 impl Bench {
@@ -66,7 +67,7 @@ impl Bench {
     }
 
     fn count_hostile(&self, kind: &'static str, is_accepted: bool) {
-        self.results.lock().unwrap().hostile.entry(kind).or_default()[usize::from(!is_accepted)] += 1;
+        self.hostile.lock().unwrap().entry(kind).or_default()[usize::from(!is_accepted)] += 1;
     }
 
     async fn run_phase(&self, phase: Phase, seconds: u64) {
@@ -287,7 +288,7 @@ fn create_channels(server: &Server) {
     (0..200).for_each(|_| drop(super::send(server, &uids[0], &"x".repeat(LARGE_TEXT_BYTES))));
 }
 
-fn print_report(results: &mut Results) {
+fn print_report(results: &mut Results, hostile: &BTreeMap<&str, [usize; 2]>) {
     println!("request    failures  P99 in ms: baseline    attack  ratio     burst");
     for kind in KINDS {
         let [baseline, attack, burst] = [Phase::Baseline, Phase::Attack, Phase::Burst].map(|phase| {
@@ -299,7 +300,7 @@ fn print_report(results: &mut Results) {
         println!("{kind:10} {failures:8} {baseline:20.2} {attack:9.2} {:6.2} {burst:9.2}", attack / baseline);
     }
     println!("{} ordinary requests", results.latencies.values().map(Vec::len).sum::<usize>());
-    for (kind, [accepted, rejected]) in &results.hostile {
+    for (kind, [accepted, rejected]) in hostile {
         println!("hostile {kind}: {accepted} accepted, {rejected} rejected");
     }
 }
@@ -316,7 +317,12 @@ fn ten_hostile_users_make_no_other_request_fail() {
     let options = options.arg(super::notifications::UNREACHABLE_GORUSH);
     let server = Server::start(options.env("WK_CLIENTAPI_ADDR", "127.0.0.1:0").env("WK_SEARCH_ON", "true"));
     create_channels(&server);
-    let bench = Arc::new(Bench { tcp: server.tcp(), client_api: client_addr(&server), results: Mutex::default() });
+    let bench = Arc::new(Bench {
+        tcp: server.tcp(),
+        client_api: client_addr(&server),
+        results: Mutex::default(),
+        hostile: Mutex::default(),
+    });
     // The ordinary users have their own thread, so that their latencies do not include the work of hostile clients.
     let shared = bench.clone();
     let ordinary_users = std::thread::spawn(move || {
@@ -334,8 +340,9 @@ fn ten_hostile_users_make_no_other_request_fail() {
     bench.results.lock().unwrap().is_finished = true;
     ordinary_users.join().unwrap();
     let mut results = bench.results.lock().unwrap();
-    print_report(&mut results);
+    let hostile = bench.hostile.lock().unwrap();
+    print_report(&mut results, &hostile);
     assert_eq!(results.failures.first(), None);
-    assert!(results.hostile.values().all(|[accepted, _]| *accepted > 0), "each kind of attack must reach the server");
+    assert!(hostile.values().all(|[accepted, _]| *accepted > 0), "each kind of attack must reach the server");
     assert!(server.metric("connections_paused_total") > 0, "the hostile users must reach their limits");
 }
