@@ -93,6 +93,8 @@ pub const TARGET_LIFETIME_MS: u64 = 60 * 86_400_000;
 pub const TARGET_SAMPLE_ROWS: u32 = 4;
 /// Number of messages before a recalled one that are searched for another notification or mention.
 pub const NOTIFICATION_FALLBACK_SCAN: u64 = 50;
+/// Maximum number of messages before recalled mentions that one call searches. Each conversation gets an equal share.
+pub const MENTIONS_FALLBACK_SCAN: u64 = 1_000;
 /// Maximum number of due notifications in one response.
 pub const DUE_NOTIFICATIONS_PAGE: u32 = 64;
 /// Age in milliseconds above which a message causes no push notification.

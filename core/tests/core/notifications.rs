@@ -295,3 +295,21 @@ fn block_cancels_a_pending_notification() {
     n.request(BlockUsers { uid: "bob".into(), uids: vec!["eve".into()] });
     assert_eq!(notify_after(&mut n, 6), "");
 }
+
+#[test]
+fn conversations_share_the_search_for_earlier_mentions() {
+    let mut n = node();
+    send(&mut n, text("ann", MENTION));
+    for _ in 0..49 {
+        send(&mut n, text("ann", "other"));
+    }
+    let (id, _) = send(&mut n, text("ann", MENTION));
+    recall(&mut n, id);
+    for count in 1..=20 {
+        assert_eq!(mentions(&mut n, "bob").len(), count);
+        let group = format!("g{count}");
+        change_members(&mut n, (&group, 2), ListChange::Add, &["ann", "bob"]);
+        send(&mut n, SendRequest { channel_id: group.into(), ..text("ann", MENTION) });
+    }
+    assert_eq!(mentions(&mut n, "bob").len(), 20, "each of 21 conversations may search only 47 messages");
+}

@@ -222,6 +222,10 @@ fn continue_scan(env: &mut CallEnv<'_>, uid: Text, next: Option<Bytes>, mut foun
         return scan_mentions(env, uid, next, found);
     }
     found.truncate(limits::LISTED_MENTIONS_MAX);
+    let share = limits::MENTIONS_FALLBACK_SCAN / found.len().max(1) as u64;
+    for mention in &mut found {
+        mention.done_seq = mention.seqs[0].saturating_sub(share + 1);
+    }
     check_mentions(env, found, Vec::new())
 }
 
