@@ -417,3 +417,12 @@ fn profile_rejects_scripts_and_control_characters() {
         assert!(matches!(n.call(set_profile(name, avatar)), ApiResponse::Refused(Refusal::Invalid(_))), "{avatar}");
     }
 }
+
+#[test]
+fn avatar_path_may_contain_colons() {
+    let mut n = node();
+    for avatar in ["/a?t=1:2", "a/b:c", "a?t=1:2", "a#b:c", "https://host:1/a:b"] {
+        n.request(set_profile("", avatar));
+    }
+    assert!(matches!(n.call(set_profile("", "javascript://a")), ApiResponse::Refused(Refusal::Invalid(_))));
+}

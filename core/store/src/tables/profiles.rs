@@ -48,7 +48,8 @@ impl ProfilePatch {
     #[must_use]
     pub fn is_avatar_url(url: &str) -> bool {
         let is_http = |scheme: &str| scheme.eq_ignore_ascii_case("http") || scheme.eq_ignore_ascii_case("https");
-        !url.contains(char::is_control) && url.split_once(':').is_none_or(|(scheme, _)| is_http(scheme))
+        let first_segment = url.split(['/', '?', '#']).next().unwrap_or(url);
+        !url.contains(char::is_control) && first_segment.split_once(':').is_none_or(|(scheme, _)| is_http(scheme))
     }
 
     pub(super) fn applied_to(&self, old: Profile) -> Profile {
