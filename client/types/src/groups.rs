@@ -31,7 +31,7 @@ pub struct SetProfileRequest {
     pub login_uid: String,
     /// The group whose profile changes. Omit it for the user's own profile.
     pub channel_id: String,
-    /// 2. Needed with `channel_id`.
+    /// 2, or 1 if the backend changes the user `channel_id` without `login_uid`. Needed with `channel_id`.
     pub channel_type: u8,
     #[serde(rename = "..change")]
     pub change: ProfileChange,

@@ -213,9 +213,10 @@ impl Execute for SetUserProfile {
             let (old, new) = (old.unwrap_or_default(), &self.patch);
             let fields = [(&new.name, old.name), (&new.avatar, old.avatar), (&new.extra, old.extra)];
             let adds_text = fields.iter().any(|(new, old)| new.iter().any(|new| !new.is_empty() && new != old));
+            let checks_ban = adds_text && !self.by_backend;
             let command = Command::Profile(Box::new(self));
             let store = move |env: &mut CallEnv<'_>, ()| env.propose(slot, command)?.then_respond(());
-            if adds_text { require_no_send_ban(env, &uid, store) } else { store(env, ()) }
+            if checks_ban { require_no_send_ban(env, &uid, store) } else { store(env, ()) }
         })
     }
 }

@@ -286,7 +286,7 @@ fn profile_is_merged_durable_and_erased() {
     let mut n = node();
     let set = |name: Option<&str>, avatar: Option<&str>| {
         let patch = ProfilePatch { name: name.map(Text::from), avatar: avatar.map(Text::from), extra: None };
-        SetUserProfile { uid: "ann".into(), patch }
+        SetUserProfile { uid: "ann".into(), patch, by_backend: false }
     };
     n.request(set(Some("Ann"), Some("old")));
     n.request(set(None, Some("")));
@@ -395,7 +395,7 @@ fn denied_admin_can_only_leave() {
 
 fn set_profile(name: &str, avatar: &str) -> SetUserProfile {
     let patch = ProfilePatch { name: Some(name.into()), avatar: Some(avatar.into()), extra: None };
-    SetUserProfile { uid: "ann".into(), patch }
+    SetUserProfile { uid: "ann".into(), patch, by_backend: false }
 }
 
 #[test]
@@ -408,6 +408,7 @@ fn send_ban_prevents_a_new_name_or_avatar() {
     (file.locator.login_uid, file.content_type) = ("ann".into(), "image/png".into());
     assert_eq!(n.call(file), banned);
     n.request(set_profile("Ann", ""));
+    n.request(SetUserProfile { by_backend: true, ..set_profile("Banned", "") });
 }
 
 #[test]

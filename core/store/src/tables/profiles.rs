@@ -69,9 +69,11 @@ pub struct SetUserProfile {
     pub uid: Text,
     /// The fields to change.
     pub patch: ProfilePatch,
+    /// Whether the backend acts in its own name. A send ban then does not apply.
+    pub by_backend: bool,
 }
 
-message!(SetUserProfile { 1 uid, 2 patch });
+message!(SetUserProfile { 1 uid, 2 patch, 3 by_backend });
 
 impl SetAttribute for Box<SetUserProfile> {
     type Table = table::user_profile::Rows;

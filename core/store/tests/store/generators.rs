@@ -219,7 +219,7 @@ fn group_commands(p: &Parts, edit: &ListEdit) -> Vec<Command> {
         let hooks = UpdateHookParams { receivers: vec![p.feed.to], now_ms: 1 };
         Command::Group(Box::new(GroupCommand { actor: p.text.clone(), op, edit: edit.clone(), hooks }))
     });
-    let own = Command::Profile(Box::new(SetUserProfile { uid: p.uid.clone(), patch: profile }));
+    let own = Command::Profile(Box::new(SetUserProfile { uid: p.uid.clone(), patch: profile, by_backend: false }));
     commands.into_iter().chain([own]).collect()
 }
 

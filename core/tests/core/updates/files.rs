@@ -131,7 +131,7 @@ fn avatar_lives_while_the_profile_has_it() {
         let locator = ChannelLocator { channel_id: Text::EMPTY, ..chat("alice") };
         let id = n.request(CreateFile { locator, is_avatar: true, ..upload(random) }).0;
         let patch = ProfilePatch { avatar: Some(format!("https://host/file/{id}").into()), ..Default::default() };
-        n.request(SetUserProfile { uid: "alice".into(), patch });
+        n.request(SetUserProfile { uid: "alice".into(), patch, by_backend: false });
         assert_eq!(open(&mut n, &id), available());
         id
     });

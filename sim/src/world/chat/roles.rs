@@ -51,7 +51,7 @@ fn random_request(rng: &mut Rng, channel: ChannelKey, record: &ChannelRecord) ->
         }
         _ => {
             let patch = ProfilePatch { name: Some(owner.clone()), ..ProfilePatch::default() };
-            return SetUserProfile { uid: actor, patch }.into();
+            return SetUserProfile { uid: actor, patch, by_backend: false }.into();
         }
     };
     ChangeGroup { actor, channel, op, uids }.into()

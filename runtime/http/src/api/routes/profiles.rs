@@ -12,8 +12,8 @@ use wukong_api::api::{
 };
 use wukong_api::config::HistoryVisibility;
 use wukong_api::error::{ErrorCode, Refusal};
-use wukong_api::ids::ChannelKey;
 use wukong_api::ids::channel::{check_uid, person_key};
+use wukong_api::ids::{ChannelKey, channel_type};
 use wukong_api::store::lists::{ChannelRecord, ListKind};
 use wukong_types::groups::{
     BlockRequest, BlockedUsersRequest, GroupInfo, OnlineUsersRequest, Profile, ProfileChange, ProfilesRequest,
@@ -128,14 +128,18 @@ async fn get_profiles(api: ApiState, Body(body): Body<ProfilesRequest>) -> Handl
 #[utoipa::path(post, path = "/profile/set")]
 async fn set_profile(api: ApiState, Body(body): Body<SetProfileRequest>) -> HandlerResult {
     let (uid, patch) = (Text::from(body.login_uid), parse_patch(body.change)?);
+    let has_rules = patch.is_announcement.is_some() || patch.history.is_some();
     if !body.channel_id.is_empty() {
         let channel = ChannelKey { id: body.channel_id.into(), kind: body.channel_type };
+        if uid.is_empty() && channel.kind == channel_type::PERSON && !has_rules {
+            return call_ok(&api, SetUserProfile { uid: channel.id, patch: patch.profile, by_backend: true }).await;
+        }
         return call_ok(&api, ChangeGroup { actor: uid, channel, op: GroupOp::Update(patch), uids: Vec::new() }).await;
     }
-    if uid.is_empty() || body.channel_type != 0 || patch.is_announcement.is_some() || patch.history.is_some() {
+    if uid.is_empty() || body.channel_type != 0 || has_rules {
         return Err(HttpError::new("channel_id is required with channel_type, post or history, and without login_uid"));
     }
-    call_ok(&api, SetUserProfile { uid, patch: patch.profile }).await
+    call_ok(&api, SetUserProfile { uid, patch: patch.profile, by_backend: false }).await
 }
 
 /// Blocks users. They can no longer send to the user, add the user to groups, or see the user's online status.

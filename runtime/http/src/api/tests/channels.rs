@@ -5,7 +5,7 @@ use axum::http::StatusCode;
 use serde_json::json;
 use wukong_api::api::{
     ApiRequest, ApiResponse, ChangeList, Conversation, CursorMove, Disband, Events, ListChange, ListEntry, ListPage,
-    MoveCursor, ReadList, SetChannel, SyncByChannels,
+    MoveCursor, ReadList, SetChannel, SetUserProfile, SyncByChannels,
 };
 use wukong_api::ids::ChannelKey;
 use wukong_api::store::lists::{ChannelFlags, ListKind};
@@ -257,4 +257,13 @@ fn conversation_routes_move_read_cursor() {
         server.assert_rejected(path, r#"{"uid":"a","channel_id":"b"}"#);
     }
     server.assert_rejected("/conversations/setUnread", r#"{"uid":"a","channel_id":"b","channel_type":1,"unread":-1}"#);
+}
+
+#[test]
+fn profile_change_is_by_the_backend_only_without_login_uid() {
+    let server = server(ApiResponse::Done);
+    for (body, by_backend) in [(r#"{"channel_id":"u","channel_type":1}"#, true), (r#"{"login_uid":"u"}"#, false)] {
+        let expected = SetUserProfile { uid: "u".into(), patch: <_>::default(), by_backend };
+        assert_eq!(server.post_ok("/profile/set", body), ApiRequest::from(expected));
+    }
 }
