@@ -294,7 +294,7 @@ impl<M: SimStateMachine> World<M> {
         if is_retention
             || is_chat
             || super::registers::is_workload_record(&record)
-            || self.is_sent_notification(&record)
+            || self.is_notification_workload_message(&record)
         {
             return;
         }

@@ -118,7 +118,7 @@ impl NotificationWorkload {
         let mut attempt = prepared.attempt.clone();
         for device in &prepared.devices {
             // A late failure would cause a backoff that outlasts the run.
-            if attempt.overdue_ms < 2_000 && self.rng.chance(failures) {
+            if attempt.backoff_ms < 2_000 && self.rng.chance(failures) {
                 attempt.needs_retry = true;
                 continue;
             }
@@ -189,7 +189,7 @@ impl<M: SimStateMachine> World<M> {
     }
 
     /// Returns whether this workload has sent the message in `record`, with that payload.
-    pub(super) fn is_sent_notification(&self, record: &Record) -> bool {
+    pub(super) fn is_notification_workload_message(&self, record: &Record) -> bool {
         let is_same = |send: &SendRequest| send.client_msg_no == record.client_msg_no && send.payload == record.payload;
         let mut calls = self.history.notification_calls.iter().rev();
         record.from_uid == SENDER && calls.any(|call| matches!(&call.request, ApiRequest::Send(send) if is_same(send)))

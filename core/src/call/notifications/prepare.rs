@@ -120,7 +120,9 @@ impl Execute for PrepareNotification {
             if overdue_ms > limits::NOTIFICATION_AGE_MAX_MS {
                 seqs.clear();
             }
-            let attempt = NotificationAttempt { entry: self.entry, seq: state.last_seq, overdue_ms, ..<_>::default() };
+            // Waiting as long again doubles the backoff.
+            let backoff_ms = overdue_ms;
+            let attempt = NotificationAttempt { entry: self.entry, seq: state.last_seq, backoff_ms, ..<_>::default() };
             Candidates { uid, channel, membership: membership.unwrap_or_default(), seqs, done_seq: state.done_seq }
                 .read_unread(env, move |env, messages| drop_blocked(env, attempt, state, messages))
         })

@@ -86,8 +86,7 @@ impl Execute for FinishNotification {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let (slot, attempt) = (env.slot_of(&self.attempt.entry.uid), Box::new(self.attempt));
         let next_ms = env.ctx.steady_ms() + u64::from(self.delay_ms);
-        // Waiting as long again doubles the backoff.
-        let retry_ms = next_ms + attempt.overdue_ms.min(limits::NOTIFICATION_BACKOFF_MAX_MS);
+        let retry_ms = next_ms + attempt.backoff_ms.min(limits::NOTIFICATION_BACKOFF_MAX_MS);
         env.propose(slot, Command::Notifications(QueueCommand::Finish { attempt, next_ms, retry_ms }))?.then_respond(())
     }
 }

@@ -285,7 +285,7 @@ fn notification_commands(p: &Parts) -> Vec<Command> {
     let (entry, completed, ended) =
         (DueNotification { due_ms, uid: uid(), channel: channel() }, vec![id], vec![(id, seq)]);
     let attempt =
-        Box::new(NotificationAttempt { entry, seq, overdue_ms: 0, needs_retry: p.flags[0], completed, ended });
+        Box::new(NotificationAttempt { entry, seq, backoff_ms: 0, needs_retry: p.flags[0], completed, ended });
     let claim = TargetClaim { slot: 0, user: id, nonce: due_ms, expires_ms: seq };
     let expired = vec![(id, claim.clone())];
     vec![

@@ -147,8 +147,7 @@ impl Notifier {
                 Some(Err(SendError::Failed(_) | SendError::Overloaded(_))) | None => {
                     let service = self.service_of(&device.registration.target);
                     let backoff = service.map(|service| service.schedule_retry(Instant::now())).unwrap_or_default();
-                    // The core derives the backoff from this field.
-                    attempt.overdue_ms = attempt.overdue_ms.max(backoff.as_millis() as u64);
+                    attempt.backoff_ms = attempt.backoff_ms.max(backoff.as_millis() as u64);
                     attempt.needs_retry = true;
                 }
             }

@@ -127,8 +127,8 @@ pub struct NotificationAttempt {
     pub entry: DueNotification,
     /// The seq up to which the attempt has considered the messages. Later ones stay pending.
     pub seq: u64,
-    /// The milliseconds for which the notification was overdue.
-    pub overdue_ms: u64,
+    /// The backoff before a retry, in milliseconds. At least the time for which the notification was overdue.
+    pub backoff_ms: u64,
     /// Whether a target has failed temporarily.
     pub needs_retry: bool,
     /// The targets that a retry must skip.
@@ -137,7 +137,7 @@ pub struct NotificationAttempt {
     pub ended: Vec<(TargetId, u64)>,
 }
 
-message!(NotificationAttempt { 1 entry, 2 seq, 3 overdue_ms, 4 needs_retry, 5 completed, 6 ended });
+message!(NotificationAttempt { 1 entry, 2 seq, 3 backoff_ms, 4 needs_retry, 5 completed, 6 ended });
 
 /// A slot command that changes pending notifications.
 #[derive(Clone, Debug, PartialEq, Eq)]
