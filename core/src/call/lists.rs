@@ -31,6 +31,9 @@ use alloc::vec::Vec;
 use wukong_proto::hints::Hint;
 use wukong_proto::{ReasonCode, Text};
 
+/// The maximum number of retries of one batch of a list change. Each retry appends an entry to the slot's log.
+const STALE_RETRIES_MAX: u8 = 32;
+
 impl Execute for SetChannel {
     /// With strict rules, clearing the `disband` flag starts a new group. That needs the last seq of the old one.
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
@@ -105,6 +108,8 @@ pub(super) struct ChangeListCall {
     floor: u64,
     /// Whether the last command has been proposed.
     is_last_command: bool,
+    /// How often the current batch has been retried.
+    stale_retries: u8,
     /// The slot log indexes of the applied commands. The call waits until the outbox entries of these commands are
     /// completed.
     outbox_indexes: Vec<u64>,
@@ -167,6 +172,7 @@ impl ChangeListCall {
             members_generation: 0,
             floor: 0,
             is_last_command: false,
+            stale_retries: 0,
             outbox_indexes: Vec::new(),
             then_send: None,
             rows_deadline: None,
@@ -387,12 +393,18 @@ impl ChangeListCall {
                 // The list was replaced, or the owner needs a successor. Reload the record and retry the last batch.
                 let page_size = self.batch_size(env);
                 self.uid_offset = self.uid_offset.saturating_sub(1) / page_size * page_size;
+                if self.stale_retries == STALE_RETRIES_MAX {
+                    // `Busy` means that nothing changed, which is true only for the first batch.
+                    return Err(if self.uid_offset > 0 { Refusal::Timeout } else { Refusal::Busy });
+                }
+                self.stale_retries += 1;
                 self.is_last_command = false;
                 return self.load_record(env);
             }
             Outcome::Stale => return Err(Refusal::invalid("another call replaced the list concurrently")),
             Outcome::ListEdited { generation, index } => {
                 self.generation = *generation;
+                self.stale_retries = 0;
                 self.outbox_indexes.push(*index);
             }
             // A repeated creation sends no hint, because its user may no longer be a member.
