@@ -38,9 +38,9 @@ mod wire {
 }
 
 /// The oldest version of the node-to-node wire format that this build supports.
-pub const WIRE_VERSION_MIN: u16 = 15;
+pub const WIRE_VERSION_MIN: u16 = 16;
 /// The newest version of the node-to-node wire format that this build supports.
-pub const WIRE_VERSION_MAX: u16 = 15;
+pub const WIRE_VERSION_MAX: u16 = 16;
 /// The maximum number of shards per node (decisions A5).
 pub const SHARDS_MAX: u8 = 16;
 /// The number of traffic classes of a link. Each class has its own stream.

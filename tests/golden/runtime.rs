@@ -73,7 +73,7 @@ fn node_rpcs_and_backups_match_golden_files() {
 /// Opens a data directory with fixed ids, lets `write` change it, and returns the content of the file `name`.
 fn written_file(name: &str, write: impl FnOnce(&mut DataDir)) -> String {
     let dir = tempfile::tempdir().unwrap();
-    let identity = "wukongim data directory\nformat 16\ncluster c\nnode 1\nstore 9\n";
+    let identity = "wukongim data directory\nformat 18\ncluster c\nnode 1\nstore 9\n";
     for (name, body) in [("IDENTITY", identity), ("INCARNATION", "6\n")] {
         fs::write(dir.path().join(name), append_checksum(body)).unwrap();
     }

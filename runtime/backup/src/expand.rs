@@ -136,7 +136,7 @@ mod tests {
         encode_row(&mut rows, Family::Meta, &keys::replacements(slot, 7), &stored);
         let tables = vec![repository.put_in_memory(&rows)];
         let catalog = Catalog { epoch: Epoch(1), applied: 9, messages: 0, tables, packs: Vec::new() };
-        let json = r#"{"format": 6, "name": "", "version": "", "cluster": "", "taken_ms": 0, "reserved_ms": 0,
+        let json = r#"{"format": 7, "name": "", "version": "", "cluster": "", "taken_ms": 0, "reserved_ms": 0,
             "messages": 0, "bytes": 0, "slots": []}"#;
         let mut manifest: Manifest = serde_json::from_str(json).unwrap();
         manifest.slots.push(repository.put_in_memory(&postcard::to_allocvec(&catalog).unwrap()));

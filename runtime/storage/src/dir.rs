@@ -41,11 +41,11 @@ use wukong_api::store::rows::Replica;
 use wukong_api::store::topology::Topology;
 
 /// The format version of a standalone node's directory.
-const STANDALONE_FORMAT: u32 = 16;
+const STANDALONE_FORMAT: u32 = 18;
 /// The format version of a cluster node's directory, whose identity must include the bootstrap state.
-const CLUSTER_FORMAT: u32 = 17;
+const CLUSTER_FORMAT: u32 = 19;
 /// The text that shows the format in the files `RESTORING` and `RESTORED`, whose directory has no identity yet.
-pub const RESTORE_FORMAT: &str = "directory format 16";
+pub const RESTORE_FORMAT: &str = "directory format 18";
 const IDENTITY_HEADER: &str = "wukongim data directory";
 const IDENTITY_FILE: &str = "IDENTITY";
 const IDENTITY_COPY_FILE: &str = "IDENTITY.copy";

@@ -40,7 +40,7 @@ use wukong_util::limits::SLOTS;
 use wukong_util::time_format::rfc3339;
 
 /// The format version of manifests and of the objects that they reference.
-pub const FORMAT: u32 = 6;
+pub const FORMAT: u32 = 7;
 const BACKUPS_DIR: &str = "backups";
 const OBJECTS_DIR: &str = "objects";
 const COPIES_DIR: &str = "copies";
@@ -306,7 +306,7 @@ impl Repository {
     pub fn try_read_manifest(&self, name: &str) -> Result<Option<Manifest>> {
         let read = |dir| self.read_manifest_file(dir, name).transpose();
         let Some(text) = [BACKUPS_DIR, COPIES_DIR].into_iter().find_map(read).transpose()? else { return Ok(None) };
-        // Formats 3 to 5 have no converter.
+        // Formats 3 to 6 have no converter.
         let is_supported = |m: &Manifest| matches!(m.format, 1 | 2 | FORMAT) && m.slots.len() == usize::from(SLOTS);
         serde_json::from_str(&text).ok().filter(is_supported).map(with_current_level).map(Some).ok_or_else(|| {
             let fields: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();

@@ -65,11 +65,11 @@ fn only_cluster_member_uses_newer_format() {
     let files_contain =
         |line| ["IDENTITY", "IDENTITY.copy"].map(|name| fs::read_to_string(scratch.join(name)).unwrap().contains(line));
     let mut dir = open(&scratch).unwrap();
-    assert_eq!(files_contain("\nformat 16\n"), [true; 2]);
+    assert_eq!(files_contain("\nformat 18\n"), [true; 2]);
     let promised = BootstrapState::Promised(dir.identity().store);
     dir.set_bootstrap_state(promised.clone(), None).unwrap();
     drop(dir);
-    assert_eq!(files_contain("\nformat 17\n"), [true; 2]);
+    assert_eq!(files_contain("\nformat 19\n"), [true; 2]);
     assert_eq!(*open(&scratch).unwrap().bootstrap_state(), promised);
 }
 
@@ -94,7 +94,7 @@ fn old_directory_is_rejected_before_any_write() {
 fn cluster_identity_without_bootstrap_state_is_rejected() {
     let scratch = ScratchDir::new();
     drop(open(&scratch).unwrap());
-    let text = fs::read_to_string(scratch.join("IDENTITY")).unwrap().replace("\nformat 16\n", "\nformat 17\n");
+    let text = fs::read_to_string(scratch.join("IDENTITY")).unwrap().replace("\nformat 18\n", "\nformat 19\n");
     // The last line is the checksum.
     let (body, _) = text.trim_end().rsplit_once('\n').unwrap();
     for name in ["IDENTITY", "IDENTITY.copy"] {
@@ -108,10 +108,10 @@ fn cluster_identity_without_bootstrap_state_is_rejected() {
 fn unsupported_format_is_named_in_error() {
     let scratch = ScratchDir::new();
     drop(open(&scratch).unwrap());
-    let newer_identity = crate::file::append_checksum("wukongim data directory\nformat 18\nsomething new\n");
+    let newer_identity = crate::file::append_checksum("wukongim data directory\nformat 20\nsomething new\n");
     fs::write(scratch.join("IDENTITY"), newer_identity).unwrap();
     let text = open_error(&scratch);
-    assert!(text.contains("format 18") && text.contains("later"), "{text}");
+    assert!(text.contains("format 20") && text.contains("later"), "{text}");
 }
 
 /// Returns corrupt versions of the file contents `good`. Some are empty, truncated or not UTF-8. The others have one
