@@ -35,6 +35,8 @@ pub const RESYNC_RELEASE_PAGES: usize = 2_048;
 pub const OWNER_RESERVE_BYTES: usize = 32 * MIB;
 /// Maximum number of bytes of [`OWNER_RESERVE_BYTES`] that one channel may use.
 pub const OWNER_RESERVE_CHANNEL_BYTES: usize = 256 * KIB;
-/// A delivery counts as one more event of the shard's turn for each multiple of this many bytes in its frame. The limit
-/// on events then also limits the bytes that one turn encrypts and encodes.
-pub const DELIVERY_EVENT_BYTES: usize = KIB;
+/// A delivery counts as one more event of the shard's turn for each multiple of this many bytes above
+/// [`DELIVERY_BASE_BYTES`]. The limit on events then also limits the bytes that one turn encrypts and encodes.
+pub const DELIVERY_EVENT_BYTES: usize = 192;
+/// Size in bytes up to which a delivery counts as one event.
+pub const DELIVERY_BASE_BYTES: usize = KIB;

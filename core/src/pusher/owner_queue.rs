@@ -189,8 +189,8 @@ impl OwnerQueue {
                 let (conn_id, slot, epoch) = batch.conns[conn_index];
                 let (conn, delivery) = (ConnRef { shard: owner, id: conn_id }, batch.deliveries[message_index].clone());
                 // The deliveries of one turn to another node share one copy of the message, so their size adds no work.
-                handled +=
-                    1 + if ctx.is_local(owner) { delivery.size() as usize / limits::DELIVERY_EVENT_BYTES } else { 0 };
+                let bytes = if ctx.is_local(owner) { delivery.size() as usize } else { 0 };
+                handled += 1 + bytes.saturating_sub(limits::DELIVERY_BASE_BYTES) / limits::DELIVERY_EVENT_BYTES;
                 let is_origin = delivery.origin == Some(conn);
                 // Skip the connection that sent the message, and the kicked connections. A kick bypasses this queue and
                 // arrives first, so the owner would discard the delivery.

@@ -256,7 +256,7 @@ fn large_message_is_delivered_to_few_recipients_per_turn() {
     let subscribers: Vec<wukong_proto::Text> = (0..20).map(|i| format!("u{i}").into()).collect();
     (1..).zip(&subscribers).for_each(|(conn, uid)| n.log_in(0, conn, uid));
     let flags = wukong_proto::Flags::NO_PERSIST.with(wukong_proto::Flags::SYNC_ONCE);
-    let send = SendRequest { subscribers, flags, payload: vec![b'x'; 200_000].into(), ..SendRequest::default() };
+    let send = SendRequest { subscribers, flags, payload: vec![b'x'; 64_000].into(), ..SendRequest::default() };
     n.feed(0, wukong_core::Input::Call { call: wukong_core::ids::CallId(1), request: ApiRequest::Send(send.into()) });
     assert!(n.counter("recvs") <= 1, "{}", n.counter("recvs"));
     n.run_until_idle();

@@ -329,20 +329,7 @@ impl Reactor {
         if self.has_due_work() {
             self.handle(Input::Deadline);
         }
-        for _ in 0..DRAIN_PASSES_MAX {
-            if !self.needs_drain && self.dirty.is_empty() {
-                break;
-            }
-            self.drain_outputs();
-            if !self.exit && self.has_due_work() && self.write_delay.try_extend(self.clock.now().mono) {
-                // The input causes another pass, in this turn or the next, so the delayed frames are not forgotten.
-                self.handle(Input::Deadline);
-            } else {
-                self.write_delay = WriteDelay::default();
-                self.flush_dirty();
-            }
-            self.process_results();
-        }
+        self.process_outputs();
         // `stopped` means that the shard has finished its graceful shutdown. A shard that has published `stopped` may
         // later receive new data to write, and is then no longer stopped. Publish that change before other shards can
         // act on this turn's shard messages. Otherwise, the node could see all shards as stopped while work remains.
@@ -356,6 +343,28 @@ impl Reactor {
         }
         self.wait_for_next_turn(cx);
         Poll::Pending
+    }
+
+    /// Executes the outputs of the state machine, and passes it the results that are available at once.
+    fn process_outputs(&mut self) {
+        for _ in 0..DRAIN_PASSES_MAX {
+            if !self.needs_drain && self.dirty.is_empty() {
+                break;
+            }
+            self.drain_outputs();
+            let is_last_pass = self.write_delay.has_large_frame();
+            if !self.exit && self.has_due_work() && self.write_delay.try_extend(self.clock.now().mono) {
+                // The input causes another pass, in this turn or the next, so the delayed frames are not forgotten.
+                self.handle(Input::Deadline);
+            } else {
+                self.write_delay = WriteDelay::default();
+                self.flush_dirty();
+            }
+            self.process_results();
+            if is_last_pass {
+                break;
+            }
+        }
     }
 
     /// Waits for more input to accumulate if the node is busy. Otherwise arranges to be woken by the next event.
