@@ -45,6 +45,8 @@ CHAT_OPTIONS = [
     "--read-receipts", f"--login-jwt-secret={JWT_SECRET}", "--gorush-url=http://127.0.0.1:9/api/push",
     "--webhook-focus-events=msg.notify,msg.offline,user.onlinestatus,msg.stream,msg.update",
 ]
+# The nodes first run without a webhook, and adding one changes the shared settings.
+WEBHOOK_REVISION = "--settings-revision=1"
 NODES_MAX = 4
 SLOTS = 64
 
@@ -101,7 +103,8 @@ class Deployment:
         addresses, nodes = free_addresses(4 * NODES_MAX + 1), range(1, self.size + 1)
         self.addresses = {node: addresses[4 * node - 4:4 * node] for node in range(1, NODES_MAX + 1)}
         self.http = self.addresses[1][2]
-        self.webhook = [f"--webhook-http-addr=http://{addresses[-1]}/hook", "--webhook-stream-event"] if webhook else []
+        address = f"--webhook-http-addr=http://{addresses[-1]}/hook"
+        self.webhook = [address, "--webhook-stream-event", WEBHOOK_REVISION] if webhook else []
         node_list = [f"--peer={node}@{self.peer_addr(node)}" for node in nodes if self.size > 1]
         for node in nodes:
             self.spawn(node, [*node_list, *options])
@@ -195,7 +198,8 @@ class Writer:
     def __init__(self, deployment):
         self.call = deployment.call
         webhooks = {"msg.notify": [], "msg.offline": [], "msg.stream": [], "msg.update": []}
-        self.expected = {"logins": [], "sends": [], "webhooks": webhooks, "options": CHAT_OPTIONS, "updates": []}
+        options = [*CHAT_OPTIONS, WEBHOOK_REVISION]
+        self.expected = {"logins": [], "sends": [], "webhooks": webhooks, "options": options, "updates": []}
 
     def set_token(self, uid, device_flag, device_level):
         body = {"uid": uid, "token": f"token-of-{uid}", "device_flag": device_flag, "device_level": device_level}
