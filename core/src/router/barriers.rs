@@ -42,7 +42,7 @@ fn key(event: &SendEvent) -> Option<BarrierKey> {
         .then(|| (event.conn.id, event.channel_id.detached(), event.channel_type, event.flags.sync_once()))
 }
 
-/// The barriers of one owner, at most [`limits::SEND_BARRIERS_MAX`].
+/// A set of at most [`limits::SEND_BARRIERS_MAX`] barriers. A new barrier replaces the one with the same key.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Barriers {
     by_key: BTreeMap<BarrierKey, Barrier>,

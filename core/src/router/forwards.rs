@@ -132,6 +132,9 @@ pub(super) struct Forwards {
     awaiting_credit: BTreeSet<(ShardAddr, u64)>,
     orphans: Orphans,
     barriers: Barriers,
+    /// The barriers of SENDs that failed before they were buffered. Such a failure must not replace a barrier that
+    /// still applies to earlier, buffered SENDs.
+    unbuffered_barriers: Barriers,
     congestion: Congestion,
     /// Total size of the buffered SENDs in bytes.
     bytes: usize,
@@ -151,6 +154,7 @@ impl Forwards {
             awaiting_credit: BTreeSet::new(),
             orphans: Orphans::default(),
             barriers: Barriers::default(),
+            unbuffered_barriers: Barriers::default(),
             congestion: Congestion::new(hash_seed),
             bytes: 0,
             bytes_by_slot: alloc::vec![0; usize::from(slots)],
@@ -449,7 +453,8 @@ impl SendWindow {
                 index += 1;
                 continue;
             }
-            if let Some(reason) = ctx.forwards.barriers.check(&self.sends[index].event) {
+            let barriers = [&ctx.forwards.barriers, &ctx.forwards.unbuffered_barriers];
+            if let Some(reason) = barriers.iter().find_map(|barriers| barriers.check(&self.sends[index].event)) {
                 self.fail_with_barrier(ctx, index, reason);
                 continue;
             }
@@ -517,6 +522,9 @@ impl Router {
     }
 
     fn start_forward(&mut self, slot_leader: SlotLeader, event: Box<SendEvent>, reports_admission: bool) {
+        if let Some(reason) = self.forwards.unbuffered_barriers.check(&event) {
+            return self.refuse_unbuffered(&event, reason);
+        }
         let buffered_bytes = self.forwards.bytes;
         self.record_queue(Queue::RoutedBytes, buffered_bytes, None);
         let may_wait = || {
@@ -525,16 +533,25 @@ impl Router {
         };
         if !self.can_forward(slot_leader) && !may_wait() {
             self.count_error(Handler::SendRoute);
-            self.ctx.counters.overload.queue_refusals += 1;
             self.ctx.counters.router.forwards_refused += 1;
-            self.forwards.orphans.on_send_rate_limited(self.ctx.now.mono, &event);
-            self.forwards.barriers.set(&self.ctx, &event, ReasonCode::RATE_LIMIT);
-            return self.finish_send(&event, SendOutcome::Refused(ReasonCode::RATE_LIMIT));
+            return self.refuse_unbuffered(&event, ReasonCode::RATE_LIMIT);
         }
         self.ctx.counters.router.sends_routed += 1;
         let (window_id, window) = self.forwards.buffer(slot_leader.slot, event, reports_admission);
         self.advance_window(window_id, window);
         self.arm_forwards_timer();
+    }
+
+    /// Fails a SEND that is in no window with `RateLimit` or `SystemError`, and sets a barrier for the SENDs behind it.
+    fn refuse_unbuffered(&mut self, event: &SendEvent, reason: ReasonCode) {
+        if reason == ReasonCode::RATE_LIMIT {
+            self.ctx.counters.overload.queue_refusals += 1;
+            self.forwards.orphans.on_send_rate_limited(self.ctx.now.mono, event);
+        } else {
+            self.forwards.orphans.on_send_failed(self.ctx.now.mono, event);
+        }
+        self.forwards.unbuffered_barriers.set(&self.ctx, event, reason);
+        self.finish_send(event, SendOutcome::Refused(reason));
     }
 
     fn send_attempt(&mut self, to: ShardAddr, event: Box<SendEvent>) {
@@ -559,6 +576,8 @@ impl Router {
         }
         if can_send {
             window.send_waiting(self, window_id);
+            // A barrier may have failed the SENDs in front of a completed one.
+            window.finish_front(self);
         }
         if window.sends.is_empty() {
             return self.forwards.close_window(window);
@@ -650,7 +669,7 @@ impl Router {
     /// Records that a SEND failed with `SystemError` before it was forwarded. See [`Orphans`].
     pub fn on_unforwarded_send_failed(&mut self, event: &SendEvent) {
         self.forwards.orphans.on_send_failed(self.ctx.now.mono, event);
-        self.forwards.barriers.set_if_timed_out(&self.ctx, event);
+        self.forwards.unbuffered_barriers.set_if_timed_out(&self.ctx, event);
     }
 
     /// Updates all windows after a route change.
@@ -673,6 +692,7 @@ impl Router {
         self.forwards.timer.mark_fired();
         self.forwards.orphans.sweep(self.ctx.now.mono);
         self.forwards.barriers.sweep(self.ctx.now.mono);
+        self.forwards.unbuffered_barriers.sweep(self.ctx.now.mono);
         self.forwards.congestion.on_tick(self.ctx.now.mono);
         self.forwards.awaiting_credit.clear();
         let window_ids = self.forwards.window_ids(|window| !window.is_in_flight(self));

@@ -54,7 +54,7 @@ pub const CONGESTION_TTL: Duration = Duration::from_secs(1);
 pub const SEND_GAP_TTL: Duration = Duration::from_secs(SEND_TIMEOUT.as_secs() + 1);
 /// Maximum number of gaps that a shard records per [`SEND_GAP_TTL`]. Further gaps go into a Bloom filter.
 pub const SEND_GAPS_MAX: usize = 262_144;
-/// Maximum number of barriers per shard (`barriers.rs`). Above it, a failed SEND holds back no later one.
+/// Maximum number of barriers in one set (`barriers.rs`). Above it, a failed SEND holds back no later one.
 pub const SEND_BARRIERS_MAX: usize = 262_144;
 /// Size in bits of the Bloom filter for the gaps above [`SEND_GAPS_MAX`] (2 MiB). With a million gaps in the filter,
 /// 6% of the other forwarding attempts match it and are repeated.

@@ -546,3 +546,42 @@ fn waiting_send_does_not_overtake_rate_limited_send() {
     n.send(1, "peer", "later", "x");
     assert_eq!(reasons(&mut n, 1), [OK]);
 }
+
+/// Injects the response to the SEND at `position` of `node_with_barrier`.
+fn respond(n: &mut Node, position: u64, outcome: SendOutcome) {
+    let msg = ShardMsg::Response(ShardResponse::Forwarded { window: 2, attempt: 1, position, outcome });
+    n.feed_and_run(0, Input::ShardMsg { from: ShardId(0), msg });
+}
+
+/// Returns a node on which the first of three SENDs has got `RateLimit`, and the others have no response yet.
+fn node_with_barrier() -> Node {
+    let mut n = node_with(|config| config.queue_divisor = 4);
+    n.send(1, "peer", "first", "x");
+    n.hold_writes = true;
+    ["a", "b", "c"].into_iter().for_each(|msg_no| n.send(1, "peer", msg_no, "x"));
+    advance_tenths(&mut n, 1);
+    respond(&mut n, 0, SendOutcome::Refused(RATE_LIMIT));
+    assert_eq!(reasons(&mut n, 1), [OK, RATE_LIMIT]);
+    n
+}
+
+#[test]
+fn rejection_by_full_buffer_keeps_earlier_barrier() {
+    let mut n = node_with_barrier();
+    let payload = bytes::Bytes::from(vec![b'x'; limits::PAYLOAD_MAX]);
+    let count = limits::SENDS_BUFFERED_BYTES_MAX / 4 / payload.len() + 1;
+    (0..count).for_each(|_| api_send(&mut n, "u1", "peer", payload.clone(), true));
+    n.send(1, "peer", "later", "x");
+    assert_eq!(reasons(&mut n, 1), [RATE_LIMIT]);
+    (1..=2).for_each(|position| respond(&mut n, position, SendOutcome::OutOfOrder));
+    assert_eq!(reasons(&mut n, 1), [RATE_LIMIT; 2]);
+}
+
+#[test]
+fn delayed_ack_is_sent_when_barrier_fails_earlier_send() {
+    let mut n = node_with_barrier();
+    respond(&mut n, 1, SendOutcome::Unknown);
+    respond(&mut n, 2, SendOutcome::Accepted { message_id: 1, seq: 0 });
+    advance_tenths(&mut n, 5);
+    assert_eq!(reasons(&mut n, 1), [ReasonCode::SYSTEM_ERROR, OK]);
+}
