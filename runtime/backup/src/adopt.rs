@@ -132,7 +132,9 @@ fn adopt_channel(db: &BulkDb, slot: SlotId, row: Row, info: &RestoreInfo) -> Res
 mod tests {
     use super::*;
     use crate::RestoreHistory;
+    use crate::skip_estimate::SkipEstimate;
     use wukong_api::ids::{ChannelKey, Position};
+    use wukong_api::store::retention::Deletions;
     use wukong_api::store::rows::ChannelHead;
 
     #[test]
@@ -146,6 +148,27 @@ mod tests {
             record_slot_indexes(&db, dir.path(), &mut info).unwrap();
             db.delete_slot(SlotId(3)).unwrap();
             assert!(info.new_channel_skip().is_restored(SlotId(3), 9));
+        }
+    }
+
+    #[test]
+    fn deleted_messages_raise_the_estimated_skip() {
+        let dir = tempfile::tempdir().unwrap();
+        let db = BulkDb::open(dir.path()).unwrap();
+        let (slot, channel) = (SlotId(0), ChannelKey { id: "g".into(), kind: 2 });
+        let estimate = Some(SkipEstimate { taken_ms: 0, is_incomplete: false });
+        let info = RestoreInfo { estimate, epoch: 86_400_000, seq_skip: 112_000, ..RestoreInfo::default() };
+        let (head_key, deletions_key) = (keys::head(slot, &channel), keys::deletions(slot, 7));
+        for (index, skip) in [(10, 25_610), (500_000, 112_000)] {
+            let end = Position { index, ..Position::default() };
+            let head = ChannelHead { generation: 7, end, ..ChannelHead::default() }.to_bytes();
+            let seqs = std::iter::once(1..index + 1).collect();
+            let deletions = Deletions { seqs, ..Deletions::empty(&channel) }.to_bytes();
+            let rows = [(Family::Raft, &head_key[..], &head[..]), (Family::Meta, &deletions_key[..], &deletions[..])];
+            db.write(rows.into_iter()).unwrap();
+            let rows = skip_rows(&db, (slot, &channel, 7), &info).unwrap();
+            let head = rows.iter().find(|row| row.family == Family::Raft && row.key == head_key).unwrap();
+            assert_eq!(head.decode::<ChannelHead>().unwrap().end.index, index + skip);
         }
     }
 

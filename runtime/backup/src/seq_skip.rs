@@ -49,6 +49,9 @@ pub fn skip_rows(
     let mut deletions = read_row(db, Family::Meta, deletions_key.clone())?.unwrap_or_else(|| Deletions::empty(channel));
     if let Some(estimate) = estimate {
         count = estimate.for_log(info.epoch, head.end.index, |n| nth_newest_ms(db, slot, &head, &deletions.seqs, n))?;
+        // Deleted messages hide the rate, so each one raises the skip, up to that of an unknown channel.
+        let deleted = deletions.seqs.prefix_end().saturating_sub(info.backup.skipped_seqs);
+        count = count.max(info.seq_skip.min(count.saturating_add(deleted)));
     }
     let (last_seq, end) = (head.end.index, head.end.index.saturating_add(count));
     let skipped = SeqSet::from_iter(std::iter::once(last_seq + 1..end.saturating_add(1)));
