@@ -56,6 +56,10 @@ fn chat_registers_a_token_at_the_configured_server() {
     chat.args(["chat", "--uid=ann", "--to=bob"]).env_clear().current_dir(server.dir());
     assert_eq!(chat.output().expect("failed to run the command").status.code(), Some(2));
     assert!(run_ok(chat.arg("--register")).contains("no messages yet"));
+    // Another server must not receive a token of the configured one.
+    let other = Server::start(Options::default());
+    let output = chat.arg(format!("--addr={}", other.tcp())).output().expect("failed to run the command");
+    assert!(!output.status.success(), "{output:?}");
 }
 
 /// The configuration file and environment variables override the container image's defaults, just as they override the

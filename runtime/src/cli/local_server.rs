@@ -58,6 +58,9 @@ pub fn parse(mut cli: Command, argv: &[OsString], load: impl FnOnce() -> Result<
     let Some((name, args)) = matches.subcommand() else { return Ok(matches) };
     let target = options(name).first().filter(|(id, _)| args.value_source(id) == Some(ValueSource::DefaultValue));
     let Some(&(_, target)) = target else { return Ok(matches) };
+    if name == "chat" && args.value_source("addr") != Some(ValueSource::DefaultValue) {
+        return Ok(matches);
+    }
     let settings = match load() {
         Ok(settings) => settings,
         Err(error) if target == Setting::DataDir => return Err(error),
