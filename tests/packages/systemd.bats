@@ -134,6 +134,13 @@ code_block() {
     [ "$(main_pid)" = "$pid" ]
 }
 
+@test "the start of a cluster node fails if its database cannot be opened" {
+    install_deb
+    inside "echo 'cluster.secret: a-secret-for-this-test' >>$config; systemctl restart wukongim; systemctl stop wukongim
+        find /var/lib/wukongim -name CURRENT -exec truncate --size 1 {} +"
+    run -1 inside 'systemctl start wukongim'
+}
+
 @test "removal stops the server, and even a purge keeps the data" {
     install_deb
     send_message

@@ -119,6 +119,7 @@ pub(super) async fn run(
         (peer_port.try_clone().map_err(listen_error)?, api_port.try_clone().map_err(listen_error)?);
     let membership = tokio::select! {
         membership = become_member => membership?,
+        never = crate::systemd::notify_waiting(status.subscribe()) => match never {},
         Err(e) = rpc_transport.clone().serve_rpc_only(peer_port, unauthenticated_max) => return Err(listen_error(e)),
         Err(e) = http::serve_during_startup(
             api_port,

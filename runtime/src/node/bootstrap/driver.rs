@@ -319,8 +319,6 @@ impl<'a> BootstrapDriver<'a> {
         };
         if *self.status.borrow() != message {
             print_line(&format!("cluster     {message}"));
-            // The operator may start the other nodes only after `systemctl start` has returned here.
-            crate::systemd::notify_started(&message);
             self.status.send_replace(message);
         }
     }
