@@ -422,8 +422,8 @@ def finish(binary, folder, size, expected, output, retired_requests=(), leaving=
         # A retry of an update changes nothing. Retries and cursors are valid only until a restore.
         if not (copy / "repository").exists():
             # The next cursor depends on the time until the updated messages are 30 s old.
-            while deployment.call(*feed(deployment.call(path, body)["next_update_cursor"]))["updates"]:
-                time.sleep(1)
+            end = deployment.call(*feed(""))["next_update_cursor"]
+            wait_until("the final cursor", lambda: deployment.call(path, body)["next_update_cursor"] == end)
             expected["reads"] += [*updates, {"path": path, "body": body, "response": deployment.call(path, body)}]
         if retired_requests:
             expected["member_reads"] = record_members(deployment, retired_requests)
