@@ -185,7 +185,7 @@ impl Entry {
     }
 
     /// Returns [`Self::text`] from a result of `SELECT * FROM messages`, without copying it.
-    pub fn text_of<'a>(row: &'a Row) -> rusqlite::Result<&'a str> {
+    pub(crate) fn text_of<'a>(row: &'a Row) -> rusqlite::Result<&'a str> {
         Ok(row.get_ref(11)?.as_str()?)
     }
 
