@@ -573,8 +573,10 @@ fn rejection_by_full_buffer_keeps_earlier_barrier() {
     (0..count).for_each(|_| api_send(&mut n, "u1", "peer", payload.clone(), true));
     n.send(1, "peer", "later", "x");
     assert_eq!(reasons(&mut n, 1), [RATE_LIMIT]);
-    (1..=2).for_each(|position| respond(&mut n, position, SendOutcome::OutOfOrder));
-    assert_eq!(reasons(&mut n, 1), [RATE_LIMIT; 2]);
+    // After an unknown outcome, only the barrier prevents a retry.
+    (1..=2).for_each(|position| respond(&mut n, position, SendOutcome::Unknown));
+    advance_tenths(&mut n, 5);
+    assert_eq!(reasons(&mut n, 1), [ReasonCode::SYSTEM_ERROR; 2]);
 }
 
 #[test]
