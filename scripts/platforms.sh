@@ -33,13 +33,15 @@ prepare() {
 }
 
 check_macos() {
-    local zig
+    local zig headers
     scripts/setup.sh
     prepare aarch64-apple-darwin 1.96.0
     zig=$(scripts/conda.sh zig=0.13.0 zig)
     # The build script of the storage crate checks that this library uses F_FULLFSYNC.
     ROCKSDB_PLATFORM="Darwin arm64" CXX="$zig c++ -target aarch64-macos" \
         scripts/rocksdb-compile.sh sync-only "$ROCKSDB_LIB_DIR"
+    # For this target, Debian's libclang does not find its own headers.
+    for headers in /usr/lib/llvm-*/lib/clang/*/include; do BINDGEN_EXTRA_CLANG_ARGS+=" -isystem $headers"; done
     # Linking would need Apple's SDK. A type check links nothing, so the C code of other crates is skipped.
     CC_aarch64_apple_darwin=true AR_aarch64_apple_darwin=true cargo check "${cargo_args[@]}"
 }
