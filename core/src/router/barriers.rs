@@ -10,6 +10,7 @@ use crate::ids::ConnId;
 use crate::map::BTreeMap;
 use crate::shard_msg::SendEvent;
 use crate::time::Instant;
+use core::time::Duration;
 use wukong_proto::{ReasonCode, Text};
 
 #[derive(Clone, Debug)]
@@ -61,6 +62,14 @@ impl Barriers {
         } else if self.by_key.len() < limits::SEND_BARRIERS_MAX {
             let (message_id, client_msg_no) = (event.message_id, event.client_msg_no.detached());
             self.by_key.insert(key, Barrier { message_id, client_msg_no, expires_at, reason });
+        }
+    }
+
+    /// Extends an unexpired barrier to `event`, so that [`Self::set`] does not replace it. Needed if `event` fails
+    /// before earlier SENDs, which that barrier may cover.
+    pub fn extend_to(&mut self, now: Instant, event: &SendEvent) {
+        if let Some(barrier) = key(event).and_then(|key| self.by_key.get_mut(&key)).filter(|b| b.expires_at > now) {
+            barrier.expires_at = barrier.expires_at.max(event.deadline + Duration::from_nanos(1));
         }
     }
 

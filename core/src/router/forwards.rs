@@ -258,6 +258,9 @@ impl SendWindow {
     /// Removes the SEND at `index` and reports `outcome` to its connection or API call.
     fn finish(&mut self, ctx: &mut Router, index: usize, outcome: SendOutcome) {
         self.set_state(index, SendState::Done(outcome));
+        if outcome == SendOutcome::Refused(ReasonCode::RATE_LIMIT) {
+            self.set_barrier(ctx, index, ReasonCode::RATE_LIMIT);
+        }
         let Some(BufferedSend { event, monitor, .. }) = self.sends.remove(index) else { return };
         monitor.get().into_iter().for_each(|monitor| monitor.on_finish(outcome));
         ctx.forwards.bytes -= event.size();
@@ -269,15 +272,22 @@ impl SendWindow {
             ctx.forwards.barriers.set_if_timed_out(&ctx.ctx, &event);
         } else if outcome == SendOutcome::Refused(ReasonCode::RATE_LIMIT) {
             ctx.forwards.orphans.on_send_rate_limited(ctx.ctx.now.mono, &event);
-            ctx.forwards.barriers.set(&ctx.ctx, &event, ReasonCode::RATE_LIMIT);
         }
         ctx.finish_send(&event, outcome);
+    }
+
+    fn set_barrier(&self, ctx: &mut Router, index: usize, reason: ReasonCode) {
+        let event = &self.sends[index].event;
+        if index > 0 {
+            ctx.forwards.barriers.extend_to(ctx.ctx.now.mono, event);
+        }
+        ctx.forwards.barriers.set(&ctx.ctx, event, reason);
     }
 
     /// Fails the SEND at `index`, and sets a barrier with `reason` for the SENDs behind it.
     fn fail_with_barrier(&mut self, ctx: &mut Router, index: usize, reason: ReasonCode) {
         let send = &self.sends[index];
-        ctx.forwards.barriers.set(&ctx.ctx, &send.event, reason);
+        self.set_barrier(ctx, index, reason);
         let outcome = if send.outcome_unknown { SendOutcome::Unknown } else { SendOutcome::Refused(reason) };
         ctx.counters.overload.queue_refusals += u64::from(reason == ReasonCode::RATE_LIMIT);
         self.finish(ctx, index, outcome);

@@ -580,6 +580,17 @@ fn rejection_by_full_buffer_keeps_earlier_barrier() {
 }
 
 #[test]
+fn rejection_of_buffered_send_keeps_earlier_barrier() {
+    let mut n = node_with_barrier();
+    n.send(1, "peer", "later", "x");
+    advance_tenths(&mut n, 7);
+    assert_eq!(reasons(&mut n, 1), [RATE_LIMIT]);
+    (1..=2).for_each(|position| respond(&mut n, position, SendOutcome::Unknown));
+    advance_tenths(&mut n, 5);
+    assert_eq!(reasons(&mut n, 1), [ReasonCode::SYSTEM_ERROR; 2]);
+}
+
+#[test]
 fn delayed_ack_is_sent_when_barrier_fails_earlier_send() {
     let mut n = node_with_barrier();
     respond(&mut n, 1, SendOutcome::Unknown);
