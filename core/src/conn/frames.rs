@@ -101,12 +101,15 @@ impl Conns {
             }
         }
         conn.decoder.feed(bytes);
-        conn.fully_decoded = false;
+        // One WebSocket read can be many inputs. They must not resume a connection that has yielded for a throttle.
+        let must_wait = !core::mem::take(&mut conn.fully_decoded) && ctx.config.user_limits.strict;
         let buffered_max = match conn.state {
             ConnState::Authenticating => limits::AUTH_BUFFER_BYTES_MAX,
             _ => limits::INBOUND_BYTES_MAX,
         };
-        self.run(ctx, id);
+        if !must_wait {
+            self.run(ctx, id);
+        }
         if self.map.get(&id).is_some_and(|c| c.decoder.buffered() > buffered_max) {
             self.close(ctx, id, CloseReason::Violation);
         }

@@ -7,7 +7,7 @@ use wukong_core::config::{AddressLimits, ShardLimits, UserLimits};
 use wukong_core::conn::limits::PINGS_PER_SECOND;
 use wukong_core::ids::{ChannelKey, ConnId};
 use wukong_core::store::lists::ListKind;
-use wukong_core::{CloseReason, ShardConfig};
+use wukong_core::{CloseReason, Input, ShardConfig};
 use wukong_proto::{Frame, ReasonCode};
 
 const ALICE: u64 = 1;
@@ -127,6 +127,22 @@ fn strict_throttle_stops_the_batch_that_causes_it() {
         assert_eq!(count_acks(&mut n, ALICE), 2);
         assert_eq!(acks_per_second(&mut n, ALICE, 50).iter().sum::<usize>(), 48);
     }
+}
+
+#[test]
+fn strict_throttle_stops_separate_inputs_on_a_busy_shard() {
+    let mut n = node_with_user_limits(1, UserLimits { bytes: 1_000, strict: true, ..UNLIMITED });
+    n.advance(SECOND);
+    // The shard needs many turns for these frames.
+    let pongs = bytes::Bytes::from(vec![0x80; 1_000_000]);
+    n.feed(0, Input::ConnReceived { conn: ConnId(BOB), bytes: pongs });
+    for number in 0..50 {
+        let bytes = send_frame("bob", &number.to_string(), &"x".repeat(600)).to_vec().into();
+        n.feed(0, Input::ConnReceived { conn: ConnId(ALICE), bytes });
+    }
+    n.run_until_idle();
+    assert_eq!(count_acks(&mut n, ALICE), 2);
+    assert_eq!(acks_per_second(&mut n, ALICE, 50).iter().sum::<usize>(), 48);
 }
 
 #[test]
