@@ -59,7 +59,7 @@ fn chat_registers_a_token_at_the_configured_server() {
     // Another server must not receive a token of the configured one.
     let other = Server::start(Options::default());
     let output = chat.arg(format!("--addr={}", other.tcp())).output().expect("failed to run the command");
-    assert!(!output.status.success(), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("also needs --http"), "{output:?}");
 }
 
 /// The configuration file and environment variables override the container image's defaults, just as they override the

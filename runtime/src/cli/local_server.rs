@@ -52,13 +52,14 @@ pub fn load_settings() -> Result<Settings> {
 /// not used, so that another server never receives the manager token of this one.
 ///
 /// # Errors
-/// Fails if the command needs the data directory, and `load` fails.
+/// Fails if the command needs the data directory, and `load` fails, or if it would send a local token to another server.
 pub fn parse(mut cli: Command, argv: &[OsString], load: impl FnOnce() -> Result<Settings>) -> Result<ArgMatches> {
     let matches = cli.clone().get_matches_from(argv);
     let Some((name, args)) = matches.subcommand() else { return Ok(matches) };
     let target = options(name).first().filter(|(id, _)| args.value_source(id) == Some(ValueSource::DefaultValue));
     let Some(&(_, target)) = target else { return Ok(matches) };
     if name == "chat" && args.value_source("addr") != Some(ValueSource::DefaultValue) {
+        anyhow::ensure!(!args.get_flag("register"), "--register with --addr also needs --http of the same server");
         return Ok(matches);
     }
     let settings = match load() {
