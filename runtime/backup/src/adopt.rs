@@ -159,10 +159,10 @@ mod tests {
         let estimate = Some(SkipEstimate { taken_ms: 0, is_incomplete: false });
         let info = RestoreInfo { estimate, epoch: 86_400_000, seq_skip: 112_000, ..RestoreInfo::default() };
         let (head_key, deletions_key) = (keys::head(slot, &channel), keys::deletions(slot, 7));
-        for (index, skip) in [(10, 25_610), (500_000, 112_000)] {
+        for (first, index, skip) in [(1, 10, 25_610), (2, 10, 25_609), (1, 500_000, 112_000)] {
             let end = Position { index, ..Position::default() };
             let head = ChannelHead { generation: 7, end, ..ChannelHead::default() }.to_bytes();
-            let seqs = std::iter::once(1..index + 1).collect();
+            let seqs = std::iter::once(first..index + 1).collect();
             let deletions = Deletions { seqs, ..Deletions::empty(&channel) }.to_bytes();
             let rows = [(Family::Raft, &head_key[..], &head[..]), (Family::Meta, &deletions_key[..], &deletions[..])];
             db.write(rows.into_iter()).unwrap();
