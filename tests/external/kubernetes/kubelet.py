@@ -166,6 +166,9 @@ class Pod:
         """Creates the root directory of the container. Returns the shell commands that mount everything into it."""
         root = self.dir / "root"
         system = [path for path in ("/usr", "/bin", "/lib", "/lib64", "/dev", "/proc", "/sys") if Path(path).exists()]
+        # A development build may load RocksDB from the build cache.
+        libraries = re.findall(r"/\S+", subprocess.check_output(["ldd", SERVER_BINARY], text=True))
+        system += {os.path.dirname(path) for path in libraries if not path.startswith(tuple(system))}
         mounts = {path: path for path in system} | {"/etc/hosts": HOSTS, "/image/wukongim": SERVER_BINARY}
         mounts |= {mount["mountPath"]: self.prepare_volume(mount["name"]) for mount in self.container["volumeMounts"]}
         commands = []
