@@ -65,7 +65,7 @@ pub enum ClusterJoinError {
     /// (`--settings-revision`) are equal. The cluster slot is the Raft group that stores the
     /// [`ClusterState`](crate::cluster::ClusterState).
     #[error(
-        "{key} is {local} on this node, but the cluster has stored {stored}. Correct the setting{hint}. To change it \
+        "{key} is {local} on this node, but {stored} in the cluster state. Correct the setting{hint}. To change it \
          for the whole cluster, restart one node at a time with the new value and --settings-revision {next}.",
         hint = secret_hint(.local), next = .revision.saturating_add(1)
     )]
