@@ -157,7 +157,9 @@ mod tests {
         let db = BulkDb::open(dir.path()).unwrap();
         let (slot, channel) = (SlotId(0), ChannelKey { id: "g".into(), kind: 2 });
         let estimate = Some(SkipEstimate { taken_ms: 0, is_incomplete: false });
-        let info = RestoreInfo { estimate, epoch: 86_400_000, seq_skip: 112_000, ..RestoreInfo::default() };
+        // An earlier restore must not hide deletions.
+        let backup = RestoreHistory { epoch: 1, skipped_seqs: 1_000 };
+        let info = RestoreInfo { estimate, backup, epoch: 86_400_000, seq_skip: 112_000, ..RestoreInfo::default() };
         let (head_key, deletions_key) = (keys::head(slot, &channel), keys::deletions(slot, 7));
         for (first, index, skip) in [(1, 10, 25_610), (2, 10, 25_609), (1, 500_000, 112_000)] {
             let end = Position { index, ..Position::default() };

@@ -49,9 +49,9 @@ pub fn skip_rows(
     let mut deletions = read_row(db, Family::Meta, deletions_key.clone())?.unwrap_or_else(|| Deletions::empty(channel));
     if let Some(estimate) = estimate {
         count = estimate.for_log(info.epoch, head.end.index, |n| nth_newest_ms(db, slot, &head, &deletions.seqs, n))?;
-        // Deleted messages hide the rate, so each one raises the skip, up to that of an unknown channel.
+        // Deleted messages hide the rate, so each one raises the skip, up to that of an unknown channel. The skips of
+        // earlier restores count too, because they differ by channel and look like deletions.
         let deleted = deletions.seqs.runs().iter().map(|run| run.end - run.start).sum::<u64>();
-        let deleted = deleted.saturating_sub(info.backup.skipped_seqs);
         count = count.max(info.seq_skip.min(count.saturating_add(deleted)));
     }
     let (last_seq, end) = (head.end.index, head.end.index.saturating_add(count));
