@@ -9,7 +9,7 @@
 #     scripts/setup.sh dist       the default, plus the tools that build the packages, including Helm
 #     scripts/setup.sh packages   everything in dist, plus runc, mmdebstrap and Bats, which test the packages
 #     scripts/setup.sh arm64      the default, plus a cross compiler and qemu-user
-#     scripts/setup.sh soak       the default, plus Python and matplotlib
+#     scripts/setup.sh soak       the default, plus Python, matplotlib and openssl
 #
 # The script installs Debian packages with apt-get, as root or through sudo. It never installs Rust, Node, Go or a newer
 # Python; it reports an error if one of them is needed and missing. MinIO, Caddy, Helm, Kubernetes and etcd come from
@@ -134,6 +134,7 @@ if [ "$goal" = arm64 ]; then
 fi
 if [ "$goal" = soak ]; then
     /usr/bin/python3 -c 'import matplotlib' 2>/dev/null || need python3-matplotlib "draws the plots"
+    have openssl || need openssl "creates the certificate of the nodes"
 fi
 
 # Prints how to install the missing packages without apt-get. Only the packages for `make run` are translated.

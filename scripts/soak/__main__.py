@@ -7,6 +7,7 @@ import contextlib
 import csv
 import gc
 import importlib.util
+import json
 import math
 import random
 import signal
@@ -17,7 +18,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from cluster import TIMEOUT_SECONDS, Cluster, Failure
+from cluster import TIMEOUT_SECONDS, Cluster, Failure, fetch
 from features import FEATURES, Round
 from load import Backend, Chat, write_messages
 from report import find_growth, plot
@@ -135,6 +136,8 @@ class Soak:
         violations = {**asyncio.run(self.run_load()), "failed requests": len(self.errors)}
         totals = {"acknowledged messages": sum(len(chat.acked) for chat in self.chats), "feature rounds": self.rounds}
         totals.update({f"{name}s": len(times) for name, times in self.events.items()})
+        count = fetch(f"http://{self.cluster.nodes[0].http}/plugins/wk.plugin.example/count")
+        totals["messages at one plugin"] = json.loads(count)["stored"]
         if "notifications" not in self.options.without:
             totals["push notifications"] = self.backend.notifications
         if self.options.seconds >= 2 * RETENTION_SECONDS:

@@ -6,7 +6,9 @@ import hmac
 import http.client
 import json
 import os
+import shutil
 import socket
+import ssl
 import subprocess
 import time
 import urllib.error
@@ -15,6 +17,7 @@ from pathlib import Path
 
 SECRET = os.urandom(24).hex()
 TIMEOUT_SECONDS = 120
+ROOT = Path(__file__).resolve().parents[2]
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
@@ -75,10 +78,24 @@ def memory_limiter(cleanup, name, mib):
     return ["sh", "-c", 'echo $$ >"$0" && exec "$@"', group / "cgroup.procs"]
 
 
+def create_certificate(work):
+    """Returns the settings that enable TLS for clients and between nodes."""
+    cert, key = str(work / "cert.pem"), str(work / "key.pem")
+    subprocess.run([
+        "openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "30",
+        "-subj", "/CN=soak", "-addext", "subjectAltName=IP:127.0.0.1", "-keyout", key, "-out", cert,
+    ], check=True, capture_output=True)
+    return {
+        "WK_WSSCONFIG_CERTFILE": cert, "WK_WSSCONFIG_KEYFILE": key,
+        "WK_CLUSTER_CERTFILE": cert, "WK_CLUSTER_KEYFILE": key, "WK_CLUSTER_CAFILE": cert,
+    }
+
+
 class Node:
     def __init__(self, cleanup, number, options, work):
         self.cleanup, self.number, self.process, self.is_restarting = cleanup, number, None, False
-        self.tcp, self.http, self.client_api, self.peer = (reserve_address(cleanup) for _ in range(4))
+        self.tcp, self.tls, self.http, self.client_api, self.peer = (reserve_address(cleanup) for _ in range(5))
+        self.tls_context = ssl.create_default_context(cafile=work / "cert.pem")
         self.data, self.ready = work / f"node{number}", work / f"node{number}.ready"
         self.log = options.out / f"node{number}.log"
         self.log.write_text("")
@@ -87,7 +104,10 @@ class Node:
             f"--data-dir={self.data}", f"--ready-file={self.ready}", f"--tcp-addr={self.tcp}", "--ws-addr=127.0.0.1:0",
             f"--http-addr={self.http}", f"--client-api={self.client_api}", f"--peer-listen={self.peer}",
             "--manager-addr=127.0.0.1:0", "--external-ip=127.0.0.1", "--demo-on=false", "--shards=2",
+            f"--tls-tcp-addr={self.tls}", f"--plugin-dir={work}/plugins{number}",
         ]
+        (work / f"plugins{number}").mkdir()
+        shutil.copy(ROOT / "docs/example_plugin.py", work / f"plugins{number}/example.wkp")
 
     def start(self, env):
         self.ready.unlink(missing_ok=True)
@@ -139,7 +159,7 @@ class Cluster:
     """Three running nodes. `backend` is the URL of the receiver of webhooks and push notifications."""
 
     def __init__(self, cleanup, options, work, backend):
-        self.binary, self.restarts = options.binary, 0
+        self.binary, self.restarts, tls = options.binary, 0, create_certificate(work)
         self.nodes = [Node(cleanup, number, options, work) for number in (1, 2, 3)]
         self.env = {
             "WK_CLUSTER_INITNODES": " ".join(f"{node.number}@{node.peer}" for node in self.nodes),
@@ -147,7 +167,7 @@ class Cluster:
             "WK_SEARCH_ON": "true", "WK_READRECEIPTS": "true", "WK_CLIENTAPI_REACTIONS": "+1",
             "WK_CLIENTAPI_FEATURES": "profiles,groups,blocking,online", "WK_CLIENTAPI_REQUESTSPERUSER": "1000",
             "WK_WEBHOOK_HTTPADDR": f"{backend}/hook", "WK_NOTIFICATIONS_GORUSHURL": f"{backend}/api/push",
-            "WK_RETENTION_INTERVAL": "30s", "WK_RETENTION_PRUNEDELAY": "1m",
+            "WK_RETENTION_INTERVAL": "30s", "WK_RETENTION_PRUNEDELAY": "1m", **tls,
         }
         if "files" not in options.without:
             self.start_minio(cleanup, work, options.out / "minio.log")
@@ -156,7 +176,7 @@ class Cluster:
         self.wait_until_healthy()
 
     def start_minio(self, cleanup, work, log):
-        program = subprocess.check_output([Path(__file__).resolve().parents[1] / "minio.sh"], text=True).strip()
+        program = subprocess.check_output([ROOT / "scripts/minio.sh"], text=True).strip()
         address = reserve_address(cleanup)
         (work / "minio/bucket").mkdir(parents=True)
         env = {"MINIO_ROOT_USER": "soak", "MINIO_ROOT_PASSWORD": SECRET, "MINIO_UPDATE": "off", "MINIO_BROWSER": "off"}

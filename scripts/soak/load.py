@@ -122,7 +122,8 @@ class User:
             asyncio.get_running_loop().call_later(0.5, self.send, msg_no)
 
     async def session(self, node):
-        reader, writer = await asyncio.open_connection(*node.tcp.split(":"))
+        address, tls = random.choice([(node.tcp, None), (node.tls, node.tls_context)])
+        reader, writer = await asyncio.open_connection(*address.split(":"), ssl=tls)
         with contextlib.ExitStack() as cleanup:
             cleanup.callback(writer.close)
             login = {"uid": self.uid, "token": sign_jwt(self.uid), "deviceId": "phone"}
