@@ -145,7 +145,7 @@ code_block() {
     install_deb
     send_message
     inside "apt-get remove -y wukongim; cp $config /before.yaml; test ! -e /proc/$(main_pid)"
-    inside 'apt-get purge -y wukongim; test ! -e /etc/wukongim'
+    inside 'touch /etc/wukongim/secrets.env; apt-get purge -y wukongim; test ! -e /etc/wukongim'
     install_deb
     # Each installation has its own token.
     run -1 inside "cmp $config /before.yaml"
