@@ -23,8 +23,8 @@ pub const RETRY_AGE_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
 /// The messages of one feed call are written in several commits if they are large. A commit is made as soon as the
 /// messages and the texts of their lanes reach this size in bytes.
 pub const WRITE_BATCH_BYTES: usize = 4 * MIB;
-/// Minimum interval between two batches for the index of one remote node. Each batch opens a new TCP connection, whose
-/// local port cannot be reused for a minute. Sending faster could exhaust the local ports.
+/// Minimum interval between two batches for the index of one remote node. Each batch causes a commit on that node, so
+/// fewer batches save disk syncs.
 pub const SEND_INTERVAL_MIN: Duration = Duration::from_millis(20);
 /// Maximum retry backoff of an index feed in a cluster. A node that reconnects waits up to this long for the messages
 /// that it missed.

@@ -1,4 +1,5 @@
-//! The transport for node RPC: one request and one response on a separate connection to the peer port.
+//! The transport for node RPC: requests and responses on separate connections to the peer port. A connection carries one
+//! request at a time. It is reused briefly, because a TLS handshake costs far more than a request.
 //!
 //! Both sides authenticate with the cluster secret. Node RPC needs neither a link (the long-lived connection between
 //! two nodes) nor a running shard, so nodes use it to bootstrap a cluster. After bootstrap, node RPC carries the
@@ -15,9 +16,10 @@ use crate::tls::Credentials;
 use bytes::Bytes;
 use std::io;
 use std::sync::{Arc, Mutex};
+use std::task::{Context, Waker};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use wukong_api::ids::NodeId;
 use wukong_api::rng::RngStream;
 use wukong_proto::hello::{Handshake, RefusalCode};
@@ -25,6 +27,11 @@ use wukong_util::sync::lock;
 
 /// Timeout for a node RPC, from opening the connection to receiving the response.
 pub const RPC_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum idle time of a connection that is reused. The other node closes it only after [`RPC_TIMEOUT`], so that does
+/// not race with a request.
+const REUSE_IDLE_MAX: Duration = Duration::from_secs(2);
+/// Maximum age of a connection that is reused, so that changes of certificates, secrets and DNS records take effect.
+const REUSE_AGE_MAX: Duration = Duration::from_secs(60);
 /// Maximum number of inbound requests that are queued for the handler. A further request is dropped, and its stream is
 /// closed without a response.
 const QUEUED_REQUESTS_MAX: usize = 64;
@@ -43,6 +50,25 @@ pub enum RpcTransportError {
     Failed(String),
 }
 
+/// An authenticated connection to another node. Dropping it closes the connection.
+struct OutboundConn {
+    addr: String,
+    target: Option<NodeId>,
+    stream: PeerStream,
+    opened_at: Instant,
+    used_at: Instant,
+    _guard: AbortOnDrop,
+}
+
+impl OutboundConn {
+    /// Returns whether the connection is recent, and the other node has not closed it.
+    fn is_reusable(&mut self) -> bool {
+        self.used_at.elapsed() < REUSE_IDLE_MAX
+            && self.opened_at.elapsed() < REUSE_AGE_MAX
+            && self.stream.incoming.poll_next(&mut Context::from_waker(Waker::noop())).is_pending()
+    }
+}
+
 /// Sends and accepts the node RPCs of this process.
 pub struct RpcTransport {
     local_node: NodeId,
@@ -50,6 +76,9 @@ pub struct RpcTransport {
     tls: Option<Arc<Credentials>>,
     nonce_rng: Mutex<RngStream>,
     requests: mpsc::Sender<(Bytes, oneshot::Sender<Bytes>)>,
+    /// The connections without a request. A call dials only if none fits, so the limits on requests in flight also
+    /// limit the connections.
+    idle_conns: Mutex<Vec<OutboundConn>>,
 }
 
 impl RpcTransport {
@@ -63,7 +92,7 @@ impl RpcTransport {
     ) -> (Arc<Self>, IncomingRpcs) {
         let (requests, incoming) = mpsc::channel(QUEUED_REQUESTS_MAX);
         let nonce_rng = Mutex::new(RngStream::fork(seed, "enquiry nonces"));
-        (Arc::new(Self { local_node, secrets, tls, nonce_rng, requests }), incoming)
+        (Arc::new(Self { local_node, secrets, tls, nonce_rng, requests, idle_conns: Mutex::default() }), incoming)
     }
 
     /// Returns the TLS credentials for the peer port, if any. Links use the same port, so they must use the same
@@ -92,7 +121,7 @@ impl RpcTransport {
         request: Bytes,
         time_limit: Duration,
     ) -> Result<Bytes, RpcTransportError> {
-        match timeout(time_limit, self.dial_and_call(addr, target, request)).await {
+        match timeout(time_limit, self.exchange(addr, target, request)).await {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(HandshakeError::RefusedLocally(refusal) | HandshakeError::RefusedByPeer(refusal)))
                 if refusal.code == RefusalCode::WrongSecret =>
@@ -104,7 +133,29 @@ impl RpcTransport {
         }
     }
 
-    async fn dial_and_call(&self, addr: &str, target: Option<NodeId>, request: Bytes) -> Result<Bytes, HandshakeError> {
+    /// A connection is reused only after its response has arrived, so a late response cannot reach another call.
+    async fn exchange(&self, addr: &str, target: Option<NodeId>, request: Bytes) -> Result<Bytes, HandshakeError> {
+        let mut conn = match self.take_idle_conn(addr, target) {
+            Some(conn) => conn,
+            None => self.dial(addr, target).await?,
+        };
+        conn.stream.out.push([request]);
+        let response = recv_message(&mut conn.stream).await?;
+        // Without a target, the next call may be meant for another node behind the same address.
+        if target.is_some() {
+            lock(&self.idle_conns).push(OutboundConn { used_at: Instant::now(), ..conn });
+        }
+        Ok(response)
+    }
+
+    fn take_idle_conn(&self, addr: &str, target: Option<NodeId>) -> Option<OutboundConn> {
+        let mut conns = lock(&self.idle_conns);
+        conns.retain_mut(OutboundConn::is_reusable);
+        let index = conns.iter().rposition(|conn| conn.addr == addr && conn.target == target)?;
+        Some(conns.remove(index))
+    }
+
+    async fn dial(&self, addr: &str, target: Option<NodeId>) -> Result<OutboundConn, HandshakeError> {
         let guard = AbortOnDrop(SendQueue::new(FRAME_MAX));
         let incoming = wire::dial(addr, self.tls.as_ref(), guard.0.clone())
             .await
@@ -117,12 +168,12 @@ impl RpcTransport {
         stream.authenticate_as_dialer(&self.secrets.current, &our_nonce, &nonce).await?;
         let Handshake::Welcome = stream.recv_handshake().await? else { return Err(unexpected("expected Welcome")) };
         stream.incoming.mark_authenticated();
-        stream.out.push([request]);
-        recv_message(&mut stream).await
+        let now = Instant::now();
+        Ok(OutboundConn { addr: addr.to_owned(), target, stream, opened_at: now, used_at: now, _guard: guard })
     }
 
-    /// Serves an inbound node RPC and then closes the connection. `their_nonce` and `target` come from the stream's
-    /// first message.
+    /// Serves inbound node RPCs until the connection fails or is idle, and then closes it. `their_nonce` and `target`
+    /// come from the stream's first message.
     pub(super) async fn accept(
         &self,
         mut stream: PeerStream,
@@ -130,17 +181,20 @@ impl RpcTransport {
         their_nonce: [u8; 32],
         target: Option<u16>,
     ) {
-        let served = timeout(RPC_TIMEOUT, self.handle_request(&mut stream, conn, their_nonce, target)).await;
-        if let Ok(Err(error)) = served {
-            tracing::debug!(%error, "failed to serve node RPC");
-            if let HandshakeError::RefusedLocally(refusal) = error {
-                stream.send_handshake(&Handshake::Refused(refusal));
+        match timeout(RPC_TIMEOUT, self.authenticate(&mut stream, conn, their_nonce, target)).await {
+            Ok(Ok(())) => while self.serve_request(&mut stream).await.is_some() {},
+            Ok(Err(error)) => {
+                tracing::debug!(%error, "failed to accept a connection for node RPCs");
+                if let HandshakeError::RefusedLocally(refusal) = error {
+                    stream.send_handshake(&Handshake::Refused(refusal));
+                }
             }
+            Err(_) => {}
         }
         close_gracefully(stream, conn, RPC_TIMEOUT).await;
     }
 
-    async fn handle_request(
+    async fn authenticate(
         &self,
         stream: &mut PeerStream,
         conn: &InboundConn,
@@ -159,15 +213,17 @@ impl RpcTransport {
         stream.incoming.mark_authenticated();
         stream.out.set_bytes_max(FRAME_MAX);
         stream.send_handshake(&Handshake::Welcome);
-        let (reply_to, response_rx) = oneshot::channel();
-        // If the queue is full, `reply_to` is dropped together with the request, so the wait for the response fails
-        // immediately.
-        let _ = self.requests.try_send((recv_message(stream).await?, reply_to));
-        let response = response_rx
-            .await
-            .map_err(|_| HandshakeError::Transport("the request was dropped without a response".to_owned()))?;
-        stream.out.push([response]);
         Ok(())
+    }
+
+    /// Serves the next request. Returns `None` if no request arrives in time, or if it gets no response in time.
+    async fn serve_request(&self, stream: &mut PeerStream) -> Option<()> {
+        let request = timeout(RPC_TIMEOUT, recv_message(stream)).await.ok()?.ok()?;
+        let (reply_to, response) = oneshot::channel();
+        self.requests.try_send((request, reply_to)).ok()?;
+        let response = timeout(RPC_TIMEOUT, response).await.ok()?.ok()?;
+        stream.out.push([response]);
+        Some(())
     }
 
     /// Serves node RPCs, and rejects attempts to open a link, until the returned future is dropped. Used while the node

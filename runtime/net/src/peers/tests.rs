@@ -346,6 +346,28 @@ async fn node_rpc_is_not_handled_by_another_node_at_the_address() {
     assert!(error.to_string().contains("dialed node 3, but node 2 responded"), "{error}");
 }
 
+#[tokio::test]
+async fn node_rpcs_reuse_a_connection_until_a_call_fails() {
+    let transport = |node| RpcTransport::new(NodeId(node), ClusterSecrets::new(SECRET), &[node as u8; 32], None);
+    let ((caller, _), (callee, mut requests), (listener, addr)) = (transport(1), transport(2), bind_listener());
+    let accept_loop = tokio::spawn(callee.serve_rpc_only(listener, 16));
+    tokio::spawn(async move {
+        while let Some((request, reply_to)) = requests.recv().await {
+            if request != "drop" {
+                reply_to.send(request).unwrap();
+            }
+        }
+    });
+    let addr = addr.to_string();
+    let call = |request: &'static str| caller.call(&addr, Some(NodeId(2)), request.into(), TIMEOUT);
+    assert_eq!(call("first").await, Ok("first".into()));
+    // Without the listener, only the open connection can carry a request.
+    accept_loop.abort();
+    accept_loop.await.unwrap_err();
+    assert_eq!(call("second").await, Ok("second".into()));
+    assert!(call("drop").await.is_err() && call("third").await.is_err());
+}
+
 #[test]
 fn refusal_on_one_stream_closes_all_streams_of_link() {
     let (two, two_addr) = bind_listener();
