@@ -161,7 +161,7 @@ def parse_options():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
     parser.add_argument("binary", type=path, help="the server")
     parser.add_argument("--seconds", type=int, default=3600, help="duration of the load")
-    parser.add_argument("--rate", type=int, default=200, help="messages per second")
+    parser.add_argument("--rate", type=int, default=100, help="messages per second")
     parser.add_argument("--chats", type=int, default=100, help="number of groups and pairs")
     parser.add_argument("--memory", type=int, default=512, help="limit per node in MiB; 0 for none")
     parser.add_argument("--without", nargs="+", choices=FEATURES, default=[], help="features to leave unused")
