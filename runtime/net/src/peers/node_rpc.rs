@@ -1,5 +1,5 @@
-//! The transport for node RPC: requests and responses on separate connections to the peer port. A connection carries one
-//! request at a time. It is reused briefly, because a TLS handshake costs far more than a request.
+//! The transport for node RPC: requests and their responses, on dedicated connections to the peer port. A connection
+//! carries one request at a time. It is reused, because a TLS handshake costs far more than a request.
 //!
 //! Both sides authenticate with the cluster secret. Node RPC needs neither a link (the long-lived connection between
 //! two nodes) nor a running shard, so nodes use it to bootstrap a cluster. After bootstrap, node RPC carries the
@@ -25,12 +25,14 @@ use wukong_api::rng::RngStream;
 use wukong_proto::hello::{Handshake, RefusalCode};
 use wukong_util::sync::lock;
 
-/// Timeout for a node RPC, from opening the connection to receiving the response.
+/// Timeout for a node RPC, including the time to open a connection.
 pub const RPC_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum idle time of a connection that is reused. The other node closes it only after [`RPC_TIMEOUT`], so that does
-/// not race with a request.
+/// Maximum idle time of a connection that is reused.
 const REUSE_IDLE_MAX: Duration = Duration::from_secs(2);
-/// Maximum age of a connection that is reused, so that changes of certificates, secrets and DNS records take effect.
+/// Time for which a node waits for the next request on a connection. It covers the transfer of the previous response,
+/// the idle time and the transfer of the request, so the connection never closes during a valid call.
+const NEXT_REQUEST_TIMEOUT: Duration = RPC_TIMEOUT.saturating_mul(2).saturating_add(REUSE_IDLE_MAX);
+/// Maximum age of a connection that is reused, so that changes of certificates and DNS records take effect.
 const REUSE_AGE_MAX: Duration = Duration::from_secs(60);
 /// Maximum number of inbound requests that are queued for the handler. A further request is dropped, and its stream is
 /// closed without a response.
@@ -76,8 +78,8 @@ pub struct RpcTransport {
     tls: Option<Arc<Credentials>>,
     nonce_rng: Mutex<RngStream>,
     requests: mpsc::Sender<(Bytes, oneshot::Sender<Bytes>)>,
-    /// The connections without a request. A call dials only if none fits, so the limits on requests in flight also
-    /// limit the connections.
+    /// The connections without a request. A call dials only if none of them has its address and target, so the limits
+    /// on requests in flight also limit the connections.
     idle_conns: Mutex<Vec<OutboundConn>>,
 }
 
@@ -133,7 +135,8 @@ impl RpcTransport {
         }
     }
 
-    /// A connection is reused only after its response has arrived, so a late response cannot reach another call.
+    /// Sends `request` on an idle or a new connection. The connection becomes idle only after the response has arrived,
+    /// so a late response cannot reach another call.
     async fn exchange(&self, addr: &str, target: Option<NodeId>, request: Bytes) -> Result<Bytes, HandshakeError> {
         let mut conn = match self.take_idle_conn(addr, target) {
             Some(conn) => conn,
@@ -218,7 +221,7 @@ impl RpcTransport {
 
     /// Serves the next request. Returns `None` if no request arrives in time, or if it gets no response in time.
     async fn serve_request(&self, stream: &mut PeerStream) -> Option<()> {
-        let request = timeout(RPC_TIMEOUT, recv_message(stream)).await.ok()?.ok()?;
+        let request = timeout(NEXT_REQUEST_TIMEOUT, recv_message(stream)).await.ok()?.ok()?;
         let (reply_to, response) = oneshot::channel();
         self.requests.try_send((request, reply_to)).ok()?;
         let response = timeout(RPC_TIMEOUT, response).await.ok()?.ok()?;
