@@ -52,7 +52,7 @@ pub fn load_settings() -> Result<Settings> {
 /// not used, so that another server never receives the manager token of this one.
 ///
 /// # Errors
-/// Fails if the command needs the data directory, and `load` fails, or if it would send a local token to another server.
+/// Fails if the command needs the data directory and `load` fails, or if it would send a local token to another server.
 pub fn parse(mut cli: Command, argv: &[OsString], load: impl FnOnce() -> Result<Settings>) -> Result<ArgMatches> {
     let matches = cli.clone().get_matches_from(argv);
     let Some((name, args)) = matches.subcommand() else { return Ok(matches) };
