@@ -22,8 +22,8 @@
 //! After the welcome, each message is either a *link frame*, which carries the traffic of the stream's class, or a
 //! *transport message*, which manages the link itself (such as a ping).
 //!
-//! A *node RPC* is a single request to another node, on a stream of its own. Its handshake uses bare nonces instead of
-//! hellos, and the welcome is followed by one request and one response. A hello is longer than a nonce, so the
+//! A *node RPC* is a single request to another node, on a separate stream. Its handshake uses bare nonces instead of
+//! hellos, and the welcome is followed by alternating requests and responses. A hello is longer than a nonce, so the
 //! transcripts differ, and an authenticator for one kind of stream is never valid for the other.
 
 use crate::text::Text;
@@ -252,7 +252,7 @@ pub enum Handshake {
         /// The output of [`Hello::encode`]. It stays encoded, because the authenticators cover these exact bytes.
         hello: Bytes,
     },
-    /// Starts the handshake for a node RPC stream, which carries one request and is not part of a link.
+    /// Starts the handshake for a node RPC stream, which carries one request at a time and is not part of a link.
     NodeRpc {
         /// Random bytes, generated for each stream.
         nonce: [u8; 32],

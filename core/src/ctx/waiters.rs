@@ -49,7 +49,7 @@ pub struct RunQueue {
     /// All keys except those of push queues.
     others: VecDeque<RunKey>,
     push_queues: VecDeque<RunKey>,
-    /// The work, in small deliveries, that `others` may do before the next push queue runs.
+    /// The time that `others` may use before the next push queue runs. The unit is the time of one small delivery.
     others_budget: usize,
     /// Whether the shard has handled an input since it last flushed its outputs. The input may be one step of a request
     /// whose next step follows at once.
@@ -67,8 +67,8 @@ impl RunQueue {
         if key.is_push_queue() { self.push_queues.push_back(key) } else { self.others.push_back(key) }
     }
 
-    /// After a large delivery, push queues wait for a turn without new inputs. Otherwise each step of a request would
-    /// wait for another delivery.
+    /// Returns whether push queues must wait for a turn without new inputs. They do after a large delivery, because
+    /// each step of a request would otherwise wait for another one.
     const fn defers_push_queues(&self) -> bool {
         self.others_budget > YIELD_BUDGET && self.has_new_input
     }

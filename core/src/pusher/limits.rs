@@ -40,7 +40,7 @@ pub const OWNER_RESERVE_CHANNEL_BYTES: usize = 256 * KIB;
 pub const DELIVERY_EVENT_BYTES: usize = 192;
 /// Size in bytes up to which a delivery counts as one event.
 pub const DELIVERY_BASE_BYTES: usize = KIB;
-/// Large deliveries may have one event in flight to another local shard for this many credits of the window. With the
+/// Divides the credit window to give the maximum events of large deliveries in flight to another local shard. With the
 /// default window, that is 4,096 events, or eight payloads of 64 KiB.
 pub const CREDITS_PER_EVENT_IN_FLIGHT: usize = 2;
 /// A small push may overtake a backlog that needs more than this many runs of its queue.

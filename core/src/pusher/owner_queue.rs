@@ -30,8 +30,8 @@ pub fn delivery_events(delivery: &Delivery) -> usize {
 
 /// Returns whether there is enough credit to send `delivery`, which counts as `events` events.
 ///
-/// Another local shard drains its inbox before it serves its clients. The larger a delivery, the smaller therefore the
-/// part of the credit that it may use.
+/// Another local shard drains its inbox before it serves its clients, so larger deliveries may use a smaller share of
+/// the credit window.
 fn has_credit_for(ctx: &Router, owner: ShardAddr, delivery: &Delivery, events: usize) -> bool {
     let credit = ctx.credit(owner, WorkClass::Deliver);
     if events == 1 || owner == ctx.me() {
@@ -218,8 +218,8 @@ impl OwnerQueue {
         self.schedule(ctx, owner);
     }
 
-    /// Only ordinary messages overtake, because a command or an event may refer to a queued message. They may overdraw
-    /// the credit, which the backlog has often used up.
+    /// Returns whether `batch` may be sent before the backlog. Only ordinary messages may, because a command or an
+    /// event can refer to a queued message. They may overdraw the credit, which the backlog has often used up.
     fn may_overtake(&mut self, ctx: &Router, owner: ShardAddr, batch: &OwnerBatch) -> bool {
         let drain = ctx.config.page_sizes.drain as usize;
         self.events > limits::OVERTAKE_BACKLOG_RUNS * drain
