@@ -239,6 +239,9 @@ impl Shard {
         // example, the delivery to a large group causes thousands of RECVACK inputs. If each of them ran a turn, the
         // next one would have to wait for a full turn of that delivery.
         let has_backlog = self.ctx.backlog() > 0;
+        if !matches!(input, Input::Deadline) {
+            self.ctx.run_queue.charge_input();
+        }
         match input {
             Input::ConnOpened { conn, transport, peer } => self.conns.open(&mut self.ctx, conn, transport, peer.ip()),
             Input::ConnReceived { conn, bytes } => self.conns.on_received(&mut self.ctx, conn, bytes),
@@ -292,6 +295,7 @@ impl Shard {
             self.handle_slot_events();
             self.run_turn();
             self.confirm_leadership();
+            self.ctx.run_queue.on_flush();
             self.pusher.flush(&mut self.ctx, &self.slots, &self.users);
             self.channels.flush(&mut self.ctx, &mut self.slots);
             if self.shutdown_deadline.is_some() && !self.transfers.is_delaying_shutdown() {
@@ -394,7 +398,9 @@ impl Shard {
                 self.on_shard_msg(me, msg);
                 budget -= 1;
             } else if let Some(key) = self.ctx.run_queue.pop_front() {
-                budget = budget.saturating_sub(self.run(key).max(1));
+                let events = self.run(key).max(1);
+                self.ctx.run_queue.charge(key, events);
+                budget = budget.saturating_sub(events);
             } else if !self.ctx.return_credit_to_self() {
                 break;
             }

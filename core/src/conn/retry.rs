@@ -10,6 +10,7 @@ use crate::ctx::{Ctx, TimerState};
 use crate::ids::channel::base_id;
 use crate::ids::{ChannelKey, ConnId};
 use crate::map::BTreeSet;
+use crate::pusher::delivery_events;
 use crate::router::Router;
 use crate::shard_msg::{Delivery, ShardRequest};
 use crate::tables::Command;
@@ -204,7 +205,7 @@ impl Conns {
     /// Resends up to one batch of RECVs that were not acknowledged in time.
     ///
     /// Returns the amount of work done, which counts toward the budget of the current event loop iteration. This is the
-    /// number of resent RECVs, but at least 1 per connection checked.
+    /// [`delivery_events`] of the resent RECVs, but at least 1 per connection checked.
     pub fn on_retry_timer(&mut self, ctx: &mut Router) -> usize {
         ctx.arm(ConnTimer::RecvRetry, &mut self.retries.timer, Instant::NEVER);
         let mut handled = 0;
@@ -223,8 +224,8 @@ impl Conns {
         handled
     }
 
-    /// Resends the due RECVs of one connection and returns their number. Each call resends a limited number of bytes,
-    /// so that the retries alone do not make the connection lag.
+    /// Resends the due RECVs of one connection and returns the sum of their [`delivery_events`]. Each call resends a
+    /// limited number of bytes, so that the retries alone do not make the connection lag.
     fn resend_due(&mut self, ctx: &mut Router, id: ConnId) -> usize {
         let (now, mut count, mut bytes) = (ctx.now.mono, 0, 0);
         while let Some(conn) = self.map.get_mut(&id) {
@@ -238,7 +239,7 @@ impl Conns {
                 && !conn.lag.as_ref().is_some_and(|lag| lag.is_awaiting_page())
                 && let Some(delivery) = conn.unacked.poll_due(ctx, &self.deleted_ids, &mut self.retries.bytes)
             {
-                count += 1;
+                count += delivery_events(&delivery);
                 bytes += delivery.size() as usize;
                 self.write_recv(ctx, id, &delivery, true);
                 continue;

@@ -42,16 +42,24 @@ impl RunKey {
 
 /// FIFO queue of the state machines that are ready to run.
 ///
-/// The keys of push queues (see `PusherRun::is_push_queue`) are in a separate FIFO, and `pop_front`
-/// alternates between the two FIFOs. During a large fan-out, a connection or channel therefore does not have to wait
-/// until all push queues have run.
+/// The keys of push queues (see `PusherRun::is_push_queue`) are in a separate FIFO, and the two FIFOs get about equal
+/// time. During a large fan-out, a connection or channel therefore does not wait until all push queues have run.
 #[derive(Clone, Debug, Default)]
 pub struct RunQueue {
     /// All keys except those of push queues.
     others: VecDeque<RunKey>,
     push_queues: VecDeque<RunKey>,
-    last_was_push_queue: bool,
+    /// The time that `others` may use before the next push queue runs. The unit is the time of one small delivery.
+    others_budget: usize,
+    /// Whether the shard has handled an input since it last flushed its outputs. The input may be one step of a request
+    /// whose next step follows at once.
+    has_new_input: bool,
 }
+
+/// The number of deliveries that take about as long as one event of a connection or channel.
+const DELIVERIES_PER_EVENT: usize = 4;
+/// The `others_budget` above which push queues also yield to new inputs. Only a large delivery exceeds it.
+const YIELD_BUDGET: usize = 128;
 
 impl RunQueue {
     pub fn push_back(&mut self, key: impl Into<RunKey>) {
@@ -59,14 +67,47 @@ impl RunQueue {
         if key.is_push_queue() { self.push_queues.push_back(key) } else { self.others.push_back(key) }
     }
 
+    /// Returns whether push queues must wait for a turn without new inputs. They do after a large delivery, because
+    /// each step of a request would otherwise wait for another one.
+    const fn defers_push_queues(&self) -> bool {
+        self.others_budget > YIELD_BUDGET && self.has_new_input
+    }
+
+    /// Returns whether [`Self::pop_front`] would return a key.
+    pub fn has_runnable_key(&self) -> bool {
+        !self.others.is_empty() || !self.push_queues.is_empty() && !self.defers_push_queues()
+    }
+
     pub fn pop_front(&mut self) -> Option<RunKey> {
-        let (first, second) = match self.last_was_push_queue {
+        if self.defers_push_queues() {
+            return self.others.pop_front();
+        }
+        let (first, second) = match self.others_budget > 0 {
             true => (&mut self.others, &mut self.push_queues),
             false => (&mut self.push_queues, &mut self.others),
         };
         let key = first.pop_front().or_else(|| second.pop_front());
-        self.last_was_push_queue = key.is_some_and(RunKey::is_push_queue);
+        if key.is_none() {
+            self.others_budget = 0;
+        }
         key
+    }
+
+    /// Records that running `key` has processed `events` events.
+    pub fn charge(&mut self, key: RunKey, events: usize) {
+        let remaining = self.others_budget.saturating_sub(events * DELIVERIES_PER_EVENT);
+        self.others_budget = if key.is_push_queue() { events } else { remaining };
+    }
+
+    /// Records that the shard has handled an input other than a deadline.
+    pub const fn charge_input(&mut self) {
+        self.has_new_input = true;
+        self.others_budget = self.others_budget.saturating_sub(DELIVERIES_PER_EVENT);
+    }
+
+    /// Records that the shard has flushed the outputs of all inputs.
+    pub const fn on_flush(&mut self) {
+        self.has_new_input = false;
     }
 
     /// Returns whether `key` is queued. Takes linear time and is meant for assertions.
@@ -77,9 +118,5 @@ impl RunQueue {
 
     pub fn len(&self) -> usize {
         self.others.len() + self.push_queues.len()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.others.is_empty() && self.push_queues.is_empty()
     }
 }

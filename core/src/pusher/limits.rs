@@ -40,3 +40,13 @@ pub const OWNER_RESERVE_CHANNEL_BYTES: usize = 256 * KIB;
 pub const DELIVERY_EVENT_BYTES: usize = 192;
 /// Size in bytes up to which a delivery counts as one event.
 pub const DELIVERY_BASE_BYTES: usize = KIB;
+/// Divides the credit window to give the maximum events of large deliveries in flight to another local shard. With the
+/// default window, that is 4,096 events, or eight payloads of 64 KiB.
+pub const CREDITS_PER_EVENT_IN_FLIGHT: usize = 2;
+/// A small push may overtake a backlog that needs more than this many runs of its queue.
+pub const OVERTAKE_BACKLOG_RUNS: usize = 4;
+/// Number of queued events above which an owner is congested. Delivering them takes about 100 ms.
+pub const CONGESTION_EVENTS: usize = 32_768;
+/// A delivery to a congested owner counts this many times toward an untrusted sender's rate limit. At the normal cost,
+/// five users could saturate a shard.
+pub const CONGESTION_COST_FACTOR: u32 = 4;

@@ -2,8 +2,8 @@
 //! batch of a channel's messages together with their recipients. A *delivery* is one message for one connection.
 //!
 //! Deliveries are queued immediately for the *owners*: the shards that hold the recipients' connections. The queue of
-//! each owner is FIFO, so each connection receives a channel's messages in push order. `confirm.rs` decides when the
-//! push is acknowledged to its channel.
+//! each owner is FIFO per channel, so each connection receives a channel's messages in push order. `confirm.rs` decides
+//! when the push is acknowledged to its channel.
 //!
 //! A slot is *synced* when its registry of connections is complete. A new leader first rebuilds the registry in a
 //! presence resync. While a slot is not synced, its pushes are *parked*: they wait in a queue.
@@ -20,6 +20,7 @@ mod relay;
 mod waiters;
 
 pub(crate) use counters::PusherCounters;
+pub(crate) use owner_queue::delivery_events;
 pub(crate) use waiters::{PusherRun, PusherTimer};
 
 pub use confirm::{is_outdated, on_delivery_barrier};
@@ -241,7 +242,7 @@ impl Pusher {
         let call = ctx.start_handler(Handler::PushLookup);
         self.last_push_seq += 1;
         let mut owners: SmallVec<[ShardAddr; 2]> = SmallVec::new();
-        for (owner, conns) in find_conns(ctx, users, &mut self.online, push) {
+        for (owner, conns) in find_conns(ctx, users, &mut self.online, &self.owners, push) {
             // Skip an owner whose link is down. Its connections miss this push; see `try_ack`.
             if ctx.is_reachable(owner) {
                 let batch = OwnerBatch { push_seq: self.last_push_seq, conns, deliveries: push.deliveries.clone() };
@@ -362,6 +363,7 @@ fn find_conns(
     ctx: &mut Router,
     users: &Users,
     index: &mut OnlineIndex,
+    queues: &BTreeMap<ShardAddr, OwnerQueue>,
     push: &Push,
 ) -> SmallVec<[(ShardAddr, RecipientConns); 2]> {
     let (mut by_owner, mut online) = (SmallVec::<[(ShardAddr, RecipientConns); 2]>::new(), 0);
@@ -393,7 +395,9 @@ fn find_conns(
     let online =
         if ctx.config.user_limits.strict { by_owner.iter().map(|(_, conns)| conns.len() as u32).sum() } else { online };
     if online >= limits::RECIPIENTS_PER_RATE_UNIT {
-        report_fan_out(ctx, &push.deliveries, online);
+        let is_congested = |(owner, _): &(ShardAddr, _)| queues.get(owner).is_some_and(OwnerQueue::is_congested);
+        let costs_more = ctx.config.user_limits.strict && by_owner.iter().any(is_congested);
+        report_fan_out(ctx, &push.deliveries, online * if costs_more { limits::CONGESTION_COST_FACTOR } else { 1 });
     }
     by_owner
 }

@@ -4,6 +4,8 @@
 //! A *push* is a batch of a channel's messages together with their recipients. A *delivery* is one message for one
 //! connection. Sending a delivery costs *credit*, which the owner returns later. A *delivery barrier* is a message
 //! that asks the owner to confirm that it has received all earlier deliveries.
+//!
+//! A small push may overtake the backlog of other channels, so that their fan-out does not delay every chat.
 
 use super::PusherRun;
 use super::limits;
@@ -12,13 +14,33 @@ use crate::error::CloseReason;
 use crate::ids::{ChannelKey, ConnId, ConnRef, Epoch, ShardAddr, SlotId};
 use crate::map::{BTreeMap, BTreeSet};
 use crate::router::Router;
-use crate::shard_msg::{Deliveries, Notification, Work, WorkClass};
+use crate::shard_msg::{Deliveries, Delivery, Notification, Work, WorkClass};
 use alloc::collections::VecDeque;
+use alloc::sync::Arc;
 use core::time::Duration;
 use smallvec::SmallVec;
 
 /// Recipient connections, each with its user's slot and the epoch in which this shard leads that slot.
 pub(super) type RecipientConns = SmallVec<[(ConnId, SlotId, Epoch); 1]>;
+
+/// Returns the number of events of a shard's turn that writing `delivery` to one connection counts as.
+pub fn delivery_events(delivery: &Delivery) -> usize {
+    1 + (delivery.size() as usize).saturating_sub(limits::DELIVERY_BASE_BYTES) / limits::DELIVERY_EVENT_BYTES
+}
+
+/// Returns whether there is enough credit to send `delivery`, which counts as `events` events.
+///
+/// Another local shard drains its inbox before it serves its clients, so larger deliveries may use a smaller share of
+/// the credit window.
+fn has_credit_for(ctx: &Router, owner: ShardAddr, delivery: &Delivery, events: usize) -> bool {
+    let credit = ctx.credit(owner, WorkClass::Deliver);
+    if events == 1 || owner == ctx.me() {
+        return credit > 0;
+    }
+    let full = ctx.config.shard_msg_credit;
+    let usable = (full * ctx.delivery_cost(delivery) as usize).div_ceil(events * limits::CREDITS_PER_EVENT_IN_FLIGHT);
+    credit > full.saturating_sub(usable)
+}
 
 /// The part of one push that goes to the connections of one owner.
 #[derive(Clone, Debug)]
@@ -36,6 +58,40 @@ impl OwnerBatch {
 
     fn message_bytes(&self) -> usize {
         self.deliveries.iter().map(|d| d.size() as usize).sum()
+    }
+
+    fn events(&self) -> usize {
+        self.conns.len() * self.deliveries.iter().map(|d| delivery_events(d)).sum::<usize>()
+    }
+
+    fn channel(&self) -> Option<&ChannelKey> {
+        self.deliveries.first().map(|delivery| &delivery.channel)
+    }
+}
+
+/// The channels that have a batch in a queue. Batches are indexed on demand, so a short queue costs nothing.
+#[derive(Clone, Debug, Default)]
+struct QueuedChannels {
+    /// The sequence number of each channel's last batch.
+    last_seqs: BTreeMap<ChannelKey, u64>,
+    /// The sequence number of the last batch that was added to `last_seqs`.
+    indexed_seq: u64,
+}
+
+impl QueuedChannels {
+    /// Indexes the new `batches`, and returns whether `channel` has one in the queue.
+    fn index_and_find(&mut self, batches: &VecDeque<OwnerBatch>, channel: &ChannelKey) -> bool {
+        for batch in batches.range(batches.partition_point(|batch| batch.push_seq <= self.indexed_seq)..) {
+            self.last_seqs.extend(batch.channel().map(|channel| (channel.clone(), batch.push_seq)));
+            self.indexed_seq = batch.push_seq;
+        }
+        self.last_seqs.contains_key(channel)
+    }
+
+    fn remove(&mut self, batch: &OwnerBatch) {
+        if let Some(channel) = batch.channel().filter(|channel| self.last_seqs.get(*channel) == Some(&batch.push_seq)) {
+            self.last_seqs.remove(channel);
+        }
     }
 }
 
@@ -81,6 +137,11 @@ impl OverflowReserve {
 pub(super) struct OwnerQueue {
     batches: VecDeque<OwnerBatch>,
     bytes: usize,
+    /// The total [`delivery_events`] of `batches`.
+    events: usize,
+    channels: QueuedChannels,
+    /// The events that have overtaken the backlog since its last delivery. A limit keeps the backlog from starving.
+    overtaken_events: usize,
     /// Number of (message, connection) pairs of the first batch that have been processed.
     delivered: usize,
     /// `true` if this queue is in the shard's run queue, or is waiting for credit from a local owner.
@@ -98,9 +159,13 @@ pub(super) struct OwnerQueue {
 }
 
 impl OwnerQueue {
-    /// Returns the number of batches plus the number of channels that use the reserve. 0 means that the queue is idle.
+    /// Returns the number of batches plus the number of entries for channels. 0 means that the queue is idle.
     pub fn len(&self) -> usize {
-        self.batches.len() + self.reserve.bytes.len()
+        self.batches.len() + self.reserve.bytes.len() + self.channels.last_seqs.len()
+    }
+
+    pub const fn is_congested(&self) -> bool {
+        self.events > limits::CONGESTION_EVENTS
     }
 
     /// Returns whether all batches up to `push_seq` have left the queue.
@@ -138,9 +203,41 @@ impl OwnerQueue {
             // One empty batch at the end is enough, because a barrier also covers all earlier sequence numbers.
             self.batches.pop_back_if(|last| last.conns.is_empty());
         }
+        if self.may_overtake(ctx, owner, &batch) {
+            cover!(ctx, "push overtook the backlog of other channels");
+            self.overtaken_events += batch.events();
+            // The empty batch keeps its place, so that the sequence numbers complete in order.
+            let deliveries = core::mem::take(&mut batch.deliveries);
+            for recipient in core::mem::take(&mut batch.conns) {
+                deliveries.iter().for_each(|delivery| self.send(ctx, owner, recipient, delivery.clone()));
+            }
+        }
         self.bytes += batch.bytes();
+        self.events += batch.events();
         self.batches.push_back(batch);
         self.schedule(ctx, owner);
+    }
+
+    /// Returns whether `batch` may be sent before the backlog. Only ordinary messages may, because a command or an
+    /// event can refer to a queued message. They may overdraw the credit, which the backlog has often used up.
+    fn may_overtake(&mut self, ctx: &Router, owner: ShardAddr, batch: &OwnerBatch) -> bool {
+        let drain = ctx.config.page_sizes.drain as usize;
+        self.events > limits::OVERTAKE_BACKLOG_RUNS * drain
+            && ctx.is_local(owner)
+            && self.overtaken_events + batch.events() <= drain
+            && batch.deliveries.iter().all(|d| d.record().is_some_and(|record| !record.flags.sync_once()))
+            && batch.channel().is_some_and(|channel| !self.channels.index_and_find(&self.batches, channel))
+    }
+
+    fn send(&self, ctx: &mut Router, owner: ShardAddr, recipient: (ConnId, SlotId, Epoch), delivery: Arc<Delivery>) {
+        let (conn_id, slot, epoch) = recipient;
+        let conn = ConnRef { shard: owner, id: conn_id };
+        let is_origin = delivery.origin == Some(conn);
+        // Skip the connection that sent the message, and the kicked connections. A kick bypasses this queue and
+        // arrives first, so the owner would discard the delivery.
+        if !is_origin && !self.kicked.contains(&(conn_id, epoch)) {
+            ctx.send_work(owner, Work::Deliver { conn, delivery, slot, epoch });
+        }
     }
 
     fn try_admit(&mut self, ctx: &Ctx, batch: &OwnerBatch) -> bool {
@@ -171,7 +268,16 @@ impl OwnerQueue {
                     ctx.run_queue.push_back(PusherRun::OwnerQueue(owner));
                     return handled;
                 }
-                if !ctx.has_credit(owner, WorkClass::Deliver) {
+                let at = self.delivered;
+                let (conn_index, message_index) = if by_message {
+                    (at % conn_count, at / conn_count)
+                } else {
+                    (at / message_count, at % message_count)
+                };
+                let delivery = &batch.deliveries[message_index];
+                // The deliveries of one turn to another node share one copy of the message, so their size adds no work.
+                let events = if ctx.is_local(owner) { delivery_events(delivery) } else { 1 };
+                if !has_credit_for(ctx, owner, delivery, events) {
                     // `wait_for_credit` works only for a local owner. For a remote owner, `Pusher::on_credit`
                     // schedules the queue again.
                     self.scheduled = ctx.is_local(owner);
@@ -180,27 +286,15 @@ impl OwnerQueue {
                     }
                     return handled;
                 }
-                let at = self.delivered;
-                let (conn_index, message_index) = if by_message {
-                    (at % conn_count, at / conn_count)
-                } else {
-                    (at / message_count, at % message_count)
-                };
-                let (conn_id, slot, epoch) = batch.conns[conn_index];
-                let (conn, delivery) = (ConnRef { shard: owner, id: conn_id }, batch.deliveries[message_index].clone());
-                // The deliveries of one turn to another node share one copy of the message, so their size adds no work.
-                let bytes = if ctx.is_local(owner) { delivery.size() as usize } else { 0 };
-                handled += 1 + bytes.saturating_sub(limits::DELIVERY_BASE_BYTES) / limits::DELIVERY_EVENT_BYTES;
-                let is_origin = delivery.origin == Some(conn);
-                // Skip the connection that sent the message, and the kicked connections. A kick bypasses this queue and
-                // arrives first, so the owner would discard the delivery.
-                if !is_origin && !self.kicked.contains(&(conn_id, epoch)) {
-                    ctx.send_work(owner, Work::Deliver { conn, delivery, slot, epoch });
-                }
+                self.send(ctx, owner, batch.conns[conn_index], delivery.clone());
+                handled += events;
+                self.overtaken_events = 0;
                 self.delivered += 1;
             }
             (self.sent_seq, self.delivered) = (batch.push_seq, 0);
             self.bytes -= batch.bytes();
+            self.events -= batch.events();
+            self.channels.remove(batch);
             self.reserve.release(batch);
             on_sent(ctx, batch.push_seq);
             self.batches.pop_front();

@@ -34,7 +34,7 @@ pub enum PusherRun {
 }
 
 impl PusherRun {
-    /// Returns whether the key belongs to a queue of deliveries. Such keys alternate with all others in the run queue.
+    /// Returns whether the key belongs to a queue of deliveries. Such keys have their own FIFO in the run queue.
     pub const fn is_push_queue(self) -> bool {
         matches!(self, Self::OwnerQueue(_))
     }

@@ -134,7 +134,8 @@ impl Router {
         targets.iter().map(|target| self.delivery_cost(&bodies[target.body])).fold(0, u32::saturating_add)
     }
 
-    fn delivery_cost(&self, delivery: &Delivery) -> u32 {
+    /// Returns the [`Self::credit_cost`] of one delivery.
+    pub fn delivery_cost(&self, delivery: &Delivery) -> u32 {
         1 + (u64::from(delivery.size()) * self.config.shard_msg_credit as u64 / limits::DELIVERY_WINDOW_BYTES) as u32
     }
 
@@ -271,8 +272,8 @@ impl Router {
         }
     }
 
-    /// Gives back the credit for work that this shard sent to itself. Returns `true` if the run queue is not empty
-    /// afterwards.
+    /// Gives back the credit for work that this shard sent to itself. Returns `true` if the run queue then has a key
+    /// that can run.
     pub fn return_credit_to_self(&mut self) -> bool {
         let me = self.ctx.me();
         for class in WorkClass::ALL {
@@ -281,7 +282,7 @@ impl Router {
                 self.on_credit(me, class, count);
             }
         }
-        !self.ctx.run_queue.is_empty()
+        self.ctx.run_queue.has_runnable_key()
     }
 
     /// Gives the credit for finished work back to the other shards.

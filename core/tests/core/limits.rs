@@ -275,7 +275,7 @@ fn large_deliveries_in_flight_to_another_shard_are_limited_in_bytes() {
     n.hold_shard_msgs = true;
     n.feed_and_run(0, Input::Call { call: wukong_core::ids::CallId(1), request: ApiRequest::Send(send.into()) });
     while n.deliver_shard_msg(0, 1) {}
-    assert_eq!(n.counter("recvs"), 32, "each frame counts as about 1 MiB");
+    assert_eq!(n.counter("recvs"), 1, "one frame exceeds the credit for large deliveries");
     n.hold_shard_msgs = false;
     n.run_until_idle();
     assert_eq!(n.counter("recvs"), 40);

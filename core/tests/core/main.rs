@@ -14,6 +14,7 @@ mod device_commands;
 mod edge_cases;
 mod erasure;
 mod events;
+mod fan_out_isolation;
 mod feeds;
 mod flight;
 mod group_roles;

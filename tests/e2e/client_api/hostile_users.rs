@@ -22,7 +22,7 @@ const ROOMS: usize = 600;
 /// The time between two requests of an ordinary user.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(100);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-const KINDS: [&str; 4] = ["send", "subscribe", "sync", "history"];
+const KINDS: [&str; 5] = ["send", "deliver", "subscribe", "sync", "history"];
 const LARGE_TEXT_BYTES: usize = UserLimits::STRICT.bytes as usize - 100;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,6 +49,8 @@ struct Results {
 struct Bench {
     tcp: String,
     client_api: String,
+    /// Whether the large messages go to the group of all hostile users, instead of an offline user.
+    has_large_fan_out: bool,
     results: Mutex<Results>,
     /// The numbers of accepted and rejected hostile requests, by kind. With a shared lock, ordinary users would wait
     /// for the low-priority hostile thread.
@@ -93,10 +95,29 @@ async fn next_ack(conn: &mut Connection) -> anyhow::Result<ReasonCode> {
     }
 }
 
-async fn ordinary_request(kind: &str, user: usize, conn: &mut Connection, api: &Api) -> anyhow::Result<()> {
+async fn wait_for_recv(conn: &mut Connection, msg_no: &str) -> anyhow::Result<()> {
+    loop {
+        if let Event::Recv(recv) = conn.next().await? {
+            conn.recv_ack(&recv)?;
+            if recv.client_msg_no == msg_no {
+                return Ok(());
+            }
+        }
+    }
+}
+
+async fn ordinary_request(kind: &str, user: usize, conns: &mut [Connection; 2], api: &Api) -> anyhow::Result<()> {
+    let [conn, second_device] = conns;
     let peer = format!("user{}", user ^ 1);
     let ack_count = match kind {
         "send" => conn.send(&peer, 1, &new_msg_no(), &text_payload("hello")).map(|_| 1)?,
+        "deliver" => {
+            let msg_no = new_msg_no();
+            conn.send(&peer, 1, &msg_no, &text_payload("hello"))?;
+            let (reason, ()) = tokio::try_join!(next_ack(conn), wait_for_recv(second_device, &msg_no))?;
+            anyhow::ensure!(reason == ReasonCode::SUCCESS, "{reason:?}");
+            0
+        }
         "subscribe" => {
             conn.unsubscribe("", &room(user))?;
             conn.subscribe("", &room(user)).map(|()| 2)?
@@ -116,14 +137,15 @@ async fn ordinary_request(kind: &str, user: usize, conn: &mut Connection, api: &
 
 async fn run_ordinary_user(bench: Arc<Bench>, user: usize) {
     let uid = format!("user{user}");
-    let (api, mut conn) = (bench.api(&uid), bench.log_in(&uid, 0).await.unwrap());
+    let api = bench.api(&uid);
+    let mut conns = [bench.log_in(&uid, 0).await.unwrap(), bench.log_in(&uid, 1).await.unwrap()];
     sleep(REQUEST_INTERVAL * user as u32 / ORDINARY_USERS as u32).await;
     let mut ticks = interval(REQUEST_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     for kind in KINDS.into_iter().cycle().skip(user) {
         ticks.tick().await;
         let (phase, started_at) = (bench.results.lock().unwrap().phase, Instant::now());
-        let outcome = timeout(REQUEST_TIMEOUT, ordinary_request(kind, user, &mut conn, &api)).await;
+        let outcome = timeout(REQUEST_TIMEOUT, ordinary_request(kind, user, &mut conns, &api)).await;
         let (latency, mut results) = (started_at.elapsed(), bench.results.lock().unwrap());
         results.latencies.entry((kind, phase)).or_default().push(latency);
         if let Err(error) = outcome.unwrap_or_else(|elapsed| Err(elapsed.into())) {
@@ -146,6 +168,7 @@ async fn flood_connection(bench: Arc<Bench>, uid: String, device: usize) -> anyh
         let mut send = |kind, to: &str, channel_type| conn.send(to, channel_type, &new_msg_no(), &text).map(|_| kind);
         let kind = match device {
             _ if is_subscriber => conn.subscribe("", &room(100 * device + n)).map(|()| "subscription")?,
+            10 if bench.has_large_fan_out => send("large message", "team", 2)?,
             10 => send("large message", "offline", 1)?,
             11 | 12 => send("new chat", &format!("offline{device}-{n}"), 1)?,
             9 => send("message that notifies the hostile users", "team", 2)?,
@@ -312,6 +335,16 @@ fn block_on(future: impl Future<Output = ()>) {
 #[test]
 #[ignore = "slow: a benchmark of two minutes"]
 fn ten_hostile_users_make_no_other_request_fail() {
+    run_benchmark(false);
+}
+
+#[test]
+#[ignore = "slow: a benchmark of two minutes"]
+fn large_fan_out_makes_no_other_request_fail() {
+    run_benchmark(true);
+}
+
+fn run_benchmark(has_large_fan_out: bool) {
     let options =
         Options::default().with_fake_bucket().arg(jwt::FLAG).arg("--read-receipts").arg(super::groups::FEATURES);
     let options = options.arg(super::notifications::UNREACHABLE_GORUSH);
@@ -320,6 +353,7 @@ fn ten_hostile_users_make_no_other_request_fail() {
     let bench = Arc::new(Bench {
         tcp: server.tcp(),
         client_api: client_addr(&server),
+        has_large_fan_out,
         results: Mutex::default(),
         hostile: Mutex::default(),
     });

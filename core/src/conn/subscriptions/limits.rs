@@ -28,5 +28,3 @@ pub const SUB_TIMEOUT: Duration = Duration::from_secs(5);
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum size of one page of missed messages, in bytes.
 pub const PAGE_BYTES: u32 = 256 * KIB as u32;
-/// Size of a delivery, in bytes, that counts as one further event of a turn.
-pub const EVENT_BYTES: usize = KIB;

@@ -243,7 +243,7 @@ impl Watcher {
         presence: &OwnerPresence,
     ) -> Option<(Arc<Delivery>, Vec<ConnId>, usize)> {
         let delivery = Arc::clone(self.ready.front()?);
-        let cost = 1 + delivery.size() as usize / limits::EVENT_BYTES;
+        let cost = crate::pusher::delivery_events(&delivery);
         let (mut conns, mut events) = (Vec::new(), 0);
         for (conn, subscriber) in self.subscribers.range_mut(self.next_conn..) {
             if events >= ctx.config.page_sizes.drain as usize {

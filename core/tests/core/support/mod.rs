@@ -268,45 +268,46 @@ impl Node {
     /// Handles the shards' outputs, the expired timers and all work that is not held, until nothing is left. The clock
     /// does not advance.
     pub fn run_until_idle(&mut self) {
-        loop {
-            let mut progressed = false;
-            for s in 0..self.shards.len() {
-                while let Some(output) = self.shards[s].as_mut().and_then(Shard::poll_output) {
-                    progressed = true;
-                    self.handle_output(s, output);
-                }
-            }
-            if !self.hold_loads {
-                while self.complete_next_load() {
-                    progressed = true;
-                }
-            }
-            if !self.hold_writes {
-                while let Some((s, op, _)) = self.held_writes.pop_front() {
-                    progressed = true;
-                    let completion = Completion::Persisted(Ok(()));
-                    self.feed(s, Input::Completed { op, completion });
-                }
-            }
-            if !self.hold_shard_msgs {
-                let pairs: Vec<_> = self.shard_msgs.keys().copied().collect();
-                for (from, to) in pairs {
-                    while self.shards[to].is_some() && self.feed_shard_msg(from, to) {
-                        progressed = true;
-                    }
-                }
-            }
-            for s in 0..self.shards.len() {
-                let timeout = self.shards[s].as_ref().and_then(Shard::poll_timeout);
-                if timeout.is_some_and(|(deadline, _)| deadline <= self.now.mono) {
-                    progressed = true;
-                    self.feed(s, Input::Deadline);
-                }
-            }
-            if !progressed {
-                return;
+        while self.run_once() {}
+    }
+
+    /// Runs one iteration of [`Self::run_until_idle`]. Returns `false` if there was nothing to do.
+    pub fn run_once(&mut self) -> bool {
+        let mut progressed = false;
+        for s in 0..self.shards.len() {
+            while let Some(output) = self.shards[s].as_mut().and_then(Shard::poll_output) {
+                progressed = true;
+                self.handle_output(s, output);
             }
         }
+        if !self.hold_loads {
+            while self.complete_next_load() {
+                progressed = true;
+            }
+        }
+        if !self.hold_writes {
+            while let Some((s, op, _)) = self.held_writes.pop_front() {
+                progressed = true;
+                let completion = Completion::Persisted(Ok(()));
+                self.feed(s, Input::Completed { op, completion });
+            }
+        }
+        if !self.hold_shard_msgs {
+            let pairs: Vec<_> = self.shard_msgs.keys().copied().collect();
+            for (from, to) in pairs {
+                while self.shards[to].is_some() && self.feed_shard_msg(from, to) {
+                    progressed = true;
+                }
+            }
+        }
+        for s in 0..self.shards.len() {
+            let timeout = self.shards[s].as_ref().and_then(Shard::poll_timeout);
+            if timeout.is_some_and(|(deadline, _)| deadline <= self.now.mono) {
+                progressed = true;
+                self.feed(s, Input::Deadline);
+            }
+        }
+        progressed
     }
 
     fn handle_output(&mut self, s: usize, output: Output) {

@@ -1,0 +1,121 @@
+//! Tests that the deliveries of large messages do not delay other users. Progress is measured in RECVs.
+
+use crate::support::*;
+use std::time::Duration;
+use wukong_core::config::UserLimits;
+use wukong_core::ids::ConnId;
+use wukong_core::{Input, ShardConfig, limits};
+use wukong_proto::Frame;
+
+const EVE: u64 = 1;
+const ANN: u64 = 2;
+const BOB: u64 = 3;
+/// The connections of the user who gets the large messages.
+const DEVICES: std::ops::Range<u64> = 10..26;
+
+/// The only slot is on shard 0, and the connections are on the last shard.
+fn node(shards: u8, user_limits: UserLimits) -> Node {
+    let (mut n, last) = (Node::new(ShardConfig { user_limits, slots: 1, ..config(shards) }), usize::from(shards) - 1);
+    [(EVE, "eve"), (ANN, "ann"), (BOB, "bob")].into_iter().for_each(|(conn, uid)| n.log_in(last, conn, uid));
+    DEVICES.for_each(|conn| n.connect(last, conn, "mallory", &conn.to_string()));
+    n.advance(SECOND);
+    n
+}
+
+fn feed_send(n: &mut Node, conn: u64, to: &str, msg_no: &str, bytes: usize) {
+    let bytes = send_frame(to, msg_no, &"x".repeat(bytes)).to_vec().into();
+    n.feed(n.shards.len() - 1, Input::ConnReceived { conn: ConnId(conn), bytes });
+}
+
+/// Runs until the first of `count` messages of `bytes` is being delivered.
+fn start_backlog(n: &mut Node, count: u64, bytes: usize) {
+    (0..count).for_each(|number| feed_send(n, EVE, "mallory", &number.to_string(), bytes));
+    while n.counter("recvs") == 0 {
+        assert!(n.run_once());
+    }
+}
+
+#[test]
+fn other_channels_get_their_acks_during_a_backlog() {
+    let mut n = node(1, config(1).user_limits);
+    start_backlog(&mut n, 12, 64_000);
+    (0..100).for_each(|peer| feed_send(&mut n, ANN, &format!("peer{peer}"), "m", 1));
+    let mut acks = 0;
+    while acks < 100 {
+        assert!(n.run_once());
+        acks += n.take_frames(ANN).len();
+    }
+    assert!(n.counter("recvs") < 64, "{}", n.counter("recvs"));
+}
+
+#[test]
+fn steps_of_a_request_do_not_alternate_with_large_deliveries() {
+    let mut n = node(1, config(1).user_limits);
+    start_backlog(&mut n, 12, 64_000);
+    // Let the remaining large messages reach the push queue.
+    (0..20).for_each(|_| assert!(n.run_once()));
+    let (before, mut steps) = (n.counter("recvs"), 0);
+    feed_send(&mut n, ANN, "offline", "m", 1);
+    while n.take_frames(ANN).is_empty() {
+        assert!(n.run_once());
+        steps += 1;
+    }
+    let recvs = n.counter("recvs") - before;
+    assert!(2 * recvs < steps, "{recvs} deliveries in {steps} steps");
+}
+
+#[test]
+fn continuous_input_does_not_stop_large_deliveries() {
+    let mut n = node(1, config(1).user_limits);
+    start_backlog(&mut n, 1, 64_000);
+    for _ in 0..2_000 {
+        n.feed(0, Input::DiskSpace { low: false });
+        n.run_once();
+    }
+    assert_eq!(n.counter("recvs"), DEVICES.count() as u64);
+}
+
+#[test]
+fn small_message_overtakes_only_other_channels() {
+    for (shards, count, bytes) in [(1, 12, 64_000), (2, 12, 64_000), (2, 48, 16_000)] {
+        let mut n = node(shards, config(1).user_limits);
+        start_backlog(&mut n, count, bytes);
+        feed_send(&mut n, EVE, "mallory", "small", 1);
+        feed_send(&mut n, ANN, "bob", "m", 1);
+        while n.take_frames(BOB).is_empty() {
+            assert!(n.run_once());
+        }
+        let recvs = n.counter("recvs");
+        assert!(recvs < count * DEVICES.count() as u64 / 3, "{shards} shards, {bytes} bytes: {recvs}");
+        n.run_until_idle();
+        let seq = |frame| if let Frame::Recv(recv) = frame { Some(recv.message_seq) } else { None };
+        assert_eq!(
+            Vec::from_iter(n.take_frames(DEVICES.end - 1).into_iter().filter_map(seq)),
+            Vec::from_iter(1..=count + 1)
+        );
+    }
+}
+
+#[test]
+fn deliveries_cost_more_during_a_backlog() {
+    for (count, is_throttled) in [(1, false), (12, true)] {
+        let mut n = node(1, UserLimits { messages: 25, bytes: 0, new_chats: 0, burst: 1, strict: true });
+        (30..45).for_each(|conn| n.connect(0, conn, "ann", &conn.to_string()));
+        (50..65).for_each(|conn| n.connect(0, conn, "bob", &conn.to_string()));
+        start_backlog(&mut n, count, 64_000);
+        feed_send(&mut n, ANN, "bob", "m", 64_000);
+        n.run_until_idle();
+        assert_eq!(n.shards[0].as_ref().unwrap().wants_bytes(ConnId(ANN)), !is_throttled, "{count}");
+    }
+}
+
+#[test]
+fn large_recvs_are_retried_in_separate_turns() {
+    let mut n = node(1, config(1).user_limits);
+    start_backlog(&mut n, 1, 64_000);
+    n.run_until_idle();
+    n.advance(limits::RECV_RETRY_INTERVAL.as_secs() * SECOND - SECOND);
+    n.now.mono = n.now.mono + Duration::from_secs(1);
+    n.feed(0, Input::Deadline);
+    assert!((1..=2).contains(&n.counter("recv_retries")), "{}", n.counter("recv_retries"));
+}
