@@ -278,12 +278,15 @@ fn node_that_never_joined_accepts_another_id() {
 }
 
 #[test]
-fn status_of_member_says_that_empty_node_waits_to_join() {
+fn member_reports_an_empty_node_and_the_remedy() {
     let mut cluster = Cluster::with_node_list(3, &options()).launched();
     cluster.nodes[2].wipe();
     spawn(&mut cluster.nodes[2]);
-    wait_until("the status to say that the node waits", || {
-        run_cluster_command(&cluster.nodes[0], "status").1.contains("waits to join")
+    cluster.nodes[0].wait_for_log("waits to join");
+    // The status shows the same reason only until the two nodes have exchanged their infos.
+    wait_until("the status to report the empty directory", || {
+        let status = run_cluster_command(&cluster.nodes[0], "status").1;
+        status.contains("running with an empty data directory") && status.contains("cluster replace 3")
     });
 }
 
