@@ -4,6 +4,7 @@
 use super::Shard;
 use crate::cluster::slot_move::{MoveAction, MoveEnv};
 use crate::ids::SlotId;
+use crate::impairment::Fitness;
 use crate::raft::config::{ConfChange, Replica};
 use crate::status::MoveProgress;
 use alloc::vec::Vec;
@@ -60,7 +61,7 @@ impl Shard {
             MoveAction::Change(change) => {
                 if let Some(to) = self.successor_before(slot, &change) {
                     self.start_move_transfer(slot, to);
-                } else if self.slots.propose_config(&mut self.ctx, slot, change) {
+                } else if self.prepare_change(slot, &change) && self.slots.propose_config(&mut self.ctx, slot, change) {
                     self.ctx.counters.slot_move.slot_member_changes += 1;
                 }
             }
@@ -68,6 +69,17 @@ impl Shard {
             MoveAction::AwaitMembers(..) => self.bulk_sync.run_soon(&mut self.ctx),
             MoveAction::AwaitCommit => {}
         }
+    }
+
+    /// Saves the buffered text of the streams in `slot`, if `change` removes this leader. Returns `false` if the change
+    /// must wait for that. An impaired node does not wait, because it may never be able to save the text.
+    fn prepare_change(&mut self, slot: SlotId, change: &ConfChange) -> bool {
+        let next = self.slots.membership(slot).and_then(|config| config.apply_change(change));
+        if next.is_none_or(|next| next.is_voter(self.ctx.replica())) {
+            return true;
+        }
+        let is_saved = self.channels.save_slot_streams(&mut self.ctx, &mut self.slots, slot);
+        is_saved || self.health.status().condition.fitness() == Fitness::Impaired
     }
 
     /// Returns the voter that must take over `slot` before `change`, because the change removes this leader.

@@ -164,6 +164,11 @@ impl Channels {
         if let Some(lane) = duplicate {
             return acknowledge(ctx, &job, &stream.message, lane);
         }
+        // A leader that has proposed its own removal resigns when that is committed, and cannot save more text.
+        let is_removed = slots.membership(key.0).is_some_and(|config| !config.is_voter(ctx.replica()));
+        if is_removed {
+            return refuse(ctx, &job, Refusal::Busy);
+        }
         if stream.can_buffer(&job.event) {
             return self.add_delta(ctx, slots, key, &job);
         }

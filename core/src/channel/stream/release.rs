@@ -1,9 +1,9 @@
 //! Removes streams from memory (semantics 7.4.4).
 //!
 //! Buffered text is *saved* (stored by a slot command) before every planned removal: when the message is
-//! idle, before a leadership transfer, and at shutdown. The text is discarded only if its message is deleted, or if
-//! the shard loses the slot's leadership unexpectedly. In the second case, the stored lane still has
-//! `has_unsaved_deltas` set, and the next leader reports it as incomplete.
+//! idle, before a leadership transfer, before a move removes the leader, and at shutdown. The text is discarded only
+//! if its message is deleted, or if the shard loses the slot's leadership unexpectedly. In the second case, the stored
+//! lane still has `has_unsaved_deltas` set, and the next leader reports it as incomplete.
 
 use super::{Channels, Stream, StreamKey, refuse};
 use crate::channel::limits;
@@ -28,8 +28,8 @@ impl Channels {
         }
     }
 
-    /// Proposes to save the text of all streams in `slot`, before its leadership is transferred. The caller must defer
-    /// new events.
+    /// Proposes to save the text of all streams in `slot`, before this shard gives up its leadership. The caller must
+    /// defer new events, or propose the leader's removal as soon as this method returns `true`.
     ///
     /// Returns `true` if all text is in the slot's log, from which the next leader gets it. Otherwise the caller must
     /// call this method again later.

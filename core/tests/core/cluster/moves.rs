@@ -3,11 +3,13 @@
 //! The cluster has one slot. Unless a test says otherwise, its voters are the nodes 0, 1 and 2, and node 0 leads it.
 
 use super::bulk_sync::{assert_same_data, message, transfer, write_channels};
+use super::failover::MS;
 use super::leases::{call_all, slot_leader, sum_counter, wait_until};
 use super::operator::node_ids;
 use super::{Cluster, replica, state};
+use crate::events::{Producer, delta, lane_text};
 use crate::support::SECOND;
-use wukong_core::api::{ApiRequest, ApiResponse, ClusterChange, MessageSync, TransferSlot};
+use wukong_core::api::{ApiRequest, ApiResponse, ClusterChange, EventRequest, MessageSync, TransferSlot};
 use wukong_core::ids::{CallId, SlotId};
 use wukong_core::status::{MoveProgress, MoveStage, MoveWait};
 use wukong_core::store::topology::Topology;
@@ -178,6 +180,43 @@ fn only_voter_transfers_its_leadership_to_its_replacement() {
     let sent = send_until_moved(&mut c, 2, &[1]);
     assert_moved(&mut c, &[1], HISTORY_CHANNELS + sent);
     assert_eq!(["slots_transferred", "slot_transfers_failed"].map(|name| c.node(0).counter(name)), [1, 0]);
+}
+
+/// Stalls the disk of node 1 for long enough to fail a transfer, and sends a delta for a new lane `delay_ms` after the
+/// start of the stall. Returns whether the delta was accepted.
+fn open_lane_during_stall(c: &mut Cluster, delay_ms: u64) -> bool {
+    let event = EventRequest { event_key: "tool".into(), ..delta("2", "b") };
+    c.node(1).hold_writes = true;
+    c.advance(delay_ms * MS);
+    c.node(0).feed(0, Input::Call { call: CallId(1), request: ApiRequest::AppendEvent(event.into()) });
+    c.advance((900 - delay_ms) * MS);
+    c.node(1).release_writes();
+    matches!(wait_until(c, |c| c.node(0).responses.pop()), ApiResponse::Event(_))
+}
+
+#[test]
+fn leader_that_is_removed_after_a_failed_transfer_loses_no_stream_text() {
+    let mut base = start_with_history(3, 1);
+    base.node(0).start_stream();
+    base.node(0).append_event(delta("1", "a")).unwrap();
+    base.start_move(SLOT, 0, 1);
+    wait_for_stage(&mut base, MoveStage::Barrier, 1);
+    let mut removals = 0;
+    while slot_leader(&base, SLOT) == Some(0) {
+        // The new lane delays the saving of the text, or is opened after the transfer has failed.
+        for delay_ms in [0, 800] {
+            let mut c = base.clone();
+            let is_accepted = open_lane_during_stall(&mut c, delay_ms);
+            c.finish_moves(SLOT, &[1]);
+            removals += u64::from(c.node(0).counter("slots_transferred") == 0);
+            let lanes = c.node(1).sync_message_events().lanes;
+            let texts = Vec::from_iter(lanes.iter().filter_map(lane_text));
+            assert!(texts.contains(&"a".into()) && (!is_accepted || texts.contains(&"b".into())), "{lanes:?}");
+            assert!(lanes.iter().all(|lane| !lane.incomplete), "{lanes:?}");
+        }
+        base.advance(100 * MS);
+    }
+    assert!(removals > 0, "every transfer succeeded");
 }
 
 #[test]
