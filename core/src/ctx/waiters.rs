@@ -67,8 +67,8 @@ impl RunQueue {
         if key.is_push_queue() { self.push_queues.push_back(key) } else { self.others.push_back(key) }
     }
 
-    /// Returns whether push queues must wait for a turn without new inputs. They do after a large delivery, because
-    /// each step of a request would otherwise wait for another one.
+    /// Returns whether push queues must wait. After a large delivery, they wait until a turn has no new inputs or the
+    /// other queues have had as much time. Each step of a request would otherwise wait for another large delivery.
     const fn defers_push_queues(&self) -> bool {
         self.others_budget > YIELD_BUDGET && self.has_new_input
     }

@@ -265,7 +265,7 @@ impl Pusher {
     }
 
     /// Sends deliveries from the queue for `owner`, at most `page_sizes.drain` of them. Returns the number of
-    /// deliveries processed.
+    /// events that they count as.
     pub fn run_owner_queue(&mut self, ctx: &mut Router, owner: ShardAddr) -> usize {
         let Some(queue) = self.owners.get_mut(&owner) else { return 0 };
         let call = ctx.start_handler(Handler::PushDispatch);

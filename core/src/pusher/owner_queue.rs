@@ -219,7 +219,7 @@ impl OwnerQueue {
     }
 
     /// Returns whether `batch` may be sent before the backlog. Only ordinary messages may, because a command or an
-    /// event can refer to a queued message. They may overdraw the credit, which the backlog has often used up.
+    /// event can refer to a queued message. The batch may overdraw the credit, which the backlog has often used up.
     fn may_overtake(&mut self, ctx: &Router, owner: ShardAddr, batch: &OwnerBatch) -> bool {
         let drain = ctx.config.page_sizes.drain as usize;
         self.events > limits::OVERTAKE_BACKLOG_RUNS * drain
