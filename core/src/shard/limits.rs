@@ -2,6 +2,7 @@
 
 pub(crate) use crate::limits::*;
 
+use crate::cluster::slot_move::limits::MOVE_TICK;
 use crate::config::limits::{OUTBOUND_BYTES_MAX, OUTBOUND_LAGGING_BYTES};
 use crate::conn::limits::RECV_OVERHEAD_MAX;
 use crate::router::limits::LEASE_DURATION;
@@ -29,6 +30,9 @@ pub const BALANCE_TICK: Duration = Duration::from_millis(250);
 pub const BALANCE_BACKOFF: Duration = Duration::from_secs(30);
 /// Backoff after the first transfer of a slot that ends because its target hangs. One slow sync can cause that.
 pub const FIRST_HANG_BACKOFF: Duration = Duration::from_secs(3);
+/// Time for which a leader rejects stream events after each attempt to propose its own removal. It covers the time
+/// until the next attempt.
+pub const REMOVAL_STREAM_PAUSE: Duration = MOVE_TICK.saturating_mul(2);
 /// Maximum number of concurrent rebalancing transfers per shard.
 pub const BALANCE_CONCURRENCY: usize = 2;
 

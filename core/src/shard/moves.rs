@@ -1,7 +1,7 @@
 //! Performs the actions of slot moves, which `cluster/slot_move/` decides, and coordinates them with leadership
 //! transfers.
 
-use super::Shard;
+use super::{Shard, limits};
 use crate::cluster::slot_move::{MoveAction, MoveEnv};
 use crate::ids::SlotId;
 use crate::impairment::Fitness;
@@ -72,14 +72,16 @@ impl Shard {
     }
 
     /// Saves the buffered text of the streams in `slot`, if `change` removes this leader. Returns `false` if the change
-    /// must wait for that. An impaired node does not wait, because it may never be able to save the text.
+    /// must wait for that. An impaired node waits only briefly, because it may never be able to save the text.
     fn prepare_change(&mut self, slot: SlotId, change: &ConfChange) -> bool {
         let next = self.slots.membership(slot).and_then(|config| config.apply_change(change));
         if next.is_none_or(|next| next.is_voter(self.ctx.replica())) {
             return true;
         }
-        let is_saved = self.channels.save_slot_streams(&mut self.ctx, &mut self.slots, slot);
-        is_saved || self.health.status().condition.fitness() == Fitness::Impaired
+        let waited = self.channels.pause_slot_streams(self.ctx.now.mono, slot, limits::REMOVAL_STREAM_PAUSE);
+        let is_impaired = self.health.status().condition.fitness() == Fitness::Impaired;
+        self.channels.save_slot_streams(&mut self.ctx, &mut self.slots, slot)
+            || (is_impaired && waited >= limits::TRANSFER_DRAIN_TIMEOUT)
     }
 
     /// Returns the voter that must take over `slot` before `change`, because the change removes this leader.

@@ -37,6 +37,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use buffer::{EventKind, LaneState, Proposal, Stream, lane_key};
 use bytes::Bytes;
+use core::ops::Range;
 use core::time::Duration;
 use lookup::Lookups;
 use wukong_proto::events::EventData;
@@ -59,6 +60,8 @@ pub(super) struct Streams {
     bytes: usize,
     /// Whether the shard is shutting down. It then accepts no events and saves all text.
     is_closed: bool,
+    /// For each slot, the latest period in which events are rejected so that its text can be saved.
+    pauses: BTreeMap<SlotId, Range<Instant>>,
     /// The time of the last scan for idle streams.
     swept_at: Instant,
     timer: TimerState,
@@ -81,8 +84,8 @@ fn acknowledge(ctx: &mut Router, job: &EventJob, message: &StreamMessage, lane: 
 impl Channels {
     /// Handles a message event that arrived at its channel's authority. The response is sent to `job.reply_to`.
     ///
-    /// The event is rejected with `Refusal::Busy` if this shard does not lead the slot, is shutting down, or cannot
-    /// store the events of the message as fast as they arrive.
+    /// The event is rejected with `Refusal::Busy` if this shard does not lead the slot, is about to be removed from it,
+    /// is shutting down, or cannot store the events of the message as fast as they arrive.
     pub fn on_event(&mut self, ctx: &mut Router, slots: &mut Slots, job: Box<EventJob>) {
         if self.streams.is_closed || !slots.leads(slot_of(&job.channel.id, ctx.config.slots)) {
             return refuse(ctx, &job, Refusal::Busy);
@@ -166,7 +169,8 @@ impl Channels {
         }
         // A leader that has proposed its own removal resigns when that is committed, and cannot save more text.
         let is_removed = slots.membership(key.0).is_some_and(|config| !config.is_voter(ctx.replica()));
-        if is_removed {
+        let is_paused = self.streams.pauses.get(&key.0).is_some_and(|pause| pause.contains(&ctx.now.mono));
+        if is_removed || is_paused {
             return refuse(ctx, &job, Refusal::Busy);
         }
         if stream.can_buffer(&job.event) {

@@ -12,7 +12,9 @@ use crate::ids::{ChannelKey, SlotId, channel, slot_of};
 use crate::router::Router;
 use crate::slot::Slots;
 use crate::store::retention::SeqSet;
+use crate::time::Instant;
 use alloc::vec::Vec;
+use core::time::Duration;
 use wukong_proto::Text;
 
 impl Channels {
@@ -29,7 +31,7 @@ impl Channels {
     }
 
     /// Proposes to save the text of all streams in `slot`, before this shard gives up its leadership. The caller must
-    /// defer new events, or propose the leader's removal as soon as this method returns `true`.
+    /// defer new events, or call [`Self::pause_slot_streams`].
     ///
     /// Returns `true` if all text is in the slot's log, from which the next leader gets it. Otherwise the caller must
     /// call this method again later.
@@ -39,6 +41,14 @@ impl Channels {
         }
         let is_saving = |stream: &Stream| stream.in_flight.as_ref().is_some_and(|proposal| proposal.job.is_none());
         self.stream_keys(slot, None, |stream| !is_saving(stream) || !stream.waiting.is_empty()).is_empty()
+    }
+
+    /// Rejects the events of `slot` for `duration`, starting at `now`. Returns the time for which they have already
+    /// been rejected without interruption.
+    pub fn pause_slot_streams(&mut self, now: Instant, slot: SlotId, duration: Duration) -> Duration {
+        let start = self.streams.pauses.get(&slot).filter(|pause| pause.contains(&now)).map_or(now, |p| p.start);
+        self.streams.pauses.insert(slot, start..now + duration);
+        now.since(start)
     }
 
     /// Rejects all further events and saves the text of all streams, because the shard is shutting down.

@@ -15,7 +15,7 @@
 //! leader continues the move after any crash.
 
 mod counters;
-mod limits;
+pub(crate) mod limits;
 mod plan;
 mod release;
 mod safety;

@@ -7,7 +7,7 @@ use super::failover::MS;
 use super::leases::{call_all, slot_leader, sum_counter, wait_until};
 use super::operator::node_ids;
 use super::{Cluster, replica, state};
-use crate::events::{Producer, delta, lane_text};
+use crate::events::{Producer, delta, event, lane_text};
 use crate::support::SECOND;
 use wukong_core::api::{ApiRequest, ApiResponse, ClusterChange, EventRequest, MessageSync, TransferSlot};
 use wukong_core::ids::{CallId, SlotId};
@@ -182,13 +182,23 @@ fn only_voter_transfers_its_leadership_to_its_replacement() {
     assert_eq!(["slots_transferred", "slot_transfers_failed"].map(|name| c.node(0).counter(name)), [1, 0]);
 }
 
+/// Returns a cluster whose only voter, node 0, has the buffered text "a" and is being replaced by node 1.
+fn start_move_with_open_stream() -> Cluster {
+    let mut c = start_with_history(3, 1);
+    c.node(0).start_stream();
+    c.node(0).append_event(delta("1", "a")).unwrap();
+    c.start_move(SLOT, 0, 1);
+    wait_for_stage(&mut c, MoveStage::Barrier, 1);
+    c
+}
+
 /// Stalls the disk of node 1 for long enough to fail a transfer, and sends a delta for a new lane `delay_ms` after the
 /// start of the stall. Returns whether the delta was accepted.
 fn open_lane_during_stall(c: &mut Cluster, delay_ms: u64) -> bool {
-    let event = EventRequest { event_key: "tool".into(), ..delta("2", "b") };
+    let request = ApiRequest::AppendEvent(EventRequest { event_key: "tool".into(), ..delta("2", "b") }.into());
     c.node(1).hold_writes = true;
     c.advance(delay_ms * MS);
-    c.node(0).feed(0, Input::Call { call: CallId(1), request: ApiRequest::AppendEvent(event.into()) });
+    c.node(0).feed(0, Input::Call { call: CallId(1), request });
     c.advance((900 - delay_ms) * MS);
     c.node(1).release_writes();
     matches!(wait_until(c, |c| c.node(0).responses.pop()), ApiResponse::Event(_))
@@ -196,12 +206,7 @@ fn open_lane_during_stall(c: &mut Cluster, delay_ms: u64) -> bool {
 
 #[test]
 fn leader_that_is_removed_after_a_failed_transfer_loses_no_stream_text() {
-    let mut base = start_with_history(3, 1);
-    base.node(0).start_stream();
-    base.node(0).append_event(delta("1", "a")).unwrap();
-    base.start_move(SLOT, 0, 1);
-    wait_for_stage(&mut base, MoveStage::Barrier, 1);
-    let mut removals = 0;
+    let (mut base, mut removals) = (start_move_with_open_stream(), 0);
     while slot_leader(&base, SLOT) == Some(0) {
         // The new lane delays the saving of the text, or is opened after the transfer has failed.
         for delay_ms in [0, 800] {
@@ -217,6 +222,34 @@ fn leader_that_is_removed_after_a_failed_transfer_loses_no_stream_text() {
         base.advance(100 * MS);
     }
     assert!(removals > 0, "every transfer succeeded");
+}
+
+#[test]
+fn continuous_stream_events_do_not_delay_the_removal_of_the_leader() {
+    let (mut base, mut failures) = (start_move_with_open_stream(), 0);
+    while slot_leader(&base, SLOT) == Some(0) {
+        let mut c = base.clone();
+        base.advance(100 * MS);
+        // The disk of node 1 first stalls, and is then so slow that the stream always has a command in flight.
+        for step in 0..120 {
+            if step == 45 && c.node(0).counter("slot_transfers_failed") == 0 {
+                break;
+            }
+            if step >= 45 {
+                c.node(1).release_writes();
+                c.run_until_idle();
+            }
+            c.node(1).hold_writes = true;
+            let request = ApiRequest::AppendEvent(event("note", &format!("n{step}"), "{}").into());
+            c.node(0).feed(0, Input::Call { call: CallId(step + 1), request });
+            c.advance(20 * MS);
+        }
+        if c.node(0).counter("slot_transfers_failed") > 0 {
+            failures += 1;
+            assert_ne!(slot_leader(&c, SLOT), Some(0), "{:?}", c.slot_report(SLOT));
+        }
+    }
+    assert!(failures > 0, "every transfer succeeded");
 }
 
 #[test]
