@@ -198,7 +198,11 @@ pub const HOOK_BATCH_SCALE_MAX: usize = 5;
 /// slices, and the channels of a slice record their hook tasks together. Smaller slices would lead to half-empty calls.
 pub const HOOK_BATCH_SLICE_MESSAGES: usize = 256;
 /// Maximum total size in bytes of the recently appended log rows that a shard caches for its feeds.
+/// A small host divides it by `ShardConfig::queue_divisor`.
 pub const RECENT_CACHE_BYTES: usize = 32 * MIB;
+/// Time after which the next append evicts a cached log row that a feed has not read. It exceeds the longest batch
+/// delay.
+pub const RECENT_CACHE_TTL: Duration = Duration::from_secs(10);
 /// Maximum encoded size in bytes of the `Deletions` rows that a shard caches. A decoded row is about 8 times as large.
 pub const DELETIONS_CACHE_BYTES: usize = 2 * MIB;
 /// Size in bytes from which a `Deletions` row is cached.
