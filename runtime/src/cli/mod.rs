@@ -13,6 +13,7 @@ mod config;
 mod config_file;
 mod files;
 mod formats;
+mod heap_trim;
 mod hooks;
 mod huge_pages;
 mod init;

@@ -2,11 +2,11 @@
 
 use super::banner;
 use super::formats::{log_filter, parse_duration};
-use super::huge_pages;
 use super::layers::{Layers, SettingsArgs};
 use super::reload::{self, LogFilterHandle};
 use super::settings::Settings;
 use super::stop::PidFile;
+use super::{heap_trim, huge_pages};
 use crate::logging;
 use crate::node::{ListenAddrs, Node, NodeConfig, ShutdownOutcome};
 use crate::systemd;
@@ -129,6 +129,7 @@ pub fn run(args: &RunArgs, commit: &'static str) -> Result<ExitCode> {
     match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => {
             runtime.spawn(enable_huge_pages);
+            runtime.spawn(heap_trim::trim_periodically());
             exit(runtime.block_on(serve(args, &settings, &layers, config, log)))
         }
         Err(e) => exit(fail(&format!("failed to start the async runtime: {e}"))),

@@ -46,6 +46,15 @@ pub fn allow_huge_pages(is_allowed: bool) -> io::Result<()> {
     Ok(rustix::thread::disable_transparent_huge_pages(!is_allowed)?)
 }
 
+/// Returns the free pages of glibc's allocator to the kernel. Does nothing with another C library.
+pub fn trim_c_heap() {
+    // SAFETY: `malloc_trim` is thread-safe and has no preconditions.
+    #[cfg(target_env = "gnu")]
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}
+
 /// Pins the calling thread to `cpu`. Fails if the CPU does not exist or this process may not use it.
 pub fn pin_to_cpu(cpu: usize) -> io::Result<()> {
     if cpu >= CpuSet::MAX_CPU {
@@ -129,5 +138,25 @@ impl Poller {
             Ok(_) | Err(Errno::INTR) => Ok(()),
             Err(error) => Err(error.into()),
         }
+    }
+}
+
+#[cfg(test)]
+#[cfg(target_env = "gnu")]
+mod tests {
+    use super::*;
+
+    fn resident_kib() -> usize {
+        let status = std::fs::read_to_string("/proc/self/status").unwrap();
+        status.split_whitespace().skip_while(|word| *word != "RssAnon:").nth(1).unwrap().parse().unwrap()
+    }
+
+    #[test]
+    fn trim_releases_free_memory_between_allocations() {
+        let blocks: Vec<Vec<u8>> = std::hint::black_box(vec![vec![1; 16 << 10]; 4_096]);
+        let _remaining: Vec<Vec<u8>> = std::hint::black_box(blocks.into_iter().step_by(16).collect());
+        let before = resident_kib();
+        trim_c_heap();
+        assert!(resident_kib() + (32 << 10) < before, "{before} KiB before, {} KiB after", resident_kib());
     }
 }

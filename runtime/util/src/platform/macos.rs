@@ -34,6 +34,9 @@ pub fn allow_huge_pages(_is_allowed: bool) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
+/// Does nothing, because only glibc needs this call.
+pub fn trim_c_heap() {}
+
 /// Fails, because macOS cannot pin a thread.
 pub fn pin_to_cpu(_cpu: usize) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
