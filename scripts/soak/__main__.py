@@ -20,7 +20,7 @@ from pathlib import Path
 
 from cluster import TIMEOUT_SECONDS, Cluster, Failure, fetch
 from features import FEATURES, Round
-from load import Backend, Chat, write_messages
+from load import GROUP, LIVE_ROOM, PERSON, Backend, Chat, write_messages
 from report import find_growth, plot
 
 RETENTION_SECONDS = 300
@@ -31,7 +31,8 @@ CYCLE_SECONDS = 300
 class Soak:
     def __init__(self, options, cluster, backend, work):
         self.options, self.cluster, self.backend, self.repository = options, cluster, backend, work / "backups"
-        self.chats = [Chat(f"chat{n}", is_group=n % 2 == 0) for n in range(options.chats)]
+        kinds = [GROUP, PERSON] * 4 + [LIVE_ROOM, PERSON]
+        self.chats = [Chat(f"chat{n}", kinds[n % len(kinds)]) for n in range(options.chats)]
         self.users = [user for chat in self.chats for user in chat.users]
         self.samples, self.events, self.errors, self.rounds = [], {"restart": [], "backup": []}, [], 0
         self.start = time.monotonic()
@@ -162,7 +163,7 @@ def parse_options():
     parser.add_argument("binary", type=path, help="the server")
     parser.add_argument("--seconds", type=int, default=3600, help="duration of the load")
     parser.add_argument("--rate", type=int, default=100, help="messages per second")
-    parser.add_argument("--chats", type=int, default=100, help="number of groups and pairs")
+    parser.add_argument("--chats", type=int, default=100, help="number of groups, pairs and live rooms")
     parser.add_argument("--memory", type=int, default=512, help="limit per node in MiB; 0 for none")
     parser.add_argument("--without", nargs="+", choices=FEATURES, default=[], help="features to leave unused")
     parser.add_argument("--out", type=path, default="target/soak", help="directory for plots, samples and logs")

@@ -11,6 +11,7 @@ import time
 
 from cluster import Failure, sign_jwt
 
+PERSON, GROUP, LIVE_ROOM = 1, 2, 9
 WORDS = [random.Random(n).randbytes(4).hex() for n in range(5000)]
 # The mean time after which a user reconnects, so that a leak per connection shows.
 SESSION_SECONDS = 120
@@ -48,12 +49,13 @@ class Backend(http.server.ThreadingHTTPServer):
 
 
 class Chat:
-    """A group with five online and five offline members, or a pair of users."""
+    """A pair of users, a group with five online and five offline members, or a live room with five viewers."""
 
-    def __init__(self, name, is_group):
-        self.name, uids = name, [f"{name}-{n}" for n in range(10 if is_group else 2)]
-        self.group = {"channel_id": name, "channel_type": 2, "subscribers": uids} if is_group else None
-        self.users = [User(self, uid, (name, 2) if is_group else (uids[1 - n], 1)) for n, uid in enumerate(uids[:5])]
+    def __init__(self, name, kind):
+        uids = [f"{name}-{n}" for n in range(2 if kind == PERSON else 10)]
+        access = {"subscribers": uids} if kind == GROUP else {"allow_stranger": 1, "allow_comments": 1}
+        self.group = None if kind == PERSON else {"channel_id": name, "channel_type": kind, **access}
+        self.users = [User(self, uid, (name if self.group else uids[1 - n], kind)) for n, uid in enumerate(uids[:5])]
         # Both hold (seq, client_msg_no).
         self.acked, self.stored = [], []
 
@@ -78,6 +80,7 @@ class User:
 
     def __init__(self, chat, uid, channel):
         self.chat, self.uid, self.channel, self.writer = chat, uid, channel, None
+        self.is_viewer = channel[1] == LIVE_ROOM
         # The scheduled time and the payload of each client_msg_no.
         self.unacked = {}
         self.seqs, self.first_missing, self.latencies = set(), 1, []
@@ -129,7 +132,12 @@ class User:
             login = {"uid": self.uid, "token": sign_jwt(self.uid), "deviceId": "phone"}
             writer.write(json.dumps({"method": "connect", "id": "login", "params": login}).encode())
             async for document in documents(reader):
-                if document.get("id") == "login" and "result" in document:
+                if document.get("id") == "login" and self.is_viewer:
+                    room = {"channelId": self.channel[0], "channelType": LIVE_ROOM}
+                    writer.write(json.dumps({"method": "subscribe", "id": "subscribe", "params": room}).encode())
+                if document.get("id") == "subscribe" and "result" not in document:
+                    return
+                if document.get("id") == ("subscribe" if self.is_viewer else "login") and "result" in document:
                     self.writer = writer
                     cleanup.callback(asyncio.create_task(self.sync(node)).cancel)
                     for msg_no in self.unacked:
