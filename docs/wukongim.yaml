@@ -639,7 +639,7 @@
 # ---- Monitoring (docs/operations/monitoring.md) ----
 
 # Memory for the timeline, at most 1GiB. The timeline records recent events of each message and connection. 0 disables
-# the timeline. Default: 32MiB.
+# the timeline. Default: 1/64 of the memory, up to 32MiB.
 #timeline.size: "32MiB"
 
 # Sampling interval of the built-in metrics history, in whole seconds from 1s to 300s. The history keeps 8,640 samples.

@@ -70,8 +70,8 @@ pub struct ShardConfig {
     /// The limit on the payload bytes of unacknowledged RECVs, summed over all connections. When the sum exceeds this
     /// limit, each connection may use only an equal share of the limit. Defaults to `limits::UNACKED_TOTAL_BYTES_MAX`.
     pub unacked_max: usize,
-    /// The number by which the byte limits of the queues for SENDs, writes and pushes are divided on a small host, from
-    /// 1 to 8.
+    /// The number by which a small host divides the limits of the queues for SENDs, writes and pushes, and of the
+    /// caches of recent log rows and of contact checks. From 1 to 8.
     pub queue_divisor: usize,
     /// The maximum number of clean (already durable) rows in each slot's row cache, which is called the overlay. It
     /// does not affect results (decisions A4).

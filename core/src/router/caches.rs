@@ -54,7 +54,7 @@ impl Router {
             self.invalidate_contacts(uid);
         }
         if contact.has_no_record {
-            if self.users_without_record.len() >= limits::CONTACT_CACHE_USERS_MAX {
+            if self.users_without_record.len() >= limits::CONTACT_CACHE_USERS_MAX / self.ctx.config.queue_divisor {
                 self.users_without_record.clear();
             }
             self.users_without_record.insert(uid.as_bytes().into(), contact.cache_version);

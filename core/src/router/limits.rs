@@ -65,6 +65,7 @@ pub const SEND_GAP_FILTER_BITS: usize = 1 << 24;
 /// collision is harmless: it only causes an extra request to repeat a check.
 pub const CONTACT_CACHE_VERSION_BUCKETS: usize = 1_024;
 /// Maximum number of users per shard that are cached as having neither flags nor lists. A full cache is cleared.
+/// A small host divides it by `ShardConfig::queue_divisor`.
 pub const CONTACT_CACHE_USERS_MAX: usize = 100_000;
 /// Time for which a shard may use data that it cached from a node's slots (semantics 4.6.9). The lease starts when the
 /// shard sends the lease request.

@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError, RwLock};
 use wukong_api::store::retention::SeqSet;
 use wukong_storage::DataDir;
+use wukong_util::resources::Resources;
 use wukong_util::sync::lock;
 
 /// The format version of the tables, the folded text and the tokens. An index with a different version is rebuilt.
@@ -127,7 +128,7 @@ impl Index {
     fn connect(&self, flags: OpenFlags) -> Result<Connection, Error> {
         let db = Connection::open_with_flags(self.dir.join(FILES[0]), flags | OpenFlags::SQLITE_OPEN_NO_MUTEX)?;
         // SQLite interprets a negative cache size as KiB instead of pages.
-        db.pragma_update(None, "cache_size", -limits::CACHE_KIB)?;
+        db.pragma_update(None, "cache_size", -limits::CACHE_KIB / Resources::available().buffer_divisor() as i64)?;
         // Temporary files would put user content outside the data directory.
         db.pragma_update(None, "temp_store", "memory")?;
         Ok(db)

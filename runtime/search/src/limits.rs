@@ -34,7 +34,7 @@ pub const LINK_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of jobs in the queue of the writer thread.
 pub const WRITE_QUEUE_MAX: usize = 128;
 
-/// Size of the SQLite page cache of each connection, in KiB.
+/// Size of the SQLite page cache of each connection, in KiB. A small host divides it by its buffer divisor.
 pub const CACHE_KIB: i64 = 32 * 1024;
 /// Size in bytes to which the write-ahead log is truncated after a large commit.
 pub const WAL_BYTES: usize = 16 * MIB;

@@ -137,7 +137,7 @@ impl Settings {
             plugins: self.plugins()?,
             client_api: self.client_api_options(token_auth)?,
             demo: self.demo_options()?,
-            monitor: self.monitor()?,
+            monitor: self.monitor(sizing)?,
             http_settings: api::Settings {
                 manager_uid: self.manager_uid.clone(),
                 accepted_manager_token: accepted_manager_token.map(SecretHash::new),
@@ -303,14 +303,14 @@ impl Settings {
         })
     }
 
-    fn monitor(&self) -> Result<MonitorSettings> {
+    fn monitor(&self, sizing: Sizing) -> Result<MonitorSettings> {
         let prefixes = self.trace_follow.iter().filter(|prefix| !prefix.is_empty()).cloned().collect();
         let trace_filter = TraceFilter { prefixes, sample_one_in: self.trace_sample };
-        if self.timeline_size == 0 && !trace_filter.is_empty() {
+        if self.timeline_size == Some(0) && !trace_filter.is_empty() {
             bail!("tracing needs the timeline: set timeline.size above 0, or remove trace.follow and trace.sample.");
         }
         Ok(MonitorSettings {
-            timeline_bytes: self.timeline_size,
+            timeline_bytes: self.timeline_size.unwrap_or(sizing.timeline_bytes as usize),
             history_interval: self.history_interval,
             trace_filter,
             collector: self.trace_endpoint.clone(),

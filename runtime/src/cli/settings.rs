@@ -573,7 +573,8 @@ settings! {
     "Monitoring (docs/operations/monitoring.md)" {
         /// Memory for the timeline, at most 1GiB. The timeline records recent events of each message and connection. 0
         /// disables the timeline.
-        timeline_size: usize = "timeline.size", TIMELINE_SIZE, default("32MiB");
+        timeline_size: Option<usize> = "timeline.size", TIMELINE_SIZE, example("32MiB"),
+            unset("1/64 of the memory, up to 32MiB");
         /// Sampling interval of the built-in metrics history, in whole seconds from 1s to 300s. The history keeps 8,640
         /// samples. Changing the interval starts a new history.
         history_interval: NonZeroU64 = "history.interval", HISTORY_INTERVAL, default("10s");

@@ -20,6 +20,7 @@ pub struct Sizing {
     pub block_cache_bytes: u64,
     pub memtable_bytes: u64,
     pub channel_bytes: u64,
+    pub timeline_bytes: u64,
     pub output_buffer_bytes: u64,
 }
 
@@ -49,6 +50,7 @@ impl Sizing {
             // More memory would stay unused, because the size limit of the WAL also triggers flushes.
             memtable_bytes: share_max.min(256 * MIB),
             channel_bytes: cache(1_024 * MIB),
+            timeline_bytes: (memory_bytes / 64).min(32 * MIB),
             output_buffer_bytes: (OUTPUT_BUFFER_TOTAL_MAX / resources.buffer_divisor()).max(output_buffer_min) as u64,
         }
     }
@@ -76,13 +78,13 @@ mod tests {
     fn caches_grow_with_memory_and_fit_small_hosts() {
         let mib = |memory_mib| {
             let s = Sizing::new(Resources { cpus: 2, memory_bytes: memory_mib * MIB });
-            [s.block_cache_bytes, s.memtable_bytes, s.channel_bytes].map(|bytes| bytes / MIB)
+            [s.block_cache_bytes, s.memtable_bytes, s.channel_bytes, s.timeline_bytes].map(|bytes| bytes / MIB)
         };
-        assert_eq!(mib(64), [32, 32, 32]);
-        assert_eq!(mib(512), [64, 64, 64]);
-        assert_eq!(mib(768), [128, 128, 128]);
-        assert_eq!(mib(2_048), [256, 256, 341]);
-        assert_eq!(mib(4_096), [512, 256, 682]);
-        assert_eq!(mib(65_536), [8_192, 256, 8_192]);
+        assert_eq!(mib(64), [32, 32, 32, 1]);
+        assert_eq!(mib(512), [64, 64, 64, 8]);
+        assert_eq!(mib(768), [128, 128, 128, 12]);
+        assert_eq!(mib(2_048), [256, 256, 341, 32]);
+        assert_eq!(mib(4_096), [512, 256, 682, 32]);
+        assert_eq!(mib(65_536), [8_192, 256, 8_192, 32]);
     }
 }

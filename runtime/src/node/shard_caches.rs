@@ -19,6 +19,7 @@ pub(super) fn default_config(resources: Resources, shards: u8) -> ShardConfig {
     config.page_sizes.slot_tail_bytes = tail_bytes.clamp(1, config.page_sizes.slot_tail_bytes.into()) as u32;
     config.queue_divisor = resources.buffer_divisor();
     config.unacked_max /= config.queue_divisor;
+    config.overlay_rows_max /= config.queue_divisor;
     config
 }
 
@@ -28,10 +29,11 @@ mod tests {
 
     #[test]
     fn caches_shrink_only_on_a_small_host() {
-        let sizes =
-            |config: ShardConfig| (config.dedup_bytes_max, config.page_sizes.slot_tail_bytes, config.unacked_max);
+        let sizes = |config: ShardConfig| {
+            (config.dedup_bytes_max, config.page_sizes.slot_tail_bytes, config.unacked_max, config.overlay_rows_max)
+        };
         let host = |memory_bytes| Resources { cpus: 1, memory_bytes };
-        assert_eq!(sizes(default_config(host(512 << 20), 4)), (4 << 20, 128 << 10, 16 << 20));
+        assert_eq!(sizes(default_config(host(512 << 20), 4)), (4 << 20, 128 << 10, 16 << 20, 512));
         assert_eq!(sizes(default_config(host(64 << 30), 16)), sizes(ShardConfig::default()));
     }
 }
