@@ -62,11 +62,18 @@ async function sendPhotoDuringFailure(ann, photo) {
 }
 
 async function reactAndMute(ann, bob) {
+  // Bob opens the menu of the last message, which the list has, before the history arrives. The menu must stay open.
+  let releaseHistory;
+  const released = new Promise((resolve) => (releaseHistory = resolve));
+  await bob.route("**/channel/messagesync", (route) => released.then(() => route.continue()));
   await bob.goto(pageUrl(1));
   await openConversation(bob, "Hikers");
   await expectWidth(bob.getByAltText("Sent by Ann"), 2000);
   await expectWidth(photoBubble(bob).locator(".avatar img"), 256);
-  await choose(photoBubble(bob), "Message actions", "👍");
+  await clickButton(photoBubble(bob), "Message actions");
+  releaseHistory();
+  await bob.getByRole("menuitem", { name: "👍", exact: true }).click();
+  await bob.unrouteAll({ behavior: "wait" });
   await waitForText(photoBubble(ann), "👍 1");
   await clickButton(bob, "Conversation settings");
   await clickButton(bob, "Mentions only");

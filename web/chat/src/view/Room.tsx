@@ -57,7 +57,8 @@ export function Room(props: Props) {
           )}
           {messages.map((message, n) => (
             <Bubble
-              key={message}
+              // A load of the history replaces the message objects. It must not close an open menu.
+              key={`${message.from}/${message.clientMsgNo}`}
               {...props}
               message={message}
               showsSender={conversation.isGroup && message.from !== messages[n - 1]?.from}
