@@ -97,6 +97,19 @@ fn small_message_overtakes_only_other_channels() {
 }
 
 #[test]
+fn large_deliveries_do_not_fill_the_inbox_of_a_slow_shard() {
+    let mut n = node(2, config(1).user_limits);
+    start_backlog(&mut n, 12, 64_000);
+    let before = n.counter("recvs");
+    n.hold_shard_msgs = true;
+    n.run_until_idle();
+    while n.feed_shard_msg(0, 1) {}
+    n.run_until_idle();
+    let queued = n.counter("recvs") - before;
+    assert!((1..=16).contains(&queued), "{queued} deliveries were in the inbox");
+}
+
+#[test]
 fn deliveries_cost_more_during_a_backlog() {
     for (count, is_throttled) in [(1, false), (12, true)] {
         let mut n = node(1, UserLimits { messages: 25, bytes: 0, new_chats: 0, burst: 1, strict: true });

@@ -131,11 +131,12 @@ fn strict_throttle_stops_the_batch_that_causes_it() {
 
 #[test]
 fn strict_throttle_stops_separate_inputs_on_a_busy_shard() {
-    let mut n = node_with_user_limits(1, UserLimits { bytes: 1_000, strict: true, ..UNLIMITED });
+    let mut config = ShardConfig { user_limits: UserLimits { bytes: 1_000, strict: true, ..UNLIMITED }, ..config(1) };
+    // With one event per turn, the shard still has queued work when the next input arrives.
+    config.page_sizes.turn = 1;
+    let mut n = Node::new(config);
+    n.log_in(0, ALICE, "alice");
     n.advance(SECOND);
-    // The shard needs many turns for these frames.
-    let pongs = bytes::Bytes::from(vec![0x80; 1_000_000]);
-    n.feed(0, Input::ConnReceived { conn: ConnId(BOB), bytes: pongs });
     for number in 0..50 {
         let bytes = send_frame("bob", &number.to_string(), &"x".repeat(600)).to_vec().into();
         n.feed(0, Input::ConnReceived { conn: ConnId(ALICE), bytes });

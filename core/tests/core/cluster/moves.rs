@@ -224,32 +224,49 @@ fn leader_that_is_removed_after_a_failed_transfer_loses_no_stream_text() {
     assert!(removals > 0, "every transfer succeeded");
 }
 
-#[test]
-fn continuous_stream_events_do_not_delay_the_removal_of_the_leader() {
-    let (mut base, mut failures) = (start_move_with_open_stream(), 0);
-    while slot_leader(&base, SLOT) == Some(0) {
-        let mut c = base.clone();
-        base.advance(100 * MS);
-        // The disk of node 1 first stalls, and is then so slow that the stream always has a command in flight.
-        for step in 0..120 {
-            if step == 45 && c.node(0).counter("slot_transfers_failed") == 0 {
-                break;
-            }
-            if step >= 45 {
-                c.node(1).release_writes();
-                c.run_until_idle();
-            }
+/// Sends node 0 an event every 20 ms until it no longer leads. Node 1 syncs only every 240 ms, so the stream always has
+/// a command in flight and the transfer fails. `late_event` creates the events after that failure.
+fn remove_leader_of_busy_stream(c: &mut Cluster, late_event: fn(&str) -> EventRequest) {
+    let mut step = 0;
+    while slot_leader(c, SLOT) == Some(0) {
+        assert!(step < 200, "the events delay the removal: {:?}", c.slot_report(SLOT));
+        if step % 12 == 0 {
+            c.node(1).release_writes();
             c.node(1).hold_writes = true;
-            let request = ApiRequest::AppendEvent(event("note", &format!("n{step}"), "{}").into());
-            c.node(0).feed(0, Input::Call { call: CallId(step + 1), request });
-            c.advance(20 * MS);
         }
-        if c.node(0).counter("slot_transfers_failed") > 0 {
-            failures += 1;
-            assert_ne!(slot_leader(&c, SLOT), Some(0), "{:?}", c.slot_report(SLOT));
-        }
+        step += 1;
+        let id = format!("e{step}");
+        let event = if c.node(0).counter("slot_transfers_failed") > 0 { late_event(&id) } else { note(&id) };
+        c.node(0).feed(0, Input::Call { call: CallId(step), request: ApiRequest::AppendEvent(event.into()) });
+        c.advance(20 * MS);
     }
-    assert!(failures > 0, "every transfer succeeded");
+    assert_eq!(c.node(0).counter("slot_transfers_failed"), 1);
+    c.node(1).release_writes();
+    c.advance(12 * SECOND);
+    c.node(0).responses.clear();
+    c.finish_moves(SLOT, &[1]);
+    let lanes = c.node(1).sync_message_events().lanes;
+    assert!(lanes.iter().all(|lane| !lane.incomplete), "{lanes:?}");
+}
+
+fn note(id: &str) -> EventRequest {
+    event("note", id, "{}")
+}
+
+#[test]
+fn continuous_stream_events_neither_delay_the_removal_of_the_leader_nor_lose_text() {
+    let mut c = start_move_with_open_stream();
+    remove_leader_of_busy_stream(&mut c, note);
+    assert_eq!(Vec::from_iter(c.node(1).sync_message_events().lanes.iter().filter_map(lane_text)), ["a"]);
+}
+
+#[test]
+fn leader_opens_no_lane_after_proposing_its_removal() {
+    let mut c = start_with_history(3, 1);
+    c.node(0).start_stream();
+    c.start_move(SLOT, 0, 1);
+    wait_for_stage(&mut c, MoveStage::Barrier, 1);
+    remove_leader_of_busy_stream(&mut c, |id| delta(id, "b"));
 }
 
 #[test]

@@ -437,7 +437,7 @@ impl Node {
         self.run_until_idle();
     }
 
-    fn feed_shard_msg(&mut self, from: usize, to: usize) -> bool {
+    pub fn feed_shard_msg(&mut self, from: usize, to: usize) -> bool {
         let Some(msg) = self.shard_msgs.get_mut(&(from, to)).and_then(VecDeque::pop_front) else {
             return false;
         };
