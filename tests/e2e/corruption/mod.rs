@@ -222,8 +222,9 @@ fn run_case(server: &mut Server, intact_dir: &Path, acked: &AckedMessages, (name
         let refusal = server_log.lines().find_map(|l| l.strip_prefix("wukongim: ")).expect("an error line");
         assert!(check_output.contains(refusal), "{name}: server error: {refusal}\ncheck-data output: {check_output}");
         let after = read_dir_contents(&dir.join("db"));
-        let mut db_before =
-            before.iter().filter(|(path, _)| path.starts_with(dir.join("db")) && !path.ends_with("LOG"));
+        // Each attempt to open the database rotates RocksDB's info log, which can delete the oldest `LOG.old.*`.
+        let is_info_log = |path: &Path| path.file_prefix().is_some_and(|prefix| prefix == "LOG");
+        let mut db_before = before.iter().filter(|(path, _)| path.starts_with(dir.join("db")) && !is_info_log(path));
         assert!(
             db_before.all(|(path, bytes)| after.get(path) == Some(bytes)),
             "{name}: the failed start modified database files"
