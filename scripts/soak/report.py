@@ -6,19 +6,25 @@ import statistics
 TITLES = {"memory": "Resident memory (MiB)", "disk": "Data directory (MiB)", "descriptors": "File descriptors"}
 # In a shorter run, the caches are still filling during the third quarter.
 GROWTH_SECONDS_MIN = 3000
-# The factor by which the median may rise per quarter in the second half. Latency is noisier than the rest.
+# The factor by which the typical value may rise per quarter in the second half. Latency is noisier than the rest.
 GROWTH_MAX = {"memory1": 1.05, "disk1": 1.1, "descriptors1": 1.1, "p99": 1.5}
 
 
+def typical_value(name, values):
+    # Disk usage rises for about ten minutes and then drops. A quarter holds one and a half of these cycles, so its
+    # median would depend on their phase. The midrange of a quarter equals the median of a whole cycle.
+    return (min(values) + max(values)) / 2 if name == "disk1" else statistics.median(values)
+
+
 def find_growth(samples):
-    """Prints the medians of each quarter of the run, and returns the names of the columns that keep growing."""
+    """Prints the typical values of each quarter, and returns the names of the columns that keep growing."""
     growing, size = [], len(samples) // 4
     for name, factor in GROWTH_MAX.items():
         quarters = ([s[name] for s in samples[n * size:(n + 1) * size] if not math.isnan(s[name])] for n in range(4))
-        medians = [statistics.median(values or [math.nan]) for values in quarters]
-        print(f"soak: {name:12} by quarter:", *(f"{median:8.1f}" for median in medians))
+        levels = [typical_value(name, values or [math.nan]) for values in quarters]
+        print(f"soak: {name:12} by quarter:", *(f"{level:8.1f}" for level in levels))
         # A value that has risen early and then stays level is a cache that has filled. A NaN fails.
-        if not medians[3] <= max(factor * medians[2], factor**2 * min(medians[1:3])):
+        if not levels[3] <= max(factor * levels[2], factor**2 * min(levels[1:3])):
             growing.append(name)
     return growing if samples[-1]["seconds"] >= GROWTH_SECONDS_MIN else []
 
