@@ -243,12 +243,21 @@ impl<'a> BackupWriter<'a> {
             print_notice(&format!("{}/{dir}/{} is corrupt; writing it again", self.repository.location, object.name));
         }
         self.bytes_written.fetch_add(stored.len() as u64, Ordering::Relaxed);
-        files.put(&format!("{dir}/{name}"), stored)?;
+        self.put_file(&format!("{dir}/{name}"), stored)?;
         cache.set_result(dir, &object.name, None);
         previous.iter().filter(|(old, _)| *old != name).try_for_each(|(old, _)| {
             self.write_lock.check()?;
             files.delete(&format!("{dir}/{old}"))
         })
+    }
+
+    /// Writes a file. A concurrent prune deletes temporary files, so a lost lock is reported instead of a file error.
+    fn put_file(&self, path: &str, content: Bytes) -> Result<()> {
+        let result = self.repository.files.put(path, content);
+        if matches!(result, Err(Error::File(..))) {
+            self.write_lock.check()?;
+        }
+        result
     }
 
     /// Stores the catalog of a finished slot, and records it so that the next backup can reuse its packs.
@@ -286,7 +295,7 @@ impl<'a> BackupWriter<'a> {
         files.sync(&[OBJECTS_DIR])?;
         let text = append_checksum(&(serde_json::to_string_pretty(&manifest)? + "\n"));
         for dir in [COPIES_DIR, BACKUPS_DIR] {
-            files.put(&format!("{dir}/{}", manifest.name), text.clone().into())?;
+            self.put_file(&format!("{dir}/{}", manifest.name), text.clone().into())?;
         }
         // A prune may have started since the last check. If that prune did not see this manifest, it may have deleted
         // this backup's objects, so do not report success. But do not delete the manifest either: if the prune did see
@@ -306,6 +315,18 @@ impl<'a> BackupWriter<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn failed_write_reports_a_lost_lock() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || Repository::open(dir.path().to_str().unwrap(), std::time::Duration::ZERO, None).unwrap();
+        let repository = open();
+        let writer = BackupWriter::start(&repository, Reuse::Never, None, "cluster").unwrap();
+        std::fs::write(dir.path().join(OBJECTS_DIR), "not a directory").unwrap();
+        assert!(matches!(writer.put_messages(b"rows"), Err(Error::File("write", ..))));
+        WriteLock::acquire(&open()).unwrap();
+        assert!(matches!(writer.put_messages(b"rows"), Err(Error::Unavailable(_))));
+    }
 
     #[test]
     fn backup_reads_every_reused_object_back_by_default() {
