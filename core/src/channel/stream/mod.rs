@@ -60,7 +60,8 @@ pub(super) struct Streams {
     bytes: usize,
     /// Whether the shard is shutting down. It then accepts no events and saves all text.
     is_closed: bool,
-    /// For each slot, the latest period in which events are rejected so that its text can be saved.
+    /// For each slot, the period in which events are rejected so that its text can be saved. Its length includes that
+    /// of earlier periods.
     pauses: BTreeMap<SlotId, Range<Instant>>,
     /// The time of the last scan for idle streams.
     swept_at: Instant,

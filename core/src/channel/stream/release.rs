@@ -43,12 +43,14 @@ impl Channels {
         self.stream_keys(slot, None, |stream| !is_saving(stream) || !stream.waiting.is_empty()).is_empty()
     }
 
-    /// Rejects the events of `slot` for `duration`, starting at `now`. Returns the time for which they have already
-    /// been rejected without interruption.
+    /// Rejects the events of `slot` for `duration`, starting at `now`. Returns the total time for which they have
+    /// already been rejected since this shard became the slot's leader.
     pub fn pause_slot_streams(&mut self, now: Instant, slot: SlotId, duration: Duration) -> Duration {
-        let start = self.streams.pauses.get(&slot).filter(|pause| pause.contains(&now)).map_or(now, |p| p.start);
-        self.streams.pauses.insert(slot, start..now + duration);
-        now.since(start)
+        // A gap must not reset the total, because the timers of an impaired node can be late every time.
+        let previous = self.streams.pauses.get(&slot);
+        let total = previous.map_or(Duration::ZERO, |pause| pause.end.min(now).since(pause.start));
+        self.streams.pauses.insert(slot, now - total..now + duration);
+        total
     }
 
     /// Rejects all further events and saves the text of all streams, because the shard is shutting down.
@@ -118,6 +120,7 @@ impl Channels {
     /// leading the slot.
     pub(in crate::channel) fn remove_slot_streams(&mut self, ctx: &mut Router, slot: SlotId) {
         let slot_count = ctx.config.slots;
+        self.streams.pauses.remove(&slot);
         self.streams.lookups.cancel(ctx, |channel| slot_of(&channel.id, slot_count) == slot);
         self.stream_keys(slot, None, |_| true).iter().for_each(|key| self.remove_stream(ctx, key, &Refusal::Busy));
     }
@@ -148,5 +151,19 @@ impl Channels {
         for key in due.collect::<Vec<_>>() {
             self.save_stream(ctx, slots, &key);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ShardConfig;
+
+    #[test]
+    fn late_attempt_does_not_reset_the_total_pause() {
+        let mut channels = Channels::new(&ShardConfig::default(), [0; 3]);
+        let ms = Duration::from_millis;
+        let totals = [0, 50, 400, 1_000].map(|at| channels.pause_slot_streams(Instant(0) + ms(at), SlotId(0), ms(100)));
+        assert_eq!(totals, [0, 50, 150, 250].map(ms));
     }
 }
