@@ -71,7 +71,8 @@ async function reactAndMute(ann, bob) {
   await expectWidth(bob.getByAltText("Sent by Ann"), 2000);
   await expectWidth(photoBubble(bob).locator(".avatar img"), 256);
   await clickButton(photoBubble(bob), "Message actions");
-  releaseHistory();
+  // The page requests the receipts after it has applied the history.
+  await Promise.all([bob.waitForResponse("**/channel/receipts"), releaseHistory()]);
   await bob.getByRole("menuitem", { name: "👍", exact: true }).click();
   await bob.unrouteAll({ behavior: "wait" });
   await waitForText(photoBubble(ann), "👍 1");

@@ -58,7 +58,8 @@ export function Room(props: Props) {
           {messages.map((message, n) => (
             <Bubble
               // A load of the history replaces the message objects. It must not close an open menu.
-              key={`${message.from}/${message.clientMsgNo}`}
+              // Imported messages can share a `clientMsgNo`, so it only identifies those that have no seq yet.
+              key={message.seq || message.clientMsgNo}
               {...props}
               message={message}
               showsSender={conversation.isGroup && message.from !== messages[n - 1]?.from}
