@@ -15,6 +15,7 @@ import { build } from "vite";
 
 const BUNDLE = ["index.html", "page.css", "page.js"];
 const SHARED_SOURCES = ["api-types.d.ts", "build.mjs", "theme.css", "tsconfig.json"];
+const ISC_TEXT = "../scripts/licenses-isc.txt";
 /** The package that the chat page is built on. */
 const CLIENT_SOURCES = "client/src";
 
@@ -57,10 +58,15 @@ function packagesIn(output) {
   return [...new Set(folders)].sort();
 }
 
+/** Returns the license files of a package, or the standard text of its license if it has none. */
 function licenseText(folder) {
   const { name, version, license } = manifest(folder);
-  const files = readdirSync(folder).filter((file) => /^(licen[cs]e|notice)(\.|$)/i.test(file));
-  return [`${name} ${version} (${license})\n`, ...files.map((file) => readFileSync(`${folder}/${file}`))].join("\n");
+  const own = readdirSync(folder).filter((file) => /^(licen[cs]e|notice)(\.|$)/i.test(file));
+  if (own.length === 0 && license !== "ISC") {
+    throw new Error(`${name} has no license file; add the standard text for "${license}" to build.mjs`);
+  }
+  const files = own.length > 0 ? own.map((file) => `${folder}/${file}`) : [ISC_TEXT];
+  return [`${name} ${version} (${license})\n`, ...files.map((file) => readFileSync(file))].join("\n");
 }
 
 function writeBuiltFrom(page, packages) {
