@@ -203,7 +203,7 @@ impl CheckCall {
         })
     }
 
-    /// Commits `found` with those of `links` that change a file. Anybody can send invented or copied ids, so those must
+    /// Commits `found` with those of `links` that change a file. A user can send invented or copied ids, so those must
     /// neither shorten the page nor reach the slot's log.
     fn record_new_links(
         self,

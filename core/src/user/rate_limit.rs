@@ -98,7 +98,7 @@ impl Users {
     }
 
     /// Charges an untrusted user for a login, and returns whether it is within the limit. The token must have been
-    /// checked, so that nobody can use up the logins of another user.
+    /// checked, so that a client cannot use up the logins of another user.
     pub(super) fn try_charge_login(&mut self, ctx: &Router, index: u32) -> bool {
         let user = &mut self.slab[index as usize];
         if !ctx.config.user_limits.strict || ctx.is_system_uid(&user.uid) {

@@ -159,7 +159,7 @@ fn select_devices(
 ) -> StepResult {
     let now_ms = env.ctx.steady_ms();
     messages.retain(|message| now_ms.saturating_sub(message.steady_ms()) <= limits::NOTIFICATION_AGE_MAX_MS);
-    // If the last message was queued as a mention, the group may be so large that other messages notify nobody.
+    // If the last message was queued as a mention, the group may be so large that other messages notify no user.
     let needs_mention = state.mentioned_seq == state.last_seq;
     state.mentioned_seq = newest_mention(&attempt.entry.uid, state.mentioned_seq, &messages).unwrap_or(0);
     messages.retain(|message| !needs_mention || [state.mentioned_seq, state.first_seq].contains(&message.seq));

@@ -128,7 +128,7 @@ impl Redaction {
             return Ok(true);
         }
         let Some(QueryResult::Page { rows, more }) = results.next() else {
-            // A scan cannot pass a damaged block, but point reads find the rows on both sides of it.
+            // A scan cannot pass a corrupt block, but point reads find the rows on both sides of it.
             self.probed = self.page_from..self.page_from.saturating_add(ctx.config.page_sizes.find.into());
             return if self.page_from <= head.distributed { Ok(true) } else { Err(CorruptRow) };
         };

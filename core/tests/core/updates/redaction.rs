@@ -122,7 +122,7 @@ fn failing_redaction_does_not_prevent_pruning() {
 }
 
 #[test]
-fn damaged_rows_are_skipped_and_retried() {
+fn corrupt_rows_are_skipped_and_retried() {
     let (mut n, ids) = node_with_messages();
     for id in ids {
         n.request(recall(id));

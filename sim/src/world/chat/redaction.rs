@@ -26,7 +26,7 @@ impl<M: SimStateMachine> World<M> {
         if self.requested_updates().all(|(id, _)| id != record.message_id)
             && !self.device_sync.has_updated(record.message_id)
         {
-            self.report_violation("INV-51", format!("n{n} redacted a message that nobody has changed: {record:?}"));
+            self.report_violation("INV-51", format!("n{n} redacted a message that was not changed: {record:?}"));
         }
     }
 
