@@ -83,11 +83,20 @@ impl<M: SimStateMachine> World<M> {
     /// Repairs node `n`. If it has no corrupt row left, a restart ends its impairment, even on a sole voter.
     fn repair_corrupt_node(&mut self, n: usize) {
         let replica = self.node_replica(n);
-        if self.nodes[n].storage.disk.has_corrupt_rows() {
-            self.add_request(ClusterChange::Repair { node: replica.node, store: Some(replica.store) }, self.now);
-        } else {
+        if !self.nodes[n].storage.disk.has_corrupt_rows() {
             self.crash(n, wukong_check::scenario::fault::CrashSurvival::Prefix, super::TICK);
+        } else if !self.try_add_third_node() {
+            self.add_request(ClusterChange::Repair { node: replica.node, store: Some(replica.store) }, self.now);
         }
+    }
+
+    /// Adds a node if a slot has two voters, because such a slot cannot give one up. Returns whether it did.
+    fn try_add_third_node(&mut self) -> bool {
+        let topology = &self.membership.newest;
+        let is_needed = topology.nodes.len() == 2 && topology.slots.iter().any(|slot| slot.target.voters.len() == 2);
+        let mut nodes = (0..self.nodes.len()).map(|n| self.node_replica(n).node);
+        let third = nodes.find(|node| is_needed && topology.node(*node).is_none());
+        third.is_some_and(|node| self.try_join(&[node]))
     }
 
     /// Starts `change`. Returns `false` and does nothing if a careful operator would not make it now.

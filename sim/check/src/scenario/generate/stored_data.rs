@@ -30,8 +30,10 @@ pub(super) fn bit_rot(g: &mut Generator) {
 }
 
 /// Adds a host for the repair of each node with bit rot, and a change without effect, which starts the operator.
+/// A cluster of two nodes also gets a host for a third node.
 pub(super) fn hosts_for_repairs(g: &mut Generator) {
-    let count = g.s.faults.iter().filter(|fault| fault.kind == K::BitRot).count() as u8;
+    let repairs = g.s.faults.iter().filter(|fault| fault.kind == K::BitRot).count() as u8;
+    let count = repairs + u8::from(repairs > 0 && g.s.initial_nodes() == 2);
     if g.s.node.nodes + count > 9 {
         g.s.faults.retain(|fault| fault.kind != K::BitRot);
     } else if count > 0 {
