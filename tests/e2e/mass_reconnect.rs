@@ -34,6 +34,7 @@ type Phase = RwLock<u32>;
 /// The observations of one reader.
 #[derive(Default)]
 struct ReaderLog {
+    has_logged_in: bool,
     /// Ids of the messages received before the restart.
     before_restart: HashSet<i64>,
     after_restart: Vec<ReceivedMessage>,
@@ -62,6 +63,7 @@ fn run_reader(addr: &str, uid: &str, phase: &Phase, done: &AtomicBool, log: &Mut
             thread::sleep(Duration::from_millis(2));
             continue;
         };
+        log.lock().unwrap().has_logged_in = true;
         if connect_phase == 2 {
             log.lock().unwrap().last_activity = Some(Instant::now());
         }
@@ -152,10 +154,16 @@ fn restart_under_load(stop_server: fn(&mut Server)) -> (Vec<ReaderLog>, f64) {
             let (addr, phase, done) = (&addr, &phase, &done);
             s.spawn(move || run_reader(addr, uid, phase, done, log));
         }
+        let wait_for_readers = |what: &str, is_ready: fn(&ReaderLog) -> bool| {
+            wait_for(what, TIMEOUT, || logs.iter().all(|log| is_ready(&log.lock().unwrap())).then_some(()));
+        };
+        wait_for_readers("the readers to log in", |log| log.has_logged_in);
         for n in 0..WRITERS {
             let (addr, phase, acked) = (&addr, &phase, &acked);
             s.spawn(move || run_writer(addr, n, phase, acked));
         }
+        // A SENDACK does not wait for the delivery, so on a busy host the writers can be far ahead of a reader.
+        wait_for_readers("the first message of each reader", |log| !log.before_restart.is_empty());
         let half = (WRITERS * MESSAGES_PER_WRITER / 2) as u32;
         // The timeout restarts with each new SENDACK, so a slow host does not fail the test.
         let mut progress = 0;
@@ -169,11 +177,9 @@ fn restart_under_load(stop_server: fn(&mut Server)) -> (Vec<ReaderLog>, f64) {
         server.launch();
 
         // Wait until the readers are idle. Then send one more message, which must reach all of them.
-        let is_idle = |r: &Mutex<ReaderLog>| {
-            r.lock().unwrap().last_activity.is_some_and(|at| at.elapsed() > Duration::from_secs(2))
-        };
-
-        wait_for("the readers to become idle", TIMEOUT, || logs.iter().all(is_idle).then_some(()));
+        wait_for_readers("the readers to become idle", |log| {
+            log.last_activity.is_some_and(|at| at.elapsed() > Duration::from_secs(2))
+        });
         let mut client = Connection::connect(&addr, &Login::new("writer0")).expect("login failed");
         client.send("g", GROUP, "last", b"last").expect("send failed");
         let last_ack = loop {
