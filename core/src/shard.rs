@@ -384,9 +384,9 @@ impl Shard {
     }
 
     /// Runs one turn: runs the state machines that have work, until none has any or `PageSizes::turn` events have been
-    /// processed.
+    /// processed. Large SENDs extend the turn, because they are decrypted outside it.
     fn run_turn(&mut self) {
-        let mut budget = self.ctx.config.page_sizes.turn as usize;
+        let mut budget = self.ctx.config.page_sizes.turn as usize + self.ctx.run_queue.extra_turn_events();
         if self.ctx.backlog() > 0 && self.ctx.instruments.inject(Site::TurnShortened, None) {
             budget = 1;
         }

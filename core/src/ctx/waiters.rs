@@ -51,6 +51,8 @@ pub struct RunQueue {
     push_queues: VecDeque<RunKey>,
     /// The time that `others` may use before the next push queue runs. The unit is the time of one small delivery.
     others_budget: usize,
+    /// The time by which large SENDs have exceeded `others_budget`. The push queues use it before they yield again.
+    push_budget: usize,
     /// Whether the shard has handled an input since it last flushed its outputs. The input may be one step of a request
     /// whose next step follows at once.
     has_new_input: bool,
@@ -60,6 +62,8 @@ pub struct RunQueue {
 const DELIVERIES_PER_EVENT: usize = 4;
 /// The `others_budget` above which push queues also yield to new inputs. Only a large delivery exceeds it.
 const YIELD_BUDGET: usize = 128;
+/// The maximum `push_budget`. It limits the wait of the other keys to about 12 ms.
+const PUSH_BUDGET_MAX: usize = 4_096;
 
 impl RunQueue {
     pub fn push_back(&mut self, key: impl Into<RunKey>) {
@@ -95,8 +99,25 @@ impl RunQueue {
 
     /// Records that running `key` has processed `events` events.
     pub fn charge(&mut self, key: RunKey, events: usize) {
-        let remaining = self.others_budget.saturating_sub(events * DELIVERIES_PER_EVENT);
-        self.others_budget = if key.is_push_queue() { events } else { remaining };
+        if key.is_push_queue() {
+            self.others_budget = events.saturating_sub(self.push_budget);
+            self.push_budget = if self.push_queues.is_empty() { 0 } else { self.push_budget.saturating_sub(events) };
+        } else {
+            self.others_budget = self.others_budget.saturating_sub(events * DELIVERIES_PER_EVENT);
+        }
+    }
+
+    /// Records that the payload of a SEND has taken as long as `deliveries` small deliveries.
+    pub fn charge_payload(&mut self, deliveries: usize) {
+        if !self.push_queues.is_empty() {
+            self.push_budget = PUSH_BUDGET_MAX.min(self.push_budget + deliveries.saturating_sub(self.others_budget));
+        }
+        self.others_budget = self.others_budget.saturating_sub(deliveries);
+    }
+
+    /// Returns the events by which the next turn is longer, so that the push queues can catch up with large SENDs.
+    pub const fn extra_turn_events(&self) -> usize {
+        self.push_budget
     }
 
     /// Records that the shard has handled an input other than a deadline.

@@ -20,7 +20,7 @@ mod relay;
 mod waiters;
 
 pub(crate) use counters::PusherCounters;
-pub(crate) use owner_queue::delivery_events;
+pub(crate) use owner_queue::{delivery_events, payload_events};
 pub(crate) use waiters::{PusherRun, PusherTimer};
 
 pub use confirm::{is_outdated, on_delivery_barrier};

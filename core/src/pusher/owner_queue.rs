@@ -25,7 +25,12 @@ pub(super) type RecipientConns = SmallVec<[(ConnId, SlotId, Epoch); 1]>;
 
 /// Returns the number of events of a shard's turn that writing `delivery` to one connection counts as.
 pub fn delivery_events(delivery: &Delivery) -> usize {
-    1 + (delivery.size() as usize).saturating_sub(limits::DELIVERY_BASE_BYTES) / limits::DELIVERY_EVENT_BYTES
+    1 + payload_events(delivery.size() as usize)
+}
+
+/// Returns the number of further events that encrypting or decrypting `bytes` counts as. It is 0 for a small message.
+pub const fn payload_events(bytes: usize) -> usize {
+    bytes.saturating_sub(limits::DELIVERY_BASE_BYTES) / limits::DELIVERY_EVENT_BYTES
 }
 
 /// Returns whether there is enough credit to send `delivery`, which counts as `events` events.

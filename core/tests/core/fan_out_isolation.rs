@@ -76,6 +76,19 @@ fn continuous_input_does_not_stop_large_deliveries() {
 }
 
 #[test]
+fn large_sends_leave_time_for_large_deliveries() {
+    let mut n = node(1, UserLimits { messages: 0, bytes: 0, ..config(1).user_limits });
+    start_backlog(&mut n, 40, 12_000);
+    let before = n.counter("recvs");
+    for round in 0..10 {
+        (0..20).for_each(|number| feed_send(&mut n, ANN, "offline", &format!("{round}-{number}"), 12_000));
+        assert!(n.run_once());
+    }
+    let recvs = n.counter("recvs") - before;
+    assert!((100..400).contains(&recvs), "{recvs} deliveries during 200 SENDs");
+}
+
+#[test]
 fn small_message_overtakes_only_other_channels() {
     for (shards, count, bytes) in [(1, 12, 64_000), (2, 12, 64_000), (2, 48, 16_000)] {
         let mut n = node(shards, config(1).user_limits);
