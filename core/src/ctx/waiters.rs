@@ -62,7 +62,7 @@ pub struct RunQueue {
 const DELIVERIES_PER_EVENT: usize = 4;
 /// The `others_budget` above which push queues also yield to new inputs. Only a large delivery exceeds it.
 const YIELD_BUDGET: usize = 128;
-/// The maximum `push_budget`. It limits the wait of the other keys to about 12 ms.
+/// The maximum `push_budget`. That many small deliveries take about 12 ms.
 const PUSH_BUDGET_MAX: usize = 4_096;
 
 impl RunQueue {
@@ -100,7 +100,8 @@ impl RunQueue {
     /// Records that running `key` has processed `events` events.
     pub fn charge(&mut self, key: RunKey, events: usize) {
         if key.is_push_queue() {
-            self.others_budget = events.saturating_sub(self.push_budget);
+            // At least one other key follows, because continuous large SENDs would otherwise use all time of `others`.
+            self.others_budget = events.saturating_sub(self.push_budget).max(DELIVERIES_PER_EVENT);
             self.push_budget = if self.push_queues.is_empty() { 0 } else { self.push_budget.saturating_sub(events) };
         } else {
             self.others_budget = self.others_budget.saturating_sub(events * DELIVERIES_PER_EVENT);

@@ -89,6 +89,23 @@ fn large_sends_leave_time_for_large_deliveries() {
 }
 
 #[test]
+fn large_sends_and_deliveries_do_not_stop_other_channels() {
+    let mut n = node(1, UserLimits { messages: 0, bytes: 0, ..config(1).user_limits });
+    let senders = 30..44;
+    senders.clone().for_each(|conn| n.log_in(0, conn, &format!("sender{conn}")));
+    start_backlog(&mut n, 24, 64_000);
+    feed_send(&mut n, ANN, "offline", "m", 1);
+    for round in 0.. {
+        assert!(round < 15, "no SENDACK after {} deliveries", n.counter("recvs"));
+        senders.clone().for_each(|conn| feed_send(&mut n, conn, "offline", &round.to_string(), 64_000));
+        assert!(n.run_once());
+        if !n.take_frames(ANN).is_empty() {
+            break;
+        }
+    }
+}
+
+#[test]
 fn small_message_overtakes_only_other_channels() {
     for (shards, count, bytes) in [(1, 12, 64_000), (2, 12, 64_000), (2, 48, 16_000)] {
         let mut n = node(shards, config(1).user_limits);
