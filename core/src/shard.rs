@@ -384,9 +384,9 @@ impl Shard {
     }
 
     /// Runs one turn: runs the state machines that have work, until none has any or `PageSizes::turn` events have been
-    /// processed. Large SENDs extend the turn, because they are decrypted outside it.
+    /// processed.
     fn run_turn(&mut self) {
-        let mut budget = self.ctx.config.page_sizes.turn as usize + self.ctx.run_queue.extra_turn_events();
+        let mut budget = self.ctx.config.page_sizes.turn as usize;
         if self.ctx.backlog() > 0 && self.ctx.instruments.inject(Site::TurnShortened, None) {
             budget = 1;
         }
@@ -405,9 +405,24 @@ impl Shard {
                 break;
             }
         }
+        self.spend_push_budget();
         self.announce_verified_settings();
         self.check_ready();
         self.start_waiting_requests();
+    }
+
+    /// Runs the push queues for as long as the payloads of large SENDs have taken. These are decoded outside a turn, so
+    /// they would otherwise take almost all time from the deliveries.
+    fn spend_push_budget(&mut self) {
+        while self.ctx.run_queue.has_push_budget() && !self.ctx.routes().has_changed() {
+            if let Some(msg) = self.ctx.pop_loopback() {
+                self.on_shard_msg(self.ctx.me(), msg);
+                self.ctx.run_queue.charge_push_budget(1);
+            } else if let Some(key) = self.ctx.run_queue.pop_push_queue() {
+                let events = self.run(key).max(1);
+                self.ctx.run_queue.charge_push_budget(events);
+            }
+        }
     }
 
     /// Dispatches leadership changes and the outcomes of slot commands to the state machines that wait for them.

@@ -390,7 +390,7 @@ impl Conns {
             self.renew_pause(ctx, id);
             return self.on_send_ack(ctx, id, message_id, message_id, 0, ReasonCode::NOT_ALLOW_SEND);
         }
-        ctx.run_queue.charge_payload(crate::pusher::payload_events(send.payload.len()));
+        ctx.run_queue.add_push_budget(crate::pusher::payload_events(send.payload.len()));
         let decrypted = match &conn.keys {
             Some(keys) => crypto::decrypt_send(keys, &send, &mut self.crypto_buffers),
             // JSON-RPC is never encrypted.

@@ -51,8 +51,12 @@ pub struct RunQueue {
     push_queues: VecDeque<RunKey>,
     /// The time that `others` may use before the next push queue runs. The unit is the time of one small delivery.
     others_budget: usize,
-    /// The time by which large SENDs have exceeded `others_budget`. The push queues use it before they yield again.
-    push_budget: usize,
+    /// The part of `others_budget` that inputs cannot use. A large delivery fills a turn, so many inputs between two
+    /// turns would otherwise keep `others` from running.
+    others_reserve: usize,
+    /// The time that the push queues may use after a turn, because large SENDs have used as much before it. It is
+    /// negative after a delivery that took longer.
+    push_budget: isize,
     /// Whether the shard has handled an input since it last flushed its outputs. The input may be one step of a request
     /// whose next step follows at once.
     has_new_input: bool,
@@ -63,7 +67,7 @@ const DELIVERIES_PER_EVENT: usize = 4;
 /// The `others_budget` above which push queues also yield to new inputs. Only a large delivery exceeds it.
 const YIELD_BUDGET: usize = 128;
 /// The maximum `push_budget`. That many small deliveries take about 12 ms.
-const PUSH_BUDGET_MAX: usize = 4_096;
+const PUSH_BUDGET_MAX: isize = 4_096;
 
 impl RunQueue {
     pub fn push_back(&mut self, key: impl Into<RunKey>) {
@@ -100,31 +104,42 @@ impl RunQueue {
     /// Records that running `key` has processed `events` events.
     pub fn charge(&mut self, key: RunKey, events: usize) {
         if key.is_push_queue() {
-            // At least one other key follows, because continuous large SENDs would otherwise use all time of `others`.
-            self.others_budget = events.saturating_sub(self.push_budget).max(DELIVERIES_PER_EVENT);
-            self.push_budget = if self.push_queues.is_empty() { 0 } else { self.push_budget.saturating_sub(events) };
+            self.others_budget = events;
+            self.others_reserve = if events > YIELD_BUDGET { YIELD_BUDGET } else { 0 };
         } else {
             self.others_budget = self.others_budget.saturating_sub(events * DELIVERIES_PER_EVENT);
         }
     }
 
     /// Records that the payload of a SEND has taken as long as `deliveries` small deliveries.
-    pub fn charge_payload(&mut self, deliveries: usize) {
+    pub fn add_push_budget(&mut self, deliveries: usize) {
         if !self.push_queues.is_empty() {
-            self.push_budget = PUSH_BUDGET_MAX.min(self.push_budget + deliveries.saturating_sub(self.others_budget));
+            self.push_budget = PUSH_BUDGET_MAX.min(self.push_budget.saturating_add_unsigned(deliveries));
         }
-        self.others_budget = self.others_budget.saturating_sub(deliveries);
     }
 
-    /// Returns the events by which the next turn is longer, so that the push queues can catch up with large SENDs.
-    pub const fn extra_turn_events(&self) -> usize {
-        self.push_budget
+    /// Returns whether large SENDs have taken more time than the push queues have had in return.
+    pub const fn has_push_budget(&self) -> bool {
+        self.push_budget > 0
+    }
+
+    /// Returns the next push queue to run on the push budget. If there is none, the budget expires.
+    pub fn pop_push_queue(&mut self) -> Option<RunKey> {
+        if self.push_queues.is_empty() {
+            self.push_budget = 0;
+        }
+        self.push_queues.pop_front()
+    }
+
+    /// Records that `events` events have been processed on the push budget.
+    pub fn charge_push_budget(&mut self, events: usize) {
+        self.push_budget = self.push_budget.saturating_sub_unsigned(events);
     }
 
     /// Records that the shard has handled an input other than a deadline.
-    pub const fn charge_input(&mut self) {
+    pub fn charge_input(&mut self) {
         self.has_new_input = true;
-        self.others_budget = self.others_budget.saturating_sub(DELIVERIES_PER_EVENT);
+        self.others_budget -= self.others_budget.saturating_sub(self.others_reserve).min(DELIVERIES_PER_EVENT);
     }
 
     /// Records that the shard has flushed the outputs of all inputs.

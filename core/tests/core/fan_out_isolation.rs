@@ -89,20 +89,47 @@ fn large_sends_leave_time_for_large_deliveries() {
 }
 
 #[test]
+fn medium_sends_do_not_alternate_with_large_deliveries() {
+    let mut n = node(1, UserLimits { messages: 0, bytes: 0, ..config(1).user_limits });
+    start_backlog(&mut n, 12, 64_000);
+    let before = n.counter("recvs");
+    for round in 0..40 {
+        feed_send(&mut n, ANN, "offline", &round.to_string(), 1_500);
+        assert!(n.run_once());
+    }
+    let recvs = n.counter("recvs") - before;
+    assert!(recvs < 30, "{recvs} deliveries during 40 SENDs");
+}
+
+/// Asserts that a small SEND is acknowledged within a few turns, although `feed_round` runs before each of them.
+fn assert_acknowledged_during(n: &mut Node, feed_round: impl Fn(&mut Node, u32)) {
+    feed_send(n, ANN, "offline", "m", 1);
+    for round in 0..15 {
+        feed_round(n, round);
+        assert!(n.run_once());
+        if !n.take_frames(ANN).is_empty() {
+            return;
+        }
+    }
+    panic!("no SENDACK after {} deliveries", n.counter("recvs"));
+}
+
+#[test]
 fn large_sends_and_deliveries_do_not_stop_other_channels() {
     let mut n = node(1, UserLimits { messages: 0, bytes: 0, ..config(1).user_limits });
     let senders = 30..44;
     senders.clone().for_each(|conn| n.log_in(0, conn, &format!("sender{conn}")));
     start_backlog(&mut n, 24, 64_000);
-    feed_send(&mut n, ANN, "offline", "m", 1);
-    for round in 0.. {
-        assert!(round < 15, "no SENDACK after {} deliveries", n.counter("recvs"));
-        senders.clone().for_each(|conn| feed_send(&mut n, conn, "offline", &round.to_string(), 64_000));
-        assert!(n.run_once());
-        if !n.take_frames(ANN).is_empty() {
-            break;
-        }
-    }
+    assert_acknowledged_during(&mut n, |n, round| {
+        senders.clone().for_each(|conn| feed_send(n, conn, "offline", &round.to_string(), 64_000));
+    });
+}
+
+#[test]
+fn many_inputs_and_large_deliveries_do_not_stop_other_channels() {
+    let mut n = node(1, config(1).user_limits);
+    start_backlog(&mut n, 12, 64_000);
+    assert_acknowledged_during(&mut n, |n, _| (0..100).for_each(|_| n.feed(0, Input::DiskSpace { low: false })));
 }
 
 #[test]

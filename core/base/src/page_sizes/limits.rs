@@ -78,8 +78,8 @@ pub const OUTBOX_PAGE_BYTES: u32 = 256 * KIB as u32;
 pub const SLOT_PAGE_BYTES: u32 = MIB as u32;
 /// Maximum size in bytes of a snapshot chunk. A chunk always has at least one row.
 pub const SNAPSHOT_CHUNK_BYTES: usize = MIB / 2;
-/// Maximum number of events that one call to `Shard::handle` processes before it returns to the runtime. Large
-/// SENDs raise it for the next turn.
+/// Maximum number of events that one call to `Shard::handle` processes before it returns to the runtime. After large
+/// SENDs, the push queues may process more.
 pub const TURN_EVENTS_MAX: usize = 256;
 /// Maximum size in bytes of one `ReadKind::Log` read, which hook feeds and deletions use.
 pub const HOOK_READ_BYTES: u32 = 256 * KIB as u32;
