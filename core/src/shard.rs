@@ -307,6 +307,8 @@ impl Shard {
             self.slots.delete_drained(&mut self.ctx, |ctx, slot| self.channels.uses_slot(ctx, slot));
             self.conns.flush(&mut self.ctx);
             self.ctx.close_runs();
+            // A turn that reaches its limit has not returned this credit, and under overload every turn does.
+            self.ctx.return_credit_to_self();
             self.ctx.return_credit_to_others();
             self.ctx.flush_links();
             // A link to another node has capacity again, so resume the Raft groups that were paused. That causes new

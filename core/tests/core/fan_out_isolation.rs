@@ -132,6 +132,38 @@ fn many_inputs_and_large_deliveries_do_not_stop_other_channels() {
     assert_acknowledged_during(&mut n, |n, _| (0..100).for_each(|_| n.feed(0, Input::DiskSpace { low: false })));
 }
 
+/// Starts more deliveries to the connections of shard 0 than its credit allows. The senders are on shard 1.
+fn start_backlog_on_own_shard(turn_events: u32) -> Node {
+    let user_limits = UserLimits { messages: 0, bytes: 0, new_chats: 0, ..config(2).user_limits };
+    let mut config = ShardConfig { user_limits, slots: 1, shard_msg_credit: 64, ..config(2) };
+    config.page_sizes.turn = turn_events;
+    let mut n = Node::new(config);
+    [(EVE, "eve"), (ANN, "ann")].into_iter().for_each(|(conn, uid)| n.log_in(1, conn, uid));
+    DEVICES.for_each(|conn| n.connect(0, conn, "mallory", &conn.to_string()));
+    n.advance(SECOND);
+    start_backlog(&mut n, 20, 1);
+    n
+}
+
+#[test]
+fn own_credit_returns_if_the_work_ends_with_the_turn() {
+    for turn_events in 1..=8 {
+        let mut n = start_backlog_on_own_shard(turn_events);
+        n.run_until_idle();
+        assert_eq!(n.counter("recvs"), 20 * DEVICES.count() as u64, "turns of {turn_events} events");
+    }
+}
+
+#[test]
+fn own_credit_returns_during_an_overload() {
+    let mut n = start_backlog_on_own_shard(4);
+    for round in 0..200 {
+        (0..8).for_each(|peer| feed_send(&mut n, ANN, &format!("peer{round}-{peer}"), "m", 1));
+        assert!(n.run_once());
+    }
+    assert_eq!(n.counter("recvs"), 20 * DEVICES.count() as u64);
+}
+
 #[test]
 fn small_message_overtakes_only_other_channels() {
     for (shards, count, bytes) in [(1, 12, 64_000), (2, 12, 64_000), (2, 48, 16_000)] {
