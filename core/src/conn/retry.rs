@@ -205,7 +205,7 @@ impl Conns {
     /// Resends up to one batch of RECVs that were not acknowledged in time.
     ///
     /// Returns the amount of work done, which counts toward the budget of the current event loop iteration. This is the
-    /// [`delivery_events`] of the resent RECVs, but at least 1 per connection checked.
+    /// `delivery_events` of the resent RECVs, but at least 1 per connection checked.
     pub fn on_retry_timer(&mut self, ctx: &mut Router) -> usize {
         ctx.arm(ConnTimer::RecvRetry, &mut self.retries.timer, Instant::NEVER);
         let mut handled = 0;

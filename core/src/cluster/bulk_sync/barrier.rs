@@ -51,7 +51,7 @@
 //! The barrier also does not wait for a returning voter whose pass keeps failing
 //! ([`BulkSync::is_stalled_former_voter`]).
 //!
-//! The server does not use [`crate::raft::barrier::Barrier`]. That type needs memory for each channel, and the exact
+//! The server does not use the `Barrier` type of the Raft simulator. It needs memory for each channel, and the exact
 //! end of each log, which the head row of a dirty channel does not have.
 
 use super::{BulkSync, SyncEnv};

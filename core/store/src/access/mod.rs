@@ -121,9 +121,9 @@ impl<'a> AccessInput<'a> {
 pub enum AccessError {
     /// The action is forbidden. The value is the reason code for a client.
     Rejected(ReasonCode),
-    /// The decision needs [`AccessInput::record`].
+    /// The decision needs [`field@AccessInput::record`].
     NeedsRecord,
-    /// The decision needs [`AccessInput::entries`].
+    /// The decision needs [`field@AccessInput::entries`].
     NeedsEntries,
     /// The decision needs [`AccessInput::contact`].
     NeedsContact,
