@@ -181,7 +181,7 @@ fn failed_login_flood_does_not_affect_targeted_user() {
     let mut ann =
         Connection::connect(&server.tcp(), &Login { token: "right".into(), ..Login::new("ann") }).expect("log in");
     let (done, attempts, frame) = (AtomicBool::new(false), AtomicU64::new(0), connect_frame("ann", "wrong"));
-    let mut refused = 0;
+    let mut rejections = Vec::new();
     std::thread::scope(|scope| {
         let _stop = SetOnDrop(&done);
         for _ in 0..4 {
@@ -201,12 +201,11 @@ fn failed_login_flood_does_not_affect_targeted_user() {
                     _ => continue,
                 }
             };
-            refused += usize::from(ack.reason != ReasonCode::SUCCESS);
+            rejections.extend((ack.reason != ReasonCode::SUCCESS).then_some((n, ack.reason)));
             std::thread::sleep(Duration::from_millis(5));
         }
     });
-    println!("{refused} of {MESSAGES} messages rejected during {} failed logins", attempts.load(Ordering::Relaxed));
-    assert_eq!(refused, 0);
+    assert_eq!(rejections, [], "during {} failed logins", attempts.load(Ordering::Relaxed));
     assert_eq!(login_refusal(&server, "ann", "right"), None, "a valid login from the same address must succeed");
 }
 
