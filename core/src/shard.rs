@@ -307,8 +307,11 @@ impl Shard {
             self.slots.delete_drained(&mut self.ctx, |ctx, slot| self.channels.uses_slot(ctx, slot));
             self.conns.flush(&mut self.ctx);
             self.ctx.close_runs();
-            // A turn that reaches its limit has not returned this credit, and under overload every turn does.
-            self.ctx.return_credit_to_self();
+            // Only a turn that runs out of work returns this credit, and under overload none does. Loopback messages
+            // precede the run queue, so with new credit after every turn they could keep it from running.
+            if self.ctx.run_queue.try_start_pass() {
+                self.ctx.return_credit_to_self();
+            }
             self.ctx.return_credit_to_others();
             self.ctx.flush_links();
             // A link to another node has capacity again, so resume the Raft groups that were paused. That causes new

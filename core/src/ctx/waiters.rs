@@ -57,6 +57,8 @@ pub struct RunQueue {
     /// The time that the push queues may use after a turn, because large SENDs have used as much before it. It is
     /// negative after a delivery that took longer.
     push_budget: isize,
+    /// The number of keys that must still run to complete the current pass over the queue.
+    pass_remaining: usize,
     /// Whether the shard has handled an input since it last flushed its outputs. The input may be one step of a request
     /// whose next step follows at once.
     has_new_input: bool,
@@ -103,6 +105,7 @@ impl RunQueue {
 
     /// Records that running `key` has processed `events` events.
     pub fn charge(&mut self, key: RunKey, events: usize) {
+        self.pass_remaining = self.pass_remaining.saturating_sub(1);
         if key.is_push_queue() {
             self.others_budget = events;
             self.others_reserve = if events > YIELD_BUDGET { YIELD_BUDGET } else { 0 };
@@ -140,6 +143,15 @@ impl RunQueue {
     pub fn charge_input(&mut self) {
         self.has_new_input = true;
         self.others_budget -= self.others_budget.saturating_sub(self.others_reserve).min(DELIVERIES_PER_EVENT);
+    }
+
+    /// Starts a pass over the queued keys, unless the previous pass is incomplete. Returns whether it has started one.
+    pub fn try_start_pass(&mut self) -> bool {
+        let is_complete = self.pass_remaining.min(self.len()) == 0;
+        if is_complete {
+            self.pass_remaining = self.len();
+        }
+        is_complete
     }
 
     /// Records that the shard has flushed the outputs of all inputs.

@@ -165,6 +165,26 @@ fn own_credit_returns_during_an_overload() {
 }
 
 #[test]
+fn continuous_logins_do_not_stop_channels() {
+    let mut config = ShardConfig { slots: 1, shard_msg_credit: 64, ..config(1) };
+    config.page_sizes.turn = 8;
+    let mut n = Node::new(config);
+    n.log_in(0, ANN, "ann");
+    (100..2_100).for_each(|conn| n.open(0, conn));
+    for conn in 100..2_100 {
+        let bytes = connect_frame(&format!("user{conn}"), "dev", "").freeze();
+        n.feed(0, Input::ConnReceived { conn: ConnId(conn), bytes });
+        if conn == 200 {
+            feed_send(&mut n, ANN, "offline", "m", 1);
+        }
+        if conn % 20 == 0 {
+            n.run_once();
+        }
+    }
+    assert_eq!(n.counter("sendacks_success"), 1);
+}
+
+#[test]
 fn small_message_overtakes_only_other_channels() {
     for (shards, count, bytes) in [(1, 12, 64_000), (2, 12, 64_000), (2, 48, 16_000)] {
         let mut n = node(shards, config(1).user_limits);
