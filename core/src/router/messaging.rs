@@ -38,6 +38,8 @@ pub(super) struct CreditWindow {
     remote_in_flight: u32,
     /// The state machines of this shard (such as connections and channels) that wait for credit.
     waiting: VecDeque<RunKey>,
+    /// The state machine that was woken first when credit last became available.
+    first_woken: Option<RunKey>,
 }
 
 /// The credit windows of every reachable shard, indexed by work class.
@@ -264,6 +266,13 @@ impl Router {
         let Some(index) = self.credit_index(from) else { return };
         let window = &mut self.credit_windows[index].1[class as usize];
         window.credit += count as isize;
+        // A state machine that uses all new credit and has more work is the first to wait again.
+        if window.credit > 0 && !window.waiting.is_empty() {
+            if window.waiting.front() == window.first_woken.as_ref() {
+                window.waiting.rotate_left(1);
+            }
+            window.first_woken = window.waiting.front().copied();
+        }
         for key in window.waiting.drain(..) {
             self.ctx.run_queue.push_back(key);
         }

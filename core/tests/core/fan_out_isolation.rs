@@ -185,6 +185,27 @@ fn continuous_logins_do_not_stop_channels() {
 }
 
 #[test]
+fn channels_take_turns_with_scarce_push_credit() {
+    let user_limits = UserLimits { messages: 0, bytes: 0, ..config(1).user_limits };
+    let mut config = ShardConfig { user_limits, slots: 1, shard_msg_credit: 32, ..config(1) };
+    (config.page_sizes.push, config.page_sizes.drain, config.page_sizes.turn) = (1, 16, 32);
+    let mut n = Node::new(config);
+    [(EVE, "eve"), (ANN, "ann"), (BOB, "bob")].into_iter().for_each(|(conn, uid)| n.log_in(0, conn, uid));
+    DEVICES.for_each(|conn| n.connect(0, conn, "mallory", &conn.to_string()));
+    (0..500).for_each(|number| feed_send(&mut n, EVE, "mallory", &number.to_string(), 2_000));
+    while n.counter("sendacks_success") < 500 {
+        assert!(n.run_once());
+    }
+    let before = n.counter("recvs");
+    feed_send(&mut n, ANN, "bob", "m", 1);
+    while n.take_frames(BOB).is_empty() {
+        assert!(n.run_once());
+    }
+    let recvs = n.counter("recvs") - before;
+    assert!(recvs < 100 * DEVICES.count() as u64, "{recvs} deliveries came first");
+}
+
+#[test]
 fn small_message_overtakes_only_other_channels() {
     for (shards, count, bytes) in [(1, 12, 64_000), (2, 12, 64_000), (2, 48, 16_000)] {
         let mut n = node(shards, config(1).user_limits);
