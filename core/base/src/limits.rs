@@ -166,7 +166,8 @@ pub const SENDS_BUFFERED_BYTES_MAX: usize = 128 * MIB;
 pub const FORWARD_BACKOFF: Duration = Duration::from_millis(50);
 /// Maximum number of SENDs waiting in one channel. Above it, a SEND gets SENDACK `RateLimit`.
 pub const CHANNEL_QUEUE_MAX: usize = 1_000;
-/// Maximum number of pushes in flight to one shard. At the limit, channels pause their distribution.
+/// Number of pushes in flight to one shard at which channels pause their distribution. Channels that have already
+/// waited for another shard may raise the number to twice as many.
 pub const PUSHES_MAX: usize = 4_096;
 /// Maximum number of messages per channel that wait to be pushed. At the limit, the channel rejects SENDs with
 /// `RateLimit`.

@@ -38,7 +38,7 @@ pub(super) struct CreditWindow {
     remote_in_flight: u32,
     /// The state machines of this shard (such as connections and channels) that wait for credit.
     waiting: VecDeque<RunKey>,
-    /// The state machine that was woken first when credit last became available.
+    /// The state machine that was woken first when credit last became available, or `None` if none has waited yet.
     first_woken: Option<RunKey>,
 }
 
@@ -102,8 +102,17 @@ impl Router {
         if !self.ctx.is_local(to) && self.shard_links.is_work_credit_exhausted(to, class) {
             return 0;
         }
-        self.credit_index(to)
-            .map_or(0, |index| usize::try_from(self.credit_windows[index].1[class as usize].credit).unwrap_or(0))
+        usize::try_from(self.credit_balance(to, class)).unwrap_or(0)
+    }
+
+    /// Returns the unused credit for `to`. It is negative if the work in flight exceeds the credit.
+    pub fn credit_balance(&self, to: ShardAddr, class: WorkClass) -> isize {
+        self.credit_index(to).map_or(0, |index| self.credit_windows[index].1[class as usize].credit)
+    }
+
+    /// Returns whether the work in flight to `to` uses less than twice the full credit.
+    pub fn may_exceed_credit(&self, to: ShardAddr, class: WorkClass) -> bool {
+        self.credit_balance(to, class) > -full_credit(&self.ctx.config, class)
     }
 
     /// Schedules `key` to run when the local shard `to` gives back credit.

@@ -34,6 +34,7 @@ mod new_channels;
 mod noisy_neighbor;
 mod notifications;
 mod pools;
+mod push_credit;
 mod receipts;
 mod resend_hashes;
 mod restart_redelivery;

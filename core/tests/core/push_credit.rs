@@ -1,0 +1,80 @@
+//! Tests how the channels of shard 0 share its push credit for shards 1 and 2.
+
+use crate::receipts::message;
+use crate::support::*;
+use wukong_core::ShardConfig;
+use wukong_core::api::{ChangeList, ListChange};
+use wukong_core::ids::ChannelKey;
+use wukong_core::store::lists::ListKind;
+use wukong_proto::Frame;
+
+const CREDIT: usize = 4;
+
+/// Returns a node that sends each message in its own push. The user of connection `n` is on shard `n`.
+fn node() -> Node {
+    let mut config = ShardConfig { shard_msg_credit: CREDIT, ..config(3) };
+    config.page_sizes.push = 1;
+    let mut n = Node::new(config);
+    (1..3).for_each(|shard| n.log_in(shard, shard as u64, &n.uid_on_shard(shard, "user")));
+    n
+}
+
+/// Creates a group on shard 0 with the users of `shards`, and returns its id.
+fn create_group(n: &mut Node, prefix: &str, shards: &[usize]) -> String {
+    let id = n.uid_on_shard(0, prefix);
+    let change = ListChange::Add(shards.iter().map(|shard| n.uid_on_shard(*shard, "user").into()).collect());
+    n.request(ChangeList { channel: ChannelKey { id: id.as_str().into(), kind: 2 }, list: ListKind::Members, change });
+    send(n, &id, 1);
+    id
+}
+
+fn send(n: &mut Node, group: &str, count: usize) {
+    (0..count).for_each(|_| drop(n.call(message("", (group, 2)))));
+}
+
+/// Lets `shard` handle the pushes that it has got, and shard 0 handle the credit for them.
+fn exchange(n: &mut Node, shard: usize) {
+    for (from, to) in [(0, shard), (shard, 0)] {
+        while n.feed_shard_msg(from, to) {}
+        n.run_until_idle();
+    }
+}
+
+fn recvs_from(n: &mut Node, conn: u64, group: &str) -> usize {
+    let frames = n.take_frames(conn);
+    frames.iter().filter(|frame| matches!(frame, Frame::Recv(recv) if recv.channel_id == group)).count()
+}
+
+#[test]
+fn group_on_two_busy_shards_does_not_wait_for_their_backlogs() {
+    let mut n = node();
+    let busy = [1, 2].map(|shard| create_group(&mut n, &format!("busy{shard}-"), &[shard]));
+    let shared = create_group(&mut n, "shared", &[1, 2]);
+    assert_eq!([1, 2].map(|conn| recvs_from(&mut n, conn, &shared)), [1, 1]);
+    n.hold_shard_msgs = true;
+    busy.iter().for_each(|group| send(&mut n, group, 20 * CREDIT));
+    send(&mut n, &shared, 1);
+    // The shards return credit at different times, and the busy groups use all of it.
+    (0..4).for_each(|_| (1..3).for_each(|shard| exchange(&mut n, shard)));
+    assert_eq!([1, 2].map(|conn| recvs_from(&mut n, conn, &shared)), [1, 1]);
+}
+
+#[test]
+fn stalled_shard_gets_at_most_twice_its_credit() {
+    let mut n = node();
+    let busy = [1, 2].map(|shard| create_group(&mut n, &format!("busy{shard}-"), &[shard]));
+    let shared: Vec<_> = (0..10 * CREDIT).map(|i| create_group(&mut n, &format!("shared{i}-"), &[1, 2])).collect();
+    n.hold_shard_msgs = true;
+    // The shared groups wait for shard 1. Then shard 2 stalls.
+    send(&mut n, &busy[0], CREDIT);
+    shared.iter().for_each(|group| send(&mut n, group, 1));
+    send(&mut n, &busy[1], CREDIT);
+    (0..20).for_each(|_| exchange(&mut n, 1));
+    n.take_frames(2);
+    while n.feed_shard_msg(0, 2) {}
+    n.run_until_idle();
+    assert_eq!(n.take_frames(2).len(), 2 * CREDIT);
+    n.hold_shard_msgs = false;
+    n.run_until_idle();
+    assert_eq!(n.take_frames(2).len(), shared.len() - CREDIT);
+}
