@@ -307,8 +307,8 @@ impl Shard {
             self.slots.delete_drained(&mut self.ctx, |ctx, slot| self.channels.uses_slot(ctx, slot));
             self.conns.flush(&mut self.ctx);
             self.ctx.close_runs();
-            // Only a turn that runs out of work returns this credit, and under overload none does. Loopback messages
-            // precede the run queue, so with new credit after every turn they could keep it from running.
+            // A turn returns the shard's own credit only if it runs out of work, and under overload none does. Loopback
+            // messages precede the run queue, so with new credit after every turn they could keep it from running.
             if self.ctx.run_queue.try_start_pass() {
                 self.ctx.return_credit_to_self();
             }
