@@ -153,6 +153,17 @@ fn backup_is_incremental_and_prune_removes_unreferenced_objects() {
 }
 
 #[test]
+fn wrong_paths_are_rejected() {
+    let (repository, _, server) = setup();
+    for line in ["backup list", "backup prune --keep 1", "verify", "restore"] {
+        repository.assert_fails(line, None, "does not exist. Check the path");
+    }
+    repository.back_up(&server);
+    repository.assert_fails("init --data-dir", None, "is a backup repository");
+    assert!(!Path::new(&repository.location).join("LOCK").exists());
+}
+
+#[test]
 fn deleted_messages_are_removed_from_backups() {
     let (repository, mut expected, mut server) = setup();
     for payload in [SECRET, "stays", SECRET, "stays", SECRET] {

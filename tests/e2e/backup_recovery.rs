@@ -24,7 +24,7 @@ fn last_survivor_is_backed_up_only_with_accepted_loss_and_stays_unchanged() {
     assert!(cluster.nodes[2].sigterm().success());
     expected.write_round(&cluster.nodes[0].api());
     let dir = cluster.nodes[0].data_dir();
-    repository.assert_fails(ACCEPT_LOSS, Some(&dir), "is in use by");
+    repository.assert_fails(ACCEPT_LOSS, Some(&dir), "To back up a running server, omit --data-dir.");
     cluster.nodes[..2].iter_mut().for_each(Server::kill9);
 
     let before = read_dir_contents(&dir);

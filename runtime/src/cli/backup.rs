@@ -104,6 +104,10 @@ impl StoreOptions {
     fn open(&self, location: &str, identities: Option<Identities>) -> Result<Repository> {
         Ok(Repository::open(location, Duration::from_secs(self.retry_timeout), identities)?)
     }
+
+    fn open_existing(&self, location: &str, identities: Option<Identities>) -> Result<Repository> {
+        Ok(Repository::open_existing(location, Duration::from_secs(self.retry_timeout), identities)?)
+    }
 }
 
 #[derive(Clone, Debug, clap::Subcommand)]
@@ -150,7 +154,7 @@ struct BackupSelector {
 impl BackupSelector {
     fn open(&self) -> Result<(Manifest, Repository)> {
         let identities = self.identity.as_deref().map(Identities::read).transpose()?;
-        let repository = self.store.open(&self.repository, identities)?;
+        let repository = self.store.open_existing(&self.repository, identities)?;
         let name = repository.find(self.backup.as_deref())?;
         let manifest = repository.try_read_manifest(&name)?.ok_or_else(|| {
             let error = format!("{}/backups/{name} is corrupt", self.repository.trim_end_matches('/'));
@@ -236,9 +240,9 @@ fn diagnose(repository: &Repository, error: &str) -> String {
 /// Runs `wukongim backup` or one of its subcommands.
 pub fn backup(args: &BackupArgs) -> Result<()> {
     let repository = match &args.action {
-        Some(Action::List { repository, store }) => return list(&store.open(repository, None)?),
+        Some(Action::List { repository, store }) => return list(&store.open_existing(repository, None)?),
         Some(Action::Prune { repository, keep, force, store }) => {
-            return prune(&store.open(repository, None)?, *keep, *force);
+            return prune(&store.open_existing(repository, None)?, *keep, *force);
         }
         None => {
             let identities = args.identity.as_deref().map(Identities::read).transpose()?;

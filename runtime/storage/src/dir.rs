@@ -74,6 +74,8 @@ const SEARCH_DIR: &str = "search";
 pub(crate) const SYNCED_SEQ_FILE: &str = "floor";
 /// The database directories of upstream WuKongIM v2, relative to its data directory.
 const UPSTREAM_DB_DIRS: [&str; 2] = ["db/wukongimdb", "cluster/logdb"];
+/// The directories that every backup repository has (`wukong-backup`).
+const BACKUP_REPOSITORY_DIRS: [&str; 2] = ["backups", "objects"];
 /// The top-level files that the server creates in a data directory.
 const OWN_FILES: [&str; 10] = [
     "LOCK",
@@ -412,12 +414,16 @@ pub(crate) fn create_dir(path: &Path) -> Result<(), OpenError> {
     try_create().map_err(OpenError::io(format!("create the data directory {}", path.display())))
 }
 
-/// Fails if `path` is a data directory of upstream WuKongIM, or has an old format. Must be called before anything is
-/// written to that directory.
+/// Fails if `path` is a data directory of upstream WuKongIM or a backup repository, or has an old format. Must be
+/// called before anything is written to that directory.
 fn reject_incompatible_data(path: &Path) -> Result<(), OpenError> {
     let any_exists = |names: &[&str]| names.iter().any(|name| path.join(name).exists());
     if any_exists(&UPSTREAM_DB_DIRS) && !any_exists(&[IDENTITY_FILE, IDENTITY_COPY_FILE]) {
         return Err(OpenError::UpstreamData { path: path.to_path_buf() });
+    }
+    let is_repository = BACKUP_REPOSITORY_DIRS.iter().all(|name| path.join(name).is_dir());
+    if is_repository && !any_exists(&[IDENTITY_FILE, IDENTITY_COPY_FILE, DB_DIR]) {
+        return Err(OpenError::BackupRepository { path: path.to_path_buf() });
     }
     for name in [IDENTITY_FILE, IDENTITY_COPY_FILE] {
         if let Err(error @ OpenError::OldFormat { .. }) = read_identity(path, name) {

@@ -28,8 +28,8 @@ pub enum OpenError {
     },
     /// Another process holds the directory lock.
     #[error(
-        "the data directory {path} is in use by {}. Stop that process, or give this node its own data directory. (The \
-         lock is released when the process exits; no file needs to be deleted.)",
+        "the data directory {path} is in use by {}. Stop that process, or give this node its own data directory. The \
+         lock is released when the process exits; no file needs to be deleted.",
         holder.map_or("another process".to_owned(), |pid| format!("process {pid}"))
     )]
     Locked {
@@ -81,6 +81,15 @@ pub enum OpenError {
         /// The upstream data directory.
         path: PathBuf,
     },
+    /// The directory is a backup repository, which must be restored before a server can use its data.
+    #[error(
+        "{path} is a backup repository, not a data directory. Nothing was changed. Run `wukongim restore {path} \
+         --data-dir NEW_DIR`, and use that directory."
+    )]
+    BackupRepository {
+        /// The repository.
+        path: PathBuf,
+    },
     /// The directory has a format from before the first release.
     #[error(
         "the data directory {path} has a pre-release format ({stored}), which this version cannot read. Nothing was \
@@ -121,7 +130,7 @@ pub enum OpenError {
         supported: u16,
     },
     /// The directory does not exist, or no server has written to it.
-    #[error("{path} contains no server data. Specify the server's data directory (dataDir, WK_DATADIR, --data-dir).")]
+    #[error("{path} contains no server data. Specify the directory that is the server's `dataDir`.")]
     NoData {
         /// The path that was expected to be a data directory.
         path: PathBuf,

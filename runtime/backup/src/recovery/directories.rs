@@ -12,7 +12,7 @@ use wukong_api::store::Family;
 use wukong_api::store::keys::{self, NODE_SLOT, table};
 use wukong_api::store::rows::{Replica, RowFormat};
 use wukong_api::store::versions::StoreVersions;
-use wukong_storage::{PLUGINS_FILE, StoppedStore, file};
+use wukong_storage::{OpenError, PLUGINS_FILE, StoppedStore, file};
 use wukong_util::clock::wall_ms;
 
 /// Opens the directories at `paths`. The first one provides the plugin configurations.
@@ -24,7 +24,13 @@ pub fn open(paths: &[PathBuf]) -> Result<Source<'static>> {
     let mut opened: Vec<(&PathBuf, StoppedStore)> = Vec::new();
     for path in paths {
         print_notice(&format!("opening {}", path.display()));
-        let store = StoppedStore::open(path)?;
+        let store = StoppedStore::open(path).map_err(|error| match error {
+            OpenError::Locked { .. } => Error::Usage(format!(
+                "{} is in use by a running process. Stop it first. To back up a running server, omit --data-dir",
+                path.display()
+            )),
+            error => error.into(),
+        })?;
         for (other_path, other) in &opened {
             check_compatible(&store, other)
                 .map_err(|reason| Error::Usage(format!("{} and {} {reason}", other_path.display(), path.display())))?;

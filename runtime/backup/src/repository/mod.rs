@@ -243,6 +243,20 @@ impl Repository {
         })
     }
 
+    /// Opens a repository that is only read or pruned.
+    ///
+    /// # Errors
+    /// Fails like [`Self::open`], and if `location` is a directory path that does not exist.
+    pub fn open_existing(location: &str, retry_timeout: Duration, identities: Option<Identities>) -> Result<Self> {
+        let repository = Self::open(location, retry_timeout, identities)?;
+        if !location.contains("://") && matches!(std::fs::exists(location), Ok(false)) {
+            return Err(Error::Usage(format!(
+                "{location} does not exist. Check the path, and that its volume is mounted"
+            )));
+        }
+        Ok(repository)
+    }
+
     /// Returns the names of all completed backups, oldest first.
     ///
     /// # Errors
