@@ -290,13 +290,7 @@ pub async fn report_missing_peers(node: &Node) {
 pub fn print_ready(node: &Node, elapsed: std::time::Duration, token_auth: bool) {
     let addrs = node.listen_addrs;
     let program = program_name();
-    let mut extra_flags = String::new();
-    if addrs.tcp.port() != TCP_PORT {
-        let _ = write!(extra_flags, " --addr {}", local_addr(addrs.tcp));
-    }
-    if addrs.http.port() != HTTP_PORT {
-        let _ = write!(extra_flags, " --http {}", local_addr(addrs.http));
-    }
+    let mut extra_flags = address_flag("--addr", addrs.tcp, TCP_PORT) + &address_flag("--http", addrs.http, HTTP_PORT);
     if token_auth {
         extra_flags += " --token TOKEN";
     }
@@ -314,6 +308,12 @@ pub fn print_ready(node: &Node, elapsed: std::time::Duration, token_auth: bool) 
         elapsed.as_secs_f64(),
         local_addr(addrs.http)
     ));
+}
+
+/// Returns ` FLAG ADDRESS` for a listener, or an empty string if this host reaches it at the flag's default.
+fn address_flag(flag: &str, listener: SocketAddr, default_port: u16) -> String {
+    let addr = local_addr(listener);
+    if addr == format!("127.0.0.1:{default_port}") { String::new() } else { format!(" {flag} {addr}") }
 }
 
 /// Returns a short command that starts this binary. The first match is used:
@@ -338,4 +338,16 @@ fn program_name() -> String {
 /// Returns the address at which this host reaches a listener: 127.0.0.1 if the listener is bound to all interfaces.
 pub fn local_addr(addr: SocketAddr) -> String {
     if addr.ip().is_unspecified() { format!("127.0.0.1:{}", addr.port()) } else { addr.to_string() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn chat_command_names_every_address_except_the_default() {
+        let flag = |listener: &str| address_flag("--addr", listener.parse().unwrap(), 5100);
+        assert_eq!([flag("0.0.0.0:5100"), flag("127.0.0.1:5100")], ["", ""]);
+        assert_eq!([flag("10.0.0.2:5100"), flag("0.0.0.0:6100")], [" --addr 10.0.0.2:5100", " --addr 127.0.0.1:6100"]);
+    }
 }
