@@ -23,6 +23,15 @@ stop() {
     echo "cluster: stopped; the data remains in $dir"
 }
 
+# Starting the nodes would overwrite the configuration files and logs of a cluster that is still running.
+for n in 1 2 3; do
+    pid=$(cat "$dir/node$n/wukongim.pid" 2>/dev/null) || continue
+    [[ $(ps -ww -o args= -p "$pid" 2>/dev/null) = *"node$n.yaml"* ]] || continue
+    echo "cluster: node 100$n of $dir is already running (process $pid). Stop it, or set CLUSTER_DIR and PORT_OFFSET" \
+        "for a second cluster." >&2
+    exit 1
+done
+
 umask 077
 mkdir -p "$dir"
 [ -s "$dir/secret" ] || od -An -N24 -tx1 /dev/urandom | tr -d ' \n' >"$dir/secret"

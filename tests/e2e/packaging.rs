@@ -119,6 +119,10 @@ fn make_cluster_starts_and_stops_three_working_nodes() {
     let rows: Vec<Vec<&str>> = rows.map(|line| line.split_whitespace().collect()).collect();
     assert_eq!(rows.len(), 3, "{table}");
 
+    let mut second = Command::new(workspace_root().join("scripts/cluster.sh"));
+    let second = second.arg(server_binary()).env("CLUSTER_DIR", dir.path()).output().expect("failed to run the script");
+    assert!(String::from_utf8_lossy(&second.stderr).contains("is already running"), "{second:?}");
+
     let message = json!({"from_uid": "ann", "channel_id": "bob", "channel_type": 1, "payload": "aGk="});
     assert_eq!(Api::new(rows[0][4]).post("/message/send", &message).json()["message_seq"], 1);
     for row in &rows {
