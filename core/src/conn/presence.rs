@@ -8,7 +8,7 @@
 //! they missed.
 
 use super::limits;
-use super::{ConnTimer, Conns};
+use super::{ConnState, ConnTimer, Conns};
 use crate::config::TokenSource;
 use crate::ctx::{Ctx, TimerState};
 use crate::error::CloseReason;
@@ -404,6 +404,21 @@ impl Conns {
         let interval = limits::PARTITION_CLOSE_JITTER / sessions.len().max(1) as u32;
         for (n, id) in (0..).zip(sessions) {
             self.on_kick(ctx, ctx.local_address(id), None, interval * n, CloseReason::Partitioned);
+        }
+        if self.presence.partitioned {
+            self.close_draining_by(ctx, now + limits::PARTITION_CLOSE_JITTER);
+        }
+    }
+
+    /// Closes the kicked connections at `deadline` or earlier. They are no longer among the sessions, and their own
+    /// delay may be longer.
+    fn close_draining_by(&mut self, ctx: &mut Router, deadline: Instant) {
+        // The timers are sorted, so the order of the map does not affect an output.
+        for (id, conn) in &mut self.map {
+            if matches!(conn.state, ConnState::Draining(_)) && deadline < conn.deadline {
+                conn.deadline = deadline;
+                ctx.arm_by(ConnTimer::Deadline(*id), &mut conn.timer, deadline);
+            }
         }
     }
 }

@@ -5,9 +5,10 @@
 //! memory. A new leader rebuilds the registry by asking the owners, which is called a *presence resync*.
 
 use super::Cluster;
+use super::leases::call_all;
 use crate::support::SECOND;
 use wukong_core::CloseReason;
-use wukong_core::api::{ApiRequest, ApiResponse, QuitDevices, TransferSlot};
+use wukong_core::api::{ApiRequest, ApiResponse, QuitDevices, SetToken, TransferSlot};
 use wukong_core::ids::{SlotId, slot_of};
 use wukong_proto::{Frame, ReasonCode};
 
@@ -146,6 +147,21 @@ fn partitioned_node_closes_its_clients_and_recovers() {
     c.advance(SECOND);
     assert!(c.node(owner).is_ready());
     c.log_in(owner, 3, "bob");
+}
+
+#[test]
+fn partitioned_node_closes_kicked_connection_early() {
+    let (mut c, [leader, owner, third]) = cluster_with_bob();
+    // A new master token leaves the connection open for 10 s.
+    let request = SetToken { uid: "bob".into(), token: "t".into(), device_flag: 0, device_level: 1 };
+    assert_eq!(call_all(&mut c, leader, vec![ApiRequest::SetToken(request)]), [ApiResponse::Done]);
+    assert!(matches!(c.node(owner).take_frames(BOB)[..], [Frame::Disconnect(_)]));
+    c.partition(owner, leader);
+    c.partition(owner, third);
+    c.advance(6 * SECOND);
+    assert_eq!(close_reason(&mut c, owner, BOB), None);
+    c.advance(3 * SECOND / 2);
+    assert_eq!(close_reason(&mut c, owner, BOB), Some(CloseReason::Kicked));
 }
 
 #[test]
