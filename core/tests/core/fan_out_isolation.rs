@@ -129,7 +129,8 @@ fn large_sends_and_deliveries_do_not_stop_other_channels() {
 fn many_inputs_and_large_deliveries_do_not_stop_other_channels() {
     let mut n = node(1, config(1).user_limits);
     start_backlog(&mut n, 12, 64_000);
-    assert_acknowledged_during(&mut n, |n, _| (0..100).for_each(|_| n.feed(0, Input::DiskSpace { low: false })));
+    // That many inputs take longer than one delivery.
+    assert_acknowledged_during(&mut n, |n, _| (0..500).for_each(|_| n.feed(0, Input::DiskSpace { low: false })));
 }
 
 /// Starts more deliveries to the connections of shard 0 than its credit allows. The senders are on shard 1.
