@@ -74,7 +74,9 @@ impl ControlPlane {
         let controllers = "--controllers=statefulset,disruption,persistentvolume-binder,pvc-protection";
         let mut manager = program("kube-controller-manager");
         plane.spawn("controllers", manager.args(common).args([controllers, "--pvclaimbinder-sync-period=1s"]));
-        plane.spawn("scheduler", program("kube-scheduler").args(common));
+        // kube-scheduler 1.34.3 can miss that a claim has been bound, and by default retries its pod only after 5 min.
+        let retry = "--pod-max-in-unschedulable-pods-duration=5s";
+        plane.spawn("scheduler", program("kube-scheduler").args(common).arg(retry));
         let mut kubelet = Command::new("python3");
         kubelet.args([test_file("kubelet.py"), plane.api_port.number().to_string()]);
         plane.spawn("kubelet", kubelet.arg(ADMIN_TOKEN).arg(server_binary()));
