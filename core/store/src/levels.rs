@@ -15,7 +15,7 @@ use wukong_base::ids::ShardId;
 pub const FIRST_LEVEL: u16 = 1;
 
 /// The highest feature level that this version supports (cluster-and-raft 4.26).
-pub const FEATURE_LEVEL: u16 = 1;
+pub const FEATURE_LEVEL: u16 = 2;
 
 const _: () = assert!(FEATURE_LEVEL < 255, "the first byte of a frame between nodes holds the level");
 
