@@ -8,12 +8,12 @@ use serde_json::json;
 use std::process::Command;
 use wukong_api::ids::ShardId;
 use wukong_api::store::Family;
-use wukong_api::store::levels::{FEATURE_LEVEL, FIRST_LEVEL, marker_key};
+use wukong_api::store::levels::{FEATURE_LEVEL, marker_key};
 use wukong_storage::BulkDb;
 use wukong_tests::support::backup::{Repository, assert_contains, crc32, run};
 use wukong_tests::support::{Cluster, Options, Server};
 
-const PREVIOUS_LEVEL: u16 = if FEATURE_LEVEL == FIRST_LEVEL { FIRST_LEVEL } else { FEATURE_LEVEL - 1 };
+const PREVIOUS_LEVEL: u16 = FEATURE_LEVEL - 1;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Version {
@@ -48,11 +48,9 @@ fn assert_level(node: &Server, level: u16) {
 }
 
 fn assert_previous_version_is_refused(node: &mut Server) {
-    if PREVIOUS_LEVEL != FEATURE_LEVEL {
-        install(node, Version::Previous);
-        node.spawn().expect("failed to spawn the server");
-        node.wait_for_failure(&format!("uses feature level {FEATURE_LEVEL}"));
-    }
+    install(node, Version::Previous);
+    node.spawn().expect("failed to spawn the server");
+    node.wait_for_failure(&format!("uses feature level {FEATURE_LEVEL}"));
 }
 
 #[test]
@@ -72,9 +70,7 @@ fn rolling_upgrade_and_rollback_lose_no_message() {
     cluster_command(&cluster.nodes[0], "upgrade --dry-run", 0);
     roll(&mut cluster, &[2, 1, 0], Version::Previous);
     roll(&mut cluster, &[0, 1], Version::Current);
-    if PREVIOUS_LEVEL != FEATURE_LEVEL {
-        assert_contains(&cluster_command(&cluster.nodes[0], "upgrade", 1), "Node 3 supports only level");
-    }
+    assert_contains(&cluster_command(&cluster.nodes[0], "upgrade", 1), "Node 3 supports only level");
     roll(&mut cluster, &[2], Version::Current);
     cluster.nodes.iter().for_each(|node| assert_level(node, PREVIOUS_LEVEL));
     cluster_command(&cluster.nodes[1], "upgrade", 0);

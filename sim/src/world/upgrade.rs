@@ -1,6 +1,6 @@
 //! Simulates a rolling upgrade, and checks the invariant `FEATURE-LEVEL` (cluster-and-raft 4.26).
 //!
-//! The *new version* supports `FEATURE_LEVEL`, but at least level 2. The *old version* supports one level less.
+//! The *new version* supports `FEATURE_LEVEL`. The *old version* supports one level less.
 
 use super::{Event, Phase, World};
 use crate::state_machine::{ShardStatus, SimStateMachine};
@@ -18,7 +18,7 @@ use wukong_core::store::levels::{FEATURE_LEVEL, stored_level};
 use wukong_core::store::{Family, Write, WriteBatch, keys};
 use wukong_core::tables::Command;
 
-const NEW_LEVEL: u16 = if FEATURE_LEVEL < 2 { 2 } else { FEATURE_LEVEL };
+const NEW_LEVEL: u16 = FEATURE_LEVEL;
 const OLD_LEVEL: u16 = NEW_LEVEL - 1;
 /// Interval at which the operator acts, in nanoseconds.
 const TICK: u64 = 400 * MS;
