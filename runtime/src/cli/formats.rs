@@ -172,8 +172,8 @@ pub fn log_filter(text: &str) -> Result<Targets> {
         bail!("{word:?} is not a log level (error, warn, info, debug, trace, off) or MODULE=LEVEL");
     }
     // `h2` logs a warning for each malformed frame, so a client of the peer port could flood the log. A directive for
-    // `h2` in `text` overrides this default.
-    parse(&format!("h2=error,{}=info,{text}", super::reload::LOG_TARGET))
+    // `h2` in `text` overrides this default. The same holds for the targets that ignore the general level.
+    parse(&format!("h2=error,{}=info,{}=info,{text}", super::reload::LOG_TARGET, wukong_http::api::AUDIT_LOG_TARGET))
 }
 
 /// Parses a uid, applying the same rules as for the uid of a client.

@@ -92,7 +92,7 @@ impl<'de> Input<'_, 'de> {
     ///
     /// An exact match of the name takes precedence over a case-insensitive match. Among case-insensitive matches, the
     /// name that sorts first wins. If that name is repeated, its last value is used.
-    fn field(&self, name: &str) -> Self {
+    pub fn field(&self, name: &str) -> Self {
         let fields = self.fields.unwrap_or_default().iter();
         let candidates = fields.filter(|(key, _)| match self.source {
             Source::Query => key == name,

@@ -17,6 +17,7 @@ use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -36,8 +37,13 @@ pub(crate) const METRICS_PATH: &str = "/metrics";
 const REQUEST_ID_MAX: usize = 128;
 
 /// A request extension that marks a request as authorized by the console. Such a request needs no token.
-#[derive(Clone, Copy)]
-pub(crate) struct Authorized;
+#[derive(Clone)]
+pub(crate) struct ConsoleCaller {
+    /// The name of the account. `None` if the console has no accounts.
+    pub account: Option<String>,
+    /// The address of the browser.
+    pub client: IpAddr,
+}
 
 /// The request headers that CORS allows. The list is the same as upstream's.
 const ALLOW_HEADERS: &str = "Content-Type, Authorization, Content-Length, Accept-Encoding, X-CSRF-Token, token, \
@@ -102,7 +108,7 @@ pub fn router(api: Arc<Api>) -> HttpService {
     let endpoints: Arc<[(Method, String)]> = routes.iter().map(Route::endpoint).collect();
     let router = routes
         .into_iter()
-        .fold(Router::new(), |router, route| route.add_to(router))
+        .fold(Router::new(), |router, route| route.with_audit_log(&api).add_to(router))
         .fallback({
             let endpoints = endpoints.clone();
             move |request: Request| async move { redirect_or_not_found(&endpoints, &request) }
@@ -236,7 +242,7 @@ fn authenticate(api: &Api, request: &mut Request) -> Result<(), Box<Response>> {
     if path.starts_with(BENCH_PREFIX) && api.auth.has(Token::Bench) {
         return authenticate_bench(api, request);
     }
-    if !api.auth.has(Token::Manager) || is_public(path) || request.extensions().get::<Authorized>().is_some() {
+    if !api.auth.has(Token::Manager) || is_public(path) || request.extensions().get::<ConsoleCaller>().is_some() {
         return Ok(());
     }
     let reject = |error: HttpError| Box::new(error.into_response());

@@ -4,6 +4,7 @@
 //! Response envelopes and edge cases match upstream WuKongIM (http-api 2.1 to 2.4), because application backends rely
 //! on them.
 
+mod audit;
 mod body_budget;
 pub mod client;
 mod conn_limiter;
@@ -23,10 +24,11 @@ mod streaming;
 mod tests;
 pub(crate) mod user_auth;
 
+pub use audit::LOG_TARGET as AUDIT_LOG_TARGET;
 pub use conn_limiter::CONNECTIONS_MAX;
 pub(crate) use conn_limiter::ConnPermit;
 pub use metrics::run_monitor;
-pub(crate) use middleware::{Authorized, METRICS_PATH};
+pub(crate) use middleware::{ConsoleCaller, METRICS_PATH};
 pub use middleware::{HttpService, router};
 pub(crate) use response::{HttpError, Status};
 pub(crate) use route::ConsoleRoutes;

@@ -2,12 +2,14 @@
 //! the description, and its signature provides the types of the request and the response.
 
 use super::Api;
+use super::audit::{self, Audit};
 use super::openapi::{Describe, Operation};
 use crate::auth::Permission;
 use axum::Router;
 use axum::extract::Request;
 use axum::handler::Handler;
 use axum::http::Method;
+use axum::middleware::{Next, from_fn};
 use axum::response::Response;
 use axum::routing::{MethodRouter, any, get, post};
 use futures_util::future::BoxFuture;
@@ -41,6 +43,8 @@ pub(super) struct Route {
     pub describe: fn(&mut Operation),
     /// The permissions that a console account needs. Empty if the console does not forward the route.
     permissions: &'static [Permission],
+    /// `None` if the calls of the route are not in the audit log.
+    audit: Option<Audit>,
     /// `None` if a route with a wildcard serves the path.
     handler: Option<MethodRouter<Arc<Api>>>,
 }
@@ -56,7 +60,7 @@ impl Route {
         let handler = BoxedHandler(Arc::new(move |request, api| handler.clone().call(request, api)));
         let (method, handler) = handler.into_method_router(&P::methods());
         let (path, operation, describe, handler) = (P::path(), P::operation, H::describe, Some(handler));
-        Self { method, path, tag, example: "", operation, describe, permissions: &[], handler }
+        Self { method, path, tag, example: "", operation, describe, permissions: &[], audit: None, handler }
     }
 
     /// Sets the example: a JSON body, or the query string of a `GET` route. `tests/e2e/openapi.rs` runs it.
@@ -64,9 +68,23 @@ impl Route {
         Self { example, ..self }
     }
 
-    /// Lets the console forward the route for accounts that have all of `permissions`.
+    /// Lets the console forward the route for accounts that have all of `permissions`. A route that needs a write
+    /// permission is always in the audit log.
     pub fn console(self, permissions: &'static [Permission]) -> Self {
-        Self { permissions, ..self }
+        let writes = permissions.iter().any(|permission| matches!(permission, Permission::Write(_)));
+        Self { permissions, audit: self.audit.or(writes.then_some(Audit::Always)), ..self }
+    }
+
+    /// Puts the calls of the route into the audit log.
+    pub fn audit(self, audit: Audit) -> Self {
+        Self { audit: Some(audit), ..self }
+    }
+
+    /// Makes the handler write the audit log. The client API does not call this, because users could flood the log.
+    pub fn with_audit_log(self, api: &Arc<Api>) -> Self {
+        let (Some(audit), api) = (self.audit, api.clone()) else { return self };
+        let layer = from_fn(move |request: Request, next: Next| audit::log_call(api.clone(), audit, request, next));
+        Self { handler: self.handler.map(|handler| handler.route_layer(layer)), ..self }
     }
 
     /// Makes the route report every failure with a `code` and a specific HTTP status.

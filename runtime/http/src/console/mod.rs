@@ -12,7 +12,7 @@ mod sessions;
 
 pub use accounts::{Account, InvalidAccount};
 
-use crate::api::{Api, Authorized, ConnPermit, ConsoleRoutes, HttpError, HttpService, METRICS_PATH, Status};
+use crate::api::{Api, ConnPermit, ConsoleCaller, ConsoleRoutes, HttpError, HttpService, METRICS_PATH, Status};
 use crate::auth::{self, AuthError, Permission, Resource, Revocations, Secret, SessionState, Token};
 use crate::web::Page;
 use axum::body::to_bytes;
@@ -314,14 +314,12 @@ async fn forward_to_api(
     if let Some(missing) = required.iter().find(|permission| !granted.contains(*permission)) {
         return Err(forbidden(format!("this account does not have the permission {missing}; grant it in auth.users")));
     }
-    if required.iter().any(|permission| matches!(permission, Permission::Write(_))) {
-        let client = port.api.caller(&head.extensions, &head.headers).source.client;
-        tracing::info!(path, account = ?account.name, %client, "forwarding console write request");
-    }
+    let client = port.api.caller(&head.extensions, &head.headers).source.client;
+    let caller = ConsoleCaller { account: (!port.console.accounts.is_empty()).then_some(account.name), client };
     let mut request = Request::new(body);
     (*request.method_mut(), *request.uri_mut()) = (head.method, head.uri);
     request.extensions_mut().insert(permit);
-    request.extensions_mut().insert(Authorized);
+    request.extensions_mut().insert(caller);
     let response = port.api_router.clone().handle(request).await;
     let must_redact = !granted.contains(&Permission::Read(Resource::Messages))
         && required.iter().any(|permission| permission.shows_receiver_text());

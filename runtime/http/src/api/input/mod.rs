@@ -97,15 +97,15 @@ fn parse_body<T: DeserializeOwned>(body: &[u8], check: fn(&[Field]) -> Result<()
     Ok(T::deserialize(Input { value, source: Source::Field, fields: fields.as_deref() })?)
 }
 
-/// Runs [`parse_body`]. A large body is parsed on another thread, so that it does not delay the other requests.
-async fn parse_without_blocking<T: DeserializeOwned + Send + 'static>(
+/// Runs `parse`. A large body is parsed on another thread, so that it does not delay the other requests.
+pub(super) async fn parse_without_blocking<T: Send + 'static>(
     body: Bytes,
-    check: fn(&[Field]) -> Result<(), HttpError>,
+    parse: impl FnOnce(&[u8]) -> Result<T, HttpError> + Send + 'static,
 ) -> Result<T, HttpError> {
     if body.len() <= INLINE_PARSE_BYTES_MAX {
-        return parse_body(&body, check);
+        return parse(&body);
     }
-    let parsed = run_on_parser_thread(Box::new(move || Box::new(parse_body::<T>(&body, check)))).await?;
+    let parsed = run_on_parser_thread(Box::new(move || Box::new(parse(&body)))).await?;
     *parsed.downcast().expect("the closure returns this type")
 }
 
@@ -139,7 +139,7 @@ fn reject_unknown_or_null<T: ToSchema>(fields: &[Field]) -> Result<(), HttpError
 }
 
 /// Returns the body, which the middleware has already read into memory.
-async fn body_bytes(request: Request) -> Result<Bytes, HttpError> {
+pub(super) async fn body_bytes(request: Request) -> Result<Bytes, HttpError> {
     axum::body::to_bytes(request.into_body(), usize::MAX).await.map_err(HttpError::new)
 }
 
@@ -160,7 +160,7 @@ impl<S: Sync, T: DeserializeOwned + Send + 'static> FromRequest<S> for Body<T> {
     type Rejection = HttpError;
 
     async fn from_request(request: Request, _: &S) -> Result<Self, HttpError> {
-        parse_without_blocking(body_bytes(request).await?, reject_dry_run).await.map(Self)
+        parse_without_blocking(body_bytes(request).await?, |body| parse_body(body, reject_dry_run)).await.map(Self)
     }
 }
 
@@ -170,7 +170,7 @@ impl<S: Sync, T: DeserializeOwned + ToSchema + Send + 'static> FromRequest<S> fo
     async fn from_request(request: Request, _: &S) -> Result<Self, HttpError> {
         let body = body_bytes(request).await?;
         let body = if body.is_empty() { Bytes::from_static(b"{}") } else { body };
-        parse_without_blocking(body, reject_unknown_or_null::<T>).await.map(Self)
+        parse_without_blocking(body, |body| parse_body(body, reject_unknown_or_null::<T>)).await.map(Self)
     }
 }
 
@@ -180,7 +180,7 @@ impl<S: Sync> FromRequest<S> for NoBody {
     async fn from_request(request: Request, _: &S) -> Result<Self, HttpError> {
         let body = body_bytes(request).await?;
         if body.trim_ascii_start().starts_with(b"{") {
-            parse_without_blocking::<Empty>(body, reject_dry_run).await?;
+            parse_without_blocking(body, |body| parse_body::<Empty>(body, reject_dry_run)).await?;
         }
         Ok(Self)
     }

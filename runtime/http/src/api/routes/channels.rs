@@ -21,15 +21,17 @@ pub(super) fn routes() -> Vec<Route> {
     let members = r#"{"channel_id":"group1","channel_type":2,"subscribers":["carl"]}"#;
     let list = r#"{"channel_id":"group8","channel_type":2,"uids":["eve"]}"#;
     routes! { "Channels":
-        create_channel.example(r#"{"channel_id":"group1","channel_type":2,"subscribers":["ann","bob"]}"#),
+        create_channel.audit(Audit::IfSet(&["ban", "disband", "reset", "send_ban"]))
+            .example(r#"{"channel_id":"group1","channel_type":2,"subscribers":["ann","bob"]}"#),
         // The flags of channel type 1 are those of a user.
         update_channel.example(channel).console(&[Write(Channels), Write(Users)]),
-        disband_channel.example(channel),
-        add_subscribers.example(members), remove_subscribers.example(members), clear_subscribers.example(channel),
+        disband_channel.audit(Audit::Always).example(channel),
+        add_subscribers.example(members), remove_subscribers.audit(Audit::Always).example(members),
+        clear_subscribers.audit(Audit::Always).example(channel),
         add_to_blacklist.example(list), remove_from_blacklist.example(list),
-        set_blacklist.example(list), clear_blacklist.example(channel),
+        set_blacklist.audit(Audit::Always).example(list), clear_blacklist.audit(Audit::Always).example(channel),
         add_to_whitelist.example(list), remove_from_whitelist.example(list),
-        set_whitelist.example(list), clear_whitelist.example(channel),
+        set_whitelist.audit(Audit::Always).example(list), clear_whitelist.audit(Audit::Always).example(channel),
         set_temp_subscribers.example(r#"{"channel_id":"t1","uids":["ann"]}"#),
     }
 }

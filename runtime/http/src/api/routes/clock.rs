@@ -14,7 +14,7 @@ use wukong_util::clock::describe_problem;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(super) fn routes() -> Vec<Route> {
-    routes! { "Cluster": confirm_clock }
+    routes! { "Cluster": confirm_clock.audit(Audit::Always) }
 }
 
 /// Returns the status of this node's clock. Works on a node that is not ready.

@@ -22,10 +22,10 @@ const TOPOLOGY_WAIT: Duration = Duration::from_secs(2);
 pub(super) fn routes() -> Vec<Route> {
     // The console forwards only the routes that neither retire a store nor reduce the number of replicas.
     routes! { "Cluster":
-        remove_nodes.example(r#"{"node_ids":[1004,1005],"dry_run":true}"#),
-        replace_node.example(r#"{"node_id":1002,"dry_run":true}"#),
-        repair_node.example(r#"{"node_id":1002,"dry_run":true}"#),
-        set_replicas.example(r#"{"replicas":5,"dry_run":true}"#),
+        remove_nodes.audit(Audit::Always).example(r#"{"node_ids":[1004,1005],"dry_run":true}"#),
+        replace_node.audit(Audit::Always).example(r#"{"node_id":1002,"dry_run":true}"#),
+        repair_node.audit(Audit::Always).example(r#"{"node_id":1002,"dry_run":true}"#),
+        set_replicas.audit(Audit::Always).example(r#"{"replicas":5,"dry_run":true}"#),
         move_replica.example(r#"{"slot":17,"from_node_id":1002,"to_node_id":1005}"#).console(&[Write(Cluster)]),
         pause_planner.example("{}").console(&[Write(Cluster)]),
         resume_planner.example("{}").console(&[Write(Cluster)]),
@@ -35,7 +35,7 @@ pub(super) fn routes() -> Vec<Route> {
 /// Sends `change` to the leader of the cluster slot.
 pub(super) async fn submit(api: &Api, change: ClusterChange, dry_run: bool) -> HandlerResult<AcceptedChange> {
     let cluster = api.cluster.as_ref().ok_or_else(|| HttpError::new(ChangeError::Standalone))?;
-    let (topology, moves) = match cluster.change(ChangeCluster { change: change.clone(), dry_run }).await? {
+    let (topology, moves) = match cluster.change(ChangeCluster { change, dry_run }).await? {
         ChangeResponse::Accepted { topology, moves } => (topology, moves),
         ChangeResponse::Rejected(error @ ChangeError::NotConfirmed { .. }) => {
             return Err(HttpError::new(format!("{error} Add --confirm, or set confirm to true in the request.")));
@@ -44,7 +44,6 @@ pub(super) async fn submit(api: &Api, change: ClusterChange, dry_run: bool) -> H
         ChangeResponse::Upgraded { .. } => return Err(HttpError::new("use /cluster/upgrade for an upgrade")),
     };
     if !dry_run {
-        tracing::info!(?change, version = topology.version, "the cluster has accepted a change");
         // Without this wait, a status request to this node could still report a healthy cluster.
         let mut local = cluster.watch_topology();
         let _ = timeout(TOPOLOGY_WAIT, local.wait_for(|known| known.version >= topology.version)).await;

@@ -19,7 +19,7 @@ pub(super) fn routes() -> Vec<Route> {
         list_simple_nodes,
         get_local_node,
         list_all_slots,
-        migrate_slot.example(r#"{"migrate_from":1001,"migrate_to":1004}"#),
+        migrate_slot.audit(Audit::Always).example(r#"{"migrate_from":1001,"migrate_to":1004}"#),
     }
 }
 

@@ -6,7 +6,7 @@ use wukong_api::error::Refusal;
 use wukong_types::cluster::{UpgradeRequest, UpgradeResult};
 
 pub(super) fn routes() -> Vec<Route> {
-    routes! { "Cluster": upgrade_cluster.example(r#"{"dry_run":true}"#) }
+    routes! { "Cluster": upgrade_cluster.audit(Audit::Always).example(r#"{"dry_run":true}"#) }
 }
 
 /// Activates the features of a new version, once all nodes run it. The previous version cannot be used afterward.
@@ -21,9 +21,6 @@ async fn upgrade_cluster(api: ApiState, StrictBody(body): StrictBody<UpgradeRequ
     };
     match response {
         ChangeResponse::Upgraded { from, to } => {
-            if from < to && !body.dry_run {
-                tracing::info!(from, to, "the feature level was raised");
-            }
             Ok(Json::new(&UpgradeResult { previous_level: from, feature_level: to }))
         }
         ChangeResponse::Rejected(error) => Err(HttpError::new(error).with_error_code("upgrade_blocked")),

@@ -23,8 +23,8 @@ pub(super) const ROWS_MAX: usize = 100_000;
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Users":
         list_connections.example("limit=5").console(&[Read(Users)]),
-        kick_connection.example(r#"{"uid":"ann","conn_id":1}"#),
-        remove_connection.example(r#"{"uid":"ann","conn_id":1}"#),
+        kick_connection.audit(Audit::Always).example(r#"{"uid":"ann","conn_id":1}"#),
+        remove_connection.audit(Audit::Always).example(r#"{"uid":"ann","conn_id":1}"#),
     }
 }
 

@@ -18,10 +18,11 @@ pub(super) fn routes() -> Vec<Route> {
     routes! { "Channels":
         create_group.coded_errors().example(r#"{"login_uid":"ann","request_id":"r1","uids":["bob"],"name":"Team"}"#),
         add_group_members.coded_errors().example(r#"{"channel_id":"group1","channel_type":2,"uids":["cat"]}"#),
-        remove_group_members.coded_errors().example(r#"{"channel_id":"group1","channel_type":2,"uids":["bob"]}"#),
+        remove_group_members.audit(Audit::Always).coded_errors()
+            .example(r#"{"channel_id":"group1","channel_type":2,"uids":["bob"]}"#),
         leave_group.coded_errors().example(r#"{"login_uid":"bob","channel_id":"group1","channel_type":2}"#),
         set_role.coded_errors().example(r#"{"channel_id":"group1","channel_type":2,"member_uid":"bob","role":1}"#),
-        disband_group.coded_errors().example(r#"{"channel_id":"group1","channel_type":2}"#),
+        disband_group.audit(Audit::Always).coded_errors().example(r#"{"channel_id":"group1","channel_type":2}"#),
         list_group_members.coded_errors().example(r#"{"channel_id":"group1","channel_type":2}"#),
         list_groups.coded_errors().example(r#"{"login_uid":"ann"}"#),
     }

@@ -59,6 +59,7 @@ pub use rpc::serve_node_rpc;
 mod prelude {
     pub(super) use super::{ApiState, ChannelParamExt, HandlerResult, call_ok, call_shard};
     pub(super) use crate::api::Api;
+    pub(super) use crate::api::audit::Audit;
     pub(super) use crate::api::input::*;
     pub(super) use crate::api::response::{Array, Either, HttpError, Json, Paged, Status, ok};
     pub(super) use crate::api::route::{Route, routes};

@@ -39,13 +39,14 @@ pub(super) fn routes() -> Vec<Route> {
     routes! { "Plugins":
         list_plugins.example("type=ai").console(&[Read(Resource::Plugins)]),
         list_plugin_files.console(&[Read(Resource::Plugins)]),
-        configure_plugin.example(r#"{"node_id":1001,"config":{"word":"darn"}}"#).console(&[Write(Resource::Plugins)]),
+        configure_plugin.audit(Audit::Confidential)
+            .example(r#"{"node_id":1001,"config":{"word":"darn"}}"#).console(&[Write(Resource::Plugins)]),
         // The console must not forward this route. A page from a plugin would run with the console's origin and could
         // act as the signed-in user.
         call_plugin,
         list_plugin_bindings.example("plugin_no=wk.plugin.example&uid=helper"),
         bind_plugin.example(binding), update_plugin_no.example(binding), unbind_plugin.example(binding),
-        uninstall_plugin.example(r#"{"plugin_no":"wk.plugin.example"}"#),
+        uninstall_plugin.audit(Audit::Always).example(r#"{"plugin_no":"wk.plugin.example"}"#),
     }
 }
 

@@ -18,14 +18,15 @@ use wukong_types::cluster::ClockReport;
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Retention":
         get_retention,
-        set_retention_rule.example(r#"{"channel_id":"old","channel_type":9,"max_age_seconds":7776000}"#),
-        remove_retention_rule.example(r#"{"channel_id":"old","channel_type":9}"#),
-        run_retention.example(r#"{"dry_run":true}"#),
-        compact_storage.example("{}"),
+        set_retention_rule.audit(Audit::Always)
+            .example(r#"{"channel_id":"old","channel_type":9,"max_age_seconds":7776000}"#),
+        remove_retention_rule.audit(Audit::Always).example(r#"{"channel_id":"old","channel_type":9}"#),
+        run_retention.audit(Audit::Always).example(r#"{"dry_run":true}"#),
+        compact_storage.audit(Audit::Always).example("{}"),
         delete_messages
             .example(r#"{"channel_id":"old","channel_type":9,"to_seq":7,"dry_run":true}"#).console(&[Write(Messages)]),
-        erase_channel.example(r#"{"channel_id":"old","channel_type":9,"dry_run":true}"#),
-        erase_user.example(r#"{"uid":"eve","dry_run":true}"#),
+        erase_channel.audit(Audit::Erasure).example(r#"{"channel_id":"old","channel_type":9,"dry_run":true}"#),
+        erase_user.audit(Audit::Erasure).example(r#"{"uid":"eve","dry_run":true}"#),
     }
 }
 

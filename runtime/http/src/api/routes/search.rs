@@ -21,7 +21,7 @@ pub(super) fn routes(is_enabled: bool) -> Vec<Route> {
         search_messages.served_if(is_enabled)
             .example(r#"{"uid":"bob","payload":{"content":"hello"},"limit":10,"highlights":["payload.content"]}"#),
         search_messages_by_keyword.example(r#"{"uid":"bob","keyword":"hello"}"#),
-        get_search_status, rebuild_search_index,
+        get_search_status, rebuild_search_index.audit(Audit::Always),
     }
 }
 

@@ -12,7 +12,8 @@ pub(super) fn routes() -> Vec<Route> {
         get_user_send_ban.example("uid=eve").coded_errors(),
         set_user_send_ban.example(r#"{"uid":"eve","send_ban":1}"#).coded_errors().console(&[Write(Users)]),
         get_channel_send_ban.example("channel_id=group1&channel_type=2").coded_errors(),
-        set_channel_send_ban.example(r#"{"channel_id":"group1","channel_type":2,"send_ban":0}"#).coded_errors(),
+        set_channel_send_ban.audit(Audit::Always)
+            .example(r#"{"channel_id":"group1","channel_type":2,"send_ban":0}"#).coded_errors(),
     }
 }
 

@@ -13,11 +13,11 @@ use wukong_types::users::{OnlineDevice, QuitDevicesRequest, SetTokenRequest};
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Users":
         set_token.example(r#"{"uid":"ann","token":"secret","device_flag":0,"device_level":0}"#),
-        quit_devices.example(r#"{"uid":"carl","device_flag":-1}"#),
+        quit_devices.audit(Audit::Always).example(r#"{"uid":"carl","device_flag":-1}"#),
         get_online_status.example(r#"["ann"]"#).console(&[Read(Users)]),
         list_system_uids,
-        add_system_uids.example(r#"{"uids":["robot"]}"#),
-        remove_system_uids.example(r#"{"uids":["robot"]}"#),
+        add_system_uids.audit(Audit::Always).example(r#"{"uids":["robot"]}"#),
+        remove_system_uids.audit(Audit::Always).example(r#"{"uids":["robot"]}"#),
         add_system_uids_to_cache.example(r#"{"uids":["robot"]}"#),
         remove_system_uids_from_cache.example(r#"{"uids":["robot"]}"#),
     }
