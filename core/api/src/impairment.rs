@@ -17,7 +17,7 @@ pub enum Impairment {
     ReadsHung,
     /// Free disk space is below the reserve.
     DiskSpaceLow,
-    /// The node has no link to a node that other nodes still reach.
+    /// The node has no working link to a node that other nodes still reach.
     LinkDown,
     /// The event loop of a shard does not run.
     ShardStalled,
@@ -64,7 +64,7 @@ impl fmt::Display for Impairment {
             Self::WritesHung => "disk writes do not complete",
             Self::ReadsHung => "disk reads do not complete",
             Self::DiskSpaceLow => "disk space is low",
-            Self::LinkDown => "the link to a running node is down",
+            Self::LinkDown => "the link to a running node is down or keeps failing",
             Self::ShardStalled => "a shard is stalled",
             Self::DataCorrupt => "data on the disk is corrupt",
             Self::StoreRolledBack => "the data directory is an older copy",
@@ -208,7 +208,7 @@ pub struct NodeHealth {
     pub stopping: bool,
     /// Whether the node has finished its startup and has been linked to a majority for some time.
     pub stable: bool,
-    /// The number of nodes with which the node exchanges reports in both directions.
+    /// The number of nodes with which the node exchanges reports in both directions, over links that stay open.
     pub links: u8,
 }
 
@@ -217,8 +217,8 @@ pub struct NodeHealth {
 pub struct HealthReport {
     /// The health of the sender.
     pub own: NodeHealth,
-    /// The health of each node from which the sender receives reports. With this list, the receiver can tell a cut link
-    /// from a node that is down.
+    /// The health of each node from which the sender receives reports, unless the sender counts their link as cut. With
+    /// this list, the receiver can tell a cut link from a node that is down.
     pub peers: Vec<NodeHealth>,
 }
 

@@ -13,6 +13,7 @@ use crate::router::Router;
 use crate::status::MemberState;
 use crate::time::Instant;
 use alloc::vec::Vec;
+use core::time::Duration;
 
 /// The progress of closing all connections.
 #[derive(Clone, Debug, Default)]
@@ -21,6 +22,10 @@ pub(super) struct Shedding {
     has_withdrawn: bool,
     /// The time by which all connections are closed, or `None` if the existing ones stay open.
     deadline: Option<Instant>,
+    /// The time for which the node has been impaired since it withdrew, up to the last update.
+    impaired_for: Duration,
+    /// The time of the last update, if the node had withdrawn and was impaired then.
+    impaired_at: Option<Instant>,
     timer: TimerState,
 }
 
@@ -33,6 +38,16 @@ impl Shedding {
             Some(CloseReason::NotActive)
         }
     }
+
+    /// Adds the time since the last update to `impaired_for`, if the node was impaired.
+    ///
+    /// The end of an impairment only pauses the disconnection, and a relapse continues it. Otherwise a node whose
+    /// impairments are short but frequent would keep its clients forever.
+    fn track_impairment(&mut self, now: Instant, can_serve: bool) {
+        let elapsed = self.impaired_at.map_or(Duration::ZERO, |at| now.since(at));
+        self.impaired_for = if self.has_withdrawn { self.impaired_for + elapsed } else { Duration::ZERO };
+        self.impaired_at = (!can_serve).then_some(now);
+    }
 }
 
 impl Conns {
@@ -41,14 +56,16 @@ impl Conns {
     pub fn update_shedding(&mut self, ctx: &mut Ctx, health: HealthStatus) {
         self.shedding.has_withdrawn = health.withdrawn;
         let can_serve = !health.withdrawn || health.condition.fitness() != Fitness::Impaired;
-        let (shedding, start) = (&mut self.shedding, ctx.now.mono + limits::SHED_DELAY);
+        let shedding = &mut self.shedding;
+        shedding.track_impairment(ctx.now.mono, can_serve);
+        let start = ctx.now.mono + limits::SHED_DELAY.saturating_sub(shedding.impaired_for);
         let deadline = match ctx.members.state() {
             MemberState::Active if can_serve => {
                 shedding.deadline = None;
                 return ctx.arm(ConnTimer::Shed, &mut shedding.timer, Instant::NEVER);
             }
             MemberState::Leaving if can_serve => start + limits::SHED_LEAVING_DURATION,
-            _ => start + limits::SHED_DURATION,
+            _ => ctx.now.mono + (limits::SHED_DELAY + limits::SHED_DURATION).saturating_sub(shedding.impaired_for),
         };
         if shedding.deadline.is_none_or(|current| deadline < current) {
             shedding.deadline = Some(deadline);

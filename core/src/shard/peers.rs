@@ -33,6 +33,7 @@ impl Shard {
     pub(super) fn on_peer_down(&mut self, node: NodeId, incarnation: Incarnation, end: LinkEnd) {
         let peer_store = self.ctx.peer(node).filter(|peer| peer.incarnation == incarnation).map(|peer| peer.store);
         if let Some(process) = self.ctx.on_peer_down(node, incarnation) {
+            self.health.on_link_down(node, end);
             self.on_link_down(process);
         }
         // Start elections only if the link was lost. After a deliberate reset, the peer is still alive and will
@@ -124,7 +125,7 @@ impl Shard {
         for to in peer.addrs() {
             self.ctx.notify(to, Notification::LeaderAnnounced { slots: slots.clone() });
         }
-        self.health.report_again(&mut self.ctx, &self.slots);
+        self.health.on_link_up(&mut self.ctx, &self.slots, peer);
         self.wake_transfers();
         for slot in (0..self.ctx.config.slots).map(SlotId).filter(|slot| self.slots.leads(*slot)) {
             dirty::query_voters(&mut self.ctx, &self.slots, slot, |voter| voter.node == peer.node);

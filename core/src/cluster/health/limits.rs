@@ -3,6 +3,7 @@
 //! Durations are counted in ticks of the shard's own timer. A shard that was paused therefore does not conclude that
 //! its disk, the other shards and the other nodes have all stopped responding.
 
+use crate::limits::KIB;
 use core::time::Duration;
 
 /// Interval between two checks of a shard. Each check also sends the shard's heartbeats.
@@ -18,6 +19,22 @@ pub const REPORT_EXPIRY_TICKS: u32 = 4;
 /// Ticks for which a link to a running node must be missing before it counts (3 s). A node that has just started opens
 /// its links at different times, because a dialing node backs off for up to 2 s.
 pub const LINK_DOWN_TICKS: u32 = 6;
+/// Ticks for which a link must stay open, or closed, before its interruptions are forgotten (12 s). The runtime needs
+/// 7 s to close a link on which only the log entries make no progress, so a shorter time would prove nothing.
+pub const LINK_HISTORY_TICKS: u32 = 24;
+/// Penalty for a link that was reset, or was closed for at least [`REPORT_EXPIRY_TICKS`].
+pub const STALL_PENALTY: u32 = 3;
+/// Penalty for a link that was lost and opened again soon.
+pub const BRIEF_LOSS_PENALTY: u32 = 2;
+/// The sum of penalties at which a link is unreliable: two interruptions, or three if all are brief.
+pub const UNRELIABLE_PENALTY: u32 = 5;
+/// Ticks after the opening of an unreliable link at which a node that has withdrawn probes it (6 s). Reports pass until
+/// then, and a failed probe resets the link before [`LINK_HISTORY_TICKS`] have passed.
+pub const PROBE_TICKS: u32 = 12;
+/// Minimum size of a probe in bytes. It exceeds a jumbo frame.
+pub const PROBE_BYTES: usize = 16 * KIB;
+/// Minimum encoded size in bytes of the health of one node in a report.
+pub const NODE_HEALTH_BYTES_MIN: usize = 7;
 /// Ticks for which a node must have been ready and linked to a majority to count as stable (10 s).
 pub const STABLE_TICKS: u32 = 20;
 /// Ticks without an impairment after which a node is healthy again (5 s). The value doubles with each relapse.

@@ -15,10 +15,11 @@
 
 mod detect;
 mod limits;
+mod links;
 mod peers;
 
 use crate::ctx::{Ctx, TimerState};
-use crate::ids::{NodeId, ShardAddr, SlotId, SlotSet};
+use crate::ids::{LinkEnd, NodeId, PeerProcess, ShardAddr, SlotId, SlotSet};
 use crate::impairment::{Condition, Fitness, HealthMsg, HealthReport, HealthStatus, Impairment, NodeHealth};
 use crate::map::BTreeMap;
 use crate::observation::Observation;
@@ -95,7 +96,7 @@ impl HealthMonitor {
 
     /// Returns the other nodes that accept no clients, because they have withdrawn, are joining or are leaving.
     pub fn withdrawn_peers(&self, ctx: &Ctx) -> Vec<NodeId> {
-        let has_withdrawn = |node| self.peers.get(node).is_some_and(|report| report.own.withdrawn);
+        let has_withdrawn = |node| self.peers.has_withdrawn(node);
         let others = ctx.config.admitted_nodes().filter(|record| record.replica.node != ctx.config.node);
         others
             .filter(|r| matches!(r.state, NodeState::Joining | NodeState::Leaving) || has_withdrawn(r.replica.node))
@@ -138,7 +139,8 @@ impl HealthMonitor {
         let now = ctx.now.mono;
         self.timer.mark_fired();
         ctx.arm(timer, &mut self.timer, now + limits::HEALTH_TICK);
-        self.peers.on_tick();
+        self.peers.on_tick(self.status.condition);
+        self.peers.update_minority(ctx.config.node, ctx.members.serving());
         self.shards.iter_mut().for_each(|shard| shard.age = shard.age.saturating_add(1));
         for (slot, leaderless_ticks) in &mut self.yielded {
             count_ticks(leaderless_ticks, !has_leader(ctx, slots, *slot));
@@ -158,6 +160,22 @@ impl HealthMonitor {
             ctx.notify(to, Notification::Health(HealthMsg::Shard(condition)));
         }
         self.report_again(ctx, slots);
+        self.probe_links(ctx);
+    }
+
+    /// Sends a large batch over each unreliable link of a node that has withdrawn.
+    ///
+    /// Such a node sends little. If its links lose only large packets, they would seem to work, and the node would
+    /// return only to stall its clients again. The batch repeats the node's report, which every version accepts.
+    fn probe_links(&self, ctx: &mut Router) {
+        let Some(report) = self.last_report.as_ref().filter(|_| self.status.withdrawn) else { return };
+        let copies = limits::PROBE_BYTES.div_ceil(limits::NODE_HEALTH_BYTES_MIN * (1 + report.peers.len()));
+        let due = ctx.members.admitted().iter().filter(|r| self.peers.links.is_probe_due(r.node));
+        for to in due.filter_map(|r| ctx.linked_process(r.node)).collect::<Vec<_>>() {
+            for _ in 0..copies {
+                ctx.notify(to, Notification::Health(HealthMsg::Node(Box::new(report.clone()))));
+            }
+        }
     }
 
     /// Runs the next check at once if a hung disk operation has completed, so that no further client is disconnected.
@@ -199,6 +217,17 @@ impl HealthMonitor {
         self.peers.refresh(node);
     }
 
+    /// Records that a link to `peer` has opened, and sends the node's report over it.
+    pub fn on_link_up(&mut self, ctx: &mut Router, slots: &Slots, peer: PeerProcess) {
+        self.peers.links.on_up(peer);
+        self.report_again(ctx, slots);
+    }
+
+    /// Records that the link to `node` has ended.
+    pub fn on_link_down(&mut self, node: NodeId, end: LinkEnd) {
+        self.peers.links.on_down(node, end);
+    }
+
     /// Tells the other nodes that this node is shutting down and accepts no leadership transfers.
     pub fn on_shutdown(&mut self, ctx: &mut Router, slots: &Slots) {
         self.stopping = true;
@@ -206,7 +235,7 @@ impl HealthMonitor {
     }
 
     /// Updates the decisions and sends the node's report even if it is unchanged, as a new link requires.
-    pub fn report_again(&mut self, ctx: &mut Router, slots: &Slots) {
+    fn report_again(&mut self, ctx: &mut Router, slots: &Slots) {
         self.last_report = None;
         self.update(ctx, slots);
     }
@@ -219,7 +248,7 @@ impl HealthMonitor {
             withdrawn: self.status.withdrawn,
             stopping: self.stopping,
             stable: self.connected_ticks >= limits::STABLE_TICKS,
-            links: self.peers.iter().filter(|report| self.peers.is_linked(node, report.own.node)).count() as u8,
+            links: self.peers.link_count(node),
         }
     }
 
@@ -237,6 +266,7 @@ impl HealthMonitor {
 
     /// Applies the rule to the current heartbeats and reports. The reporter also publishes the changes.
     fn update(&mut self, ctx: &mut Router, slots: &Slots) {
+        self.peers.update_minority(ctx.config.node, ctx.members.serving());
         let (own, admitted) = (self.own_health(ctx), ctx.members.admitted());
         let previous = core::mem::take(&mut self.yielded);
         if own.condition.fitness() != Fitness::Healthy {
@@ -276,7 +306,7 @@ impl HealthMonitor {
 
     /// Sends the node's report to all shards of the other nodes, unless it equals `last_report`.
     fn send_report(&mut self, ctx: &mut Router, own: NodeHealth) {
-        let report = HealthReport { own, peers: self.peers.iter().map(|report| report.own).collect() };
+        let report = HealthReport { own, peers: self.peers.listed() };
         if self.last_report.as_ref() == Some(&report) {
             return;
         }

@@ -1,20 +1,28 @@
 //! The health of the other nodes, as a shard knows it, and the two rules that compare this node with them.
 //!
-//! A report expires only when its node has been silent for some time. A link reset therefore changes no decision, and
-//! neither does a saturated link that delays the next report.
+//! A report expires only when its node has been silent for some time. A single link reset therefore changes no
+//! decision, and neither does a saturated link that delays the next report.
+//!
+//! A link *works* if reports arrive in both directions and it is not unreliable (`links.rs`). Any other link is *cut*.
 
 use super::limits;
+use super::links::LinkHistories;
 use crate::ids::NodeId;
-use crate::impairment::{Fitness, HealthReport, Impairment, NodeHealth};
+use crate::impairment::{Condition, Fitness, HealthReport, Impairment, NodeHealth};
 use crate::map::BTreeMap;
 use crate::raft::config::Replica;
+use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 /// The current reports of the other nodes.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PeerReports {
-    /// The last report of each node, with the ticks since a frame of shard messages last arrived from that node.
+    /// The last report of each node, with the ticks since a frame of shard messages last arrived from that node. An
+    /// expired report is kept for `LINK_HISTORY_TICKS`.
     reports: BTreeMap<NodeId, (HealthReport, u32)>,
+    pub links: LinkHistories,
+    /// Whether this node and the nodes to which it has working links are no majority of the serving nodes.
+    is_in_minority: bool,
 }
 
 impl PeerReports {
@@ -27,27 +35,53 @@ impl PeerReports {
 
     /// Postpones the expiry of the report of `node`.
     pub fn refresh(&mut self, node: NodeId) {
-        if let Some((_, age)) = self.reports.get_mut(&node) {
+        if let Some((_, age)) = self.reports.get_mut(&node).filter(|(_, age)| is_current(*age)) {
             *age = 0;
         }
     }
 
-    /// Drops the reports that have expired.
-    pub fn on_tick(&mut self) {
+    /// Ages the reports and the links. `own` is the condition of this node.
+    pub fn on_tick(&mut self, own: Condition) {
         self.reports.retain(|_, (_, age)| {
             *age += 1;
-            *age < limits::REPORT_EXPIRY_TICKS
+            *age < limits::LINK_HISTORY_TICKS
         });
+        // A stalled shard acknowledges nothing, so the resets of its node's links say nothing about the network.
+        let has_stalled = |condition: Condition| condition.recent.contains(Impairment::ShardStalled);
+        self.links.on_tick(|node| {
+            has_stalled(own) || self.reports.get(&node).is_some_and(|(report, _)| has_stalled(report.own.condition))
+        });
+    }
+
+    /// Determines whether this node, `me`, has working links to a majority of the `serving` nodes.
+    pub fn update_minority(&mut self, me: NodeId, serving: &[Replica]) {
+        let reached = serving.iter().filter(|r| r.node == me || self.has_working_link(me, r.node));
+        self.is_in_minority = 2 * reached.count() <= serving.len();
     }
 
     /// Returns the report of `node`, or `None` if there is none or it has expired.
     pub fn get(&self, node: NodeId) -> Option<&HealthReport> {
-        self.reports.get(&node).map(|(report, _)| report)
+        self.reports.get(&node).filter(|(_, age)| is_current(*age)).map(|(report, _)| report)
     }
 
     /// Returns the reports that have not expired.
     pub fn iter(&self) -> impl Iterator<Item = &HealthReport> {
-        self.reports.values().map(|(report, _)| report)
+        self.reports.values().filter(|(_, age)| is_current(*age)).map(|(report, _)| report)
+    }
+
+    /// Returns the peers that this node lists in its report.
+    ///
+    /// A node that has working links to a majority omits the peers behind unreliable links. Such a peer then counts
+    /// that link as cut, even if it keeps no history of its links, like version 0.1.0.
+    pub fn listed(&self) -> Vec<NodeHealth> {
+        let is_listed = |peer: &NodeHealth| self.is_in_minority || !self.links.is_unreliable(peer.node);
+        self.iter().map(|report| report.own).filter(is_listed).collect()
+    }
+
+    /// Returns the number of working links of this node, `me`, without those that are suspected.
+    pub fn link_count(&self, me: NodeId) -> u8 {
+        let nodes = self.iter().map(|report| report.own.node);
+        nodes.filter(|node| self.is_linked(me, *node) && !self.links.is_suspected(*node)).count() as u8
     }
 
     /// Returns the health of `node`, which may be this node, from the report of a node that hears from it.
@@ -57,8 +91,28 @@ impl PeerReports {
 
     /// Returns the health of `node` from its own report, or else from the report of a node that hears from it. Returns
     /// `None` if the node is not known to be running, or is shutting down.
-    fn running(&self, node: NodeId) -> Option<&NodeHealth> {
-        self.get(node).map(|report| &report.own).or_else(|| self.relayed(node)).filter(|health| !health.stopping)
+    fn running(&self, node: NodeId) -> Option<NodeHealth> {
+        let reported = self.get(node).map(|report| &report.own).or_else(|| self.relayed(node));
+        reported.copied().or_else(|| self.presumed(node)).filter(|health| !health.stopping)
+    }
+
+    /// Returns the health that this node presumes of a silent `node` whose link keeps opening, which shows that the
+    /// node runs. That is its expired report, or else full health. Returns `None` if this node has working links to a
+    /// majority, because the fault is then at the silent node.
+    fn presumed(&self, node: NodeId) -> Option<NodeHealth> {
+        let condition = Condition::default();
+        let healthy = NodeHealth { node, condition, withdrawn: false, stopping: false, stable: true, links: u8::MAX };
+        let is_presumed = self.is_in_minority && self.links.is_unreliable(node);
+        is_presumed.then(|| self.reports.get(&node).map_or(healthy, |(report, _)| report.own))
+    }
+
+    /// Returns whether `node` has withdrawn, or cannot report that over its unreliable link.
+    pub fn has_withdrawn(&self, node: NodeId) -> bool {
+        self.get(node).map_or(!self.is_in_minority && self.links.is_unreliable(node), |report| report.own.withdrawn)
+    }
+
+    fn has_working_link(&self, me: NodeId, node: NodeId) -> bool {
+        self.is_linked(me, node) && !self.links.is_unreliable(node)
     }
 
     /// Returns whether reports arrive in both directions between this node, `me`, and `node`.
@@ -71,13 +125,18 @@ impl PeerReports {
         self.get(node)?.peers.iter().find(|peer| peer.node == me)
     }
 
-    /// Returns whether this node has no link to a running node among `members`, and is the end of that link that
+    /// Returns whether this node has a cut link to a running node among `members`, and is the end of that link that
     /// counts as impaired. Both ends evaluate the same ranking, so only one of them gives up its work. A node that is
     /// not among `members` is always the weaker end.
+    ///
+    /// An unreliable link does not count if its other end has no working link at all. The fault is then at that end,
+    /// or it affects all nodes.
     pub fn is_weaker_end_of_cut_link(&self, own: &NodeHealth, members: &[Replica]) -> bool {
-        let unlinked = members.iter().filter(|r| r.node != own.node && !self.is_linked(own.node, r.node));
+        let unlinked = members.iter().filter(|r| r.node != own.node && !self.has_working_link(own.node, r.node));
         let is_member = members.iter().any(|r| r.node == own.node);
-        unlinked.filter_map(|r| self.running(r.node)).any(|other| !is_member || link_rank(other) > link_rank(own))
+        let can_serve = |other: &NodeHealth| other.links > 0 || !self.links.is_unreliable(other.node);
+        let mut others = unlinked.filter_map(|r| self.running(r.node)).filter(can_serve);
+        others.any(|other| !is_member || link_rank(&other) > link_rank(own))
     }
 
     /// Returns whether a majority of `members` is running and fitter than this node. A member whose store is not
@@ -89,12 +148,17 @@ impl PeerReports {
     pub fn has_fitter_majority(&self, own: &NodeHealth, members: &[Replica], admitted: &[Replica]) -> bool {
         let others = members.iter().filter(|r| r.node != own.node && admitted.contains(r));
         let others = others.filter_map(|r| self.running(r.node));
-        let is_fitter = |other: &&NodeHealth| {
+        let is_fitter = |other: &NodeHealth| {
             let reported = self.as_seen_by(own.node, other.node).filter(|_| !own.withdrawn).unwrap_or(own);
             other.condition.fitness() > own.condition.fitness().max(reported.condition.fitness())
         };
         2 * others.filter(is_fitter).count() > members.len()
     }
+}
+
+/// Returns whether a report of this age in ticks has not expired.
+const fn is_current(age: u32) -> bool {
+    age < limits::REPORT_EXPIRY_TICKS
 }
 
 /// Ranks the two ends of a cut link. The end with the higher rank keeps working. In order of priority, that is:

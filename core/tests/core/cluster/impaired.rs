@@ -14,12 +14,12 @@ use wukong_core::{CloseReason, Input};
 
 const SLOTS: u16 = 3;
 
-fn leaders(c: &Cluster) -> Vec<usize> {
+pub(super) fn leaders(c: &Cluster) -> Vec<usize> {
     (0..c.config.slots).filter_map(|slot| slot_leader(c, SlotId(slot))).collect()
 }
 
 /// Returns the indexes of the running nodes that are not ready.
-fn not_ready(c: &Cluster) -> Vec<usize> {
+pub(super) fn not_ready(c: &Cluster) -> Vec<usize> {
     (0..c.nodes.len()).filter(|n| c.nodes[*n].as_ref().is_some_and(|node| !node.is_ready())).collect()
 }
 
@@ -34,7 +34,7 @@ fn set_space_low(c: &mut Cluster, n: usize, low: bool) {
 }
 
 /// Asserts that node `n` accepts messages for channels of all slots without delay.
-fn assert_serves_all_slots(c: &mut Cluster, n: usize) {
+pub(super) fn assert_serves_all_slots(c: &mut Cluster, n: usize) {
     let (conn, started) = (c.time + n as u64, c.time);
     c.log_in(n, conn, &format!("sender{conn}"));
     for i in 0..12 {
@@ -216,6 +216,21 @@ fn intermittent_impairment_causes_few_withdrawals() {
     }
     // The second recovery period, 10 s, outlasts the gaps.
     assert_eq!((sum_counter(&c, |counters| counters.shard.withdrawals), not_ready(&c)), (2, vec![0]));
+}
+
+#[test]
+fn short_but_frequent_impairments_disconnect_all_clients() {
+    let mut c = three_node_cluster(SLOTS, 1);
+    (1..=40).for_each(|conn| c.log_in(1, conn, &format!("u{conn}")));
+    let mut closed = Vec::new();
+    for _ in 0..4 {
+        set_space_low(&mut c, 1, true);
+        c.advance(SECOND);
+        set_space_low(&mut c, 1, false);
+        c.advance(2 * SECOND);
+        closed.push(c.node(1).closed.len());
+    }
+    assert!(closed[0] <= 1 && closed[1] < 40 && closed[3] == 40, "{closed:?}");
 }
 
 #[test]

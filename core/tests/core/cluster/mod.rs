@@ -46,6 +46,7 @@ mod snapshots;
 mod state;
 mod subscriptions;
 mod transfer;
+mod unreliable_links;
 mod updates;
 
 use crate::support::{Disk, Node, SECOND, START_WALL_MS, config};
