@@ -608,6 +608,7 @@ const REQUIRED_IN_CLUSTERS: &[&str] = &[
     "leader lacked a committed message",
     "quorums checked",
     "impairment checked",
+    "unreliable link checked",
     "corruption found",
     "copies from earlier epochs checked",
 ];

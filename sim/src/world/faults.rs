@@ -10,7 +10,7 @@ use super::{Event, Phase, World};
 use crate::state_machine::SimStateMachine;
 use wukong_check::clock::{MS, SEC};
 use wukong_check::history::cluster::FaultSite;
-use wukong_check::scenario::fault::{FaultFields, FaultKind, HOUR_MS, Target, Trigger};
+use wukong_check::scenario::fault::{FaultFields, FaultKind, HOUR_MS, LinkSet, Target, Trigger};
 use wukong_check::scenario::line::Nanos;
 use wukong_core::Input;
 use wukong_core::ids::SlotId;
@@ -93,10 +93,13 @@ impl<M: SimStateMachine> World<M> {
 
     /// Returns the part of the cluster that a fault of node `n` touches, or `None` if it touches all nodes.
     fn fault_site(&self, n: usize, kind: FaultKind, f: &FaultFields) -> Option<FaultSite> {
-        use FaultKind::{BlockShardMsgs, Delay, LowLimits, OneWay, Partition, Pause, Reset, SlowNet};
+        use FaultKind::{BlockShardMsgs, Delay, DropLarge, Flap, LowLimits, OneWay, Partition, Pause, Reset, SlowNet};
         Some(match kind {
             SlowNet | LowLimits => return None,
-            Partition | OneWay | BlockShardMsgs | Delay | Reset => FaultSite::Link(n as u8, self.other_end(n, f) as u8),
+            OneWay | BlockShardMsgs | DropLarge | Flap if f.links != LinkSet::One => FaultSite::Node(n as u8),
+            Partition | OneWay | BlockShardMsgs | DropLarge | Flap | Delay | Reset => {
+                FaultSite::Link(n as u8, self.other_end(n, f) as u8)
+            }
             // Shard 255 means "all shards", and the production runtime can only pause a whole node.
             Pause if f.shard != 255 && self.runtime.is_none() => FaultSite::Shard(n as u8, f.shard),
             _ => FaultSite::Node(n as u8),
@@ -275,10 +278,20 @@ impl<M: SimStateMachine> World<M> {
                 self.set_partition(n, other, on);
                 self.set_partition(other, n, on);
             }
-            FaultKind::BlockShardMsgs if self.runtime.is_none() => self.set_shard_msgs_blocked(n, other, on),
-            // With the production runtime, the simulated network cannot block only shard messages, so `BlockShardMsgs`
-            // blocks all traffic in that direction.
-            FaultKind::OneWay | FaultKind::BlockShardMsgs => self.set_partition(n, other, on),
+            FaultKind::OneWay | FaultKind::BlockShardMsgs | FaultKind::DropLarge => {
+                for (from, to) in self.fault_directions(n, f) {
+                    // With the production runtime, the simulated network cannot block only some frames, so it blocks
+                    // all traffic in that direction.
+                    if kind == FaultKind::OneWay || self.runtime.is_some() {
+                        self.set_partition(from, to, on);
+                    } else if kind == FaultKind::BlockShardMsgs {
+                        self.set_shard_msgs_blocked(from, to, on);
+                    } else {
+                        self.set_size_limit(from, to, f.amount.unsigned_abs() as usize, on);
+                    }
+                }
+            }
+            FaultKind::Flap if on => self.start_flapping(n, f),
             FaultKind::Isolate => {
                 for other in (0..node_count).filter(|o| *o != n) {
                     self.set_partition(n, other, on);

@@ -8,6 +8,9 @@
 //! - Every other node is ready, routes every slot to its leader, and acknowledges SENDs.
 //! - No slot changes its leader, and no node tries to transfer a slot to the node that has withdrawn.
 //!
+//! This bounds the stall of clients. It also holds for links that keep opening but do not work, with the longer
+//! timeouts of `link_timeouts`. An unaffected node never withdraws.
+//!
 //! After the fault, all nodes are ready within `RETURN_TIMEOUT`, and no node withdraws again.
 
 use super::{Event, Phase, World};
@@ -16,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use wukong_check::clock::{MS, SEC};
 use wukong_check::history::Event as HistoryEvent;
 use wukong_check::scenario::Timing;
-use wukong_check::scenario::fault::{Fault, FaultKind, Target};
+use wukong_check::scenario::fault::{Fault, FaultKind, LinkSet, Target};
 use wukong_core::ids::SlotId;
 use wukong_core::impairment::Impairment;
 use wukong_proto::ReasonCode;
@@ -28,6 +31,12 @@ const CHECK_INTERVAL: u64 = 100 * MS;
 const TAKEOVER_TIMEOUT: u64 = 10 * SEC;
 /// Time from the end of a fault until all nodes must be ready, in nanoseconds.
 const RETURN_TIMEOUT: u64 = 9 * SEC;
+/// Time until the links of a node that loses shard messages have been reset twice, in nanoseconds.
+const TWO_RESETS: u64 = 5 * SEC;
+/// Like [`TWO_RESETS`], if the first stall affects only log entries, which the runtime detects later.
+const TWO_STREAM_STALLS: u64 = 8 * SEC;
+/// Time for which a link must stay open before it counts as working again, in nanoseconds.
+const LINK_PROBATION: u64 = 12 * SEC;
 /// Time in which a SEND must be acknowledged once the service is back, in nanoseconds.
 const ACK_TIMEOUT: u64 = 2 * SEC;
 /// Minimum duration of a fault that is checked, in nanoseconds.
@@ -42,16 +51,33 @@ const RELAPSE_PERIOD: u64 = 120 * SEC;
 pub struct ImpairmentCheck {
     /// Index of the fault in `History::faults`.
     fault: usize,
+    kind: FaultKind,
     reason: Impairment,
     /// The nodes that may withdraw: the target of the fault, or both ends of a link.
     affected: Vec<usize>,
     /// Whether the unaffected nodes can take over.
     expects_withdrawal: bool,
     fault_end: u64,
-    /// The time from which the service must be back. `None` while a hung disk has had no operation to delay.
+    /// Time from the first effect of the fault until the service must be back.
+    takeover_timeout: u64,
+    /// The time by which all nodes must be ready again.
+    return_deadline: u64,
+    /// The time from which the service must be back. `None` while the fault has had no effect.
     deadline: Option<u64>,
     /// Whether a node had withdrawn at the previous check.
     was_withdrawn: bool,
+}
+
+/// Returns by how many nanoseconds `fault` extends `TAKEOVER_TIMEOUT` and `RETURN_TIMEOUT`. A link that keeps opening
+/// counts as cut only after repeated interruptions, and as working only after [`LINK_PROBATION`].
+fn link_timeouts(fault: &Fault) -> (u64, u64) {
+    match fault.kind {
+        FaultKind::Flap => (2 * fault.fields.period.0, LINK_PROBATION),
+        FaultKind::DropLarge => (TWO_STREAM_STALLS, LINK_PROBATION),
+        FaultKind::BlockShardMsgs if fault.fields.links == LinkSet::One => (0, LINK_PROBATION),
+        FaultKind::BlockShardMsgs => (TWO_RESETS, LINK_PROBATION),
+        _ => (0, 0),
+    }
 }
 
 impl<M: SimStateMachine> World<M> {
@@ -81,7 +107,9 @@ impl<M: SimStateMachine> World<M> {
             FaultKind::DiskStall => Impairment::WritesHung,
             FaultKind::ReadStall => Impairment::ReadsHung,
             FaultKind::LowSpace => Impairment::DiskSpaceLow,
-            FaultKind::Partition | FaultKind::OneWay | FaultKind::BlockShardMsgs => Impairment::LinkDown,
+            FaultKind::Partition | FaultKind::BlockShardMsgs | FaultKind::DropLarge => Impairment::LinkDown,
+            FaultKind::OneWay if f.links == LinkSet::One => Impairment::LinkDown,
+            FaultKind::Flap if f.period.0 < LINK_PROBATION => Impairment::LinkDown,
             FaultKind::Pause if f.shard < scenario.node.shards && scenario.node.shards > 1 => Impairment::ShardStalled,
             _ => return,
         };
@@ -92,7 +120,7 @@ impl<M: SimStateMachine> World<M> {
             return;
         }
         let mut affected = targets.to_vec();
-        if reason == Impairment::LinkDown {
+        if reason == Impairment::LinkDown && f.links == LinkSet::One {
             affected.push(self.other_end(targets[0], f));
         }
         let since = self.now.saturating_sub(RELAPSE_PERIOD);
@@ -101,9 +129,19 @@ impl<M: SimStateMachine> World<M> {
         if (expects_withdrawal && !can_withdraw) || self.history.exempts("IMPAIRED: relapse", is_relapse) {
             return;
         }
-        let (fault, fault_end, deadline) = (self.history.faults.len() - 1, self.now + f.duration.0, None);
-        let check =
-            ImpairmentCheck { fault, reason, affected, expects_withdrawal, fault_end, deadline, was_withdrawn: false };
+        let (fault_end, (detection, probation)) = (self.now + f.duration.0, link_timeouts(fault));
+        let check = ImpairmentCheck {
+            fault: self.history.faults.len() - 1,
+            kind: fault.kind,
+            reason,
+            affected,
+            expects_withdrawal,
+            fault_end,
+            takeover_timeout: TAKEOVER_TIMEOUT + detection,
+            return_deadline: fault_end + RETURN_TIMEOUT + probation,
+            deadline: None,
+            was_withdrawn: false,
+        };
         self.schedule(0, Event::CheckImpairment(Box::new(check)));
     }
 
@@ -115,7 +153,7 @@ impl<M: SimStateMachine> World<M> {
             return;
         }
         if check.deadline.is_none() && self.has_effect(&check) {
-            check.deadline = Some(self.now + TAKEOVER_TIMEOUT - CHECK_INTERVAL);
+            check.deadline = Some(self.now + check.takeover_timeout - CHECK_INTERVAL);
         }
         let deadline = check.deadline.filter(|deadline| *deadline <= self.now);
         let problem = match deadline {
@@ -123,27 +161,41 @@ impl<M: SimStateMachine> World<M> {
             Some(_) => self.find_return_problem(&check),
             None => None,
         };
-        if let Some(problem) = problem {
+        if let Some(problem) = problem.or_else(|| self.find_wrong_withdrawal(&check)) {
             return self
                 .report_violation(INVARIANT, format!("{:?} at nodes {:?}: {problem}", check.reason, check.affected));
         }
         check.was_withdrawn = (0..self.nodes.len()).any(|n| self.has_withdrawn(n));
-        if self.now < check.fault_end + RETURN_TIMEOUT {
+        if self.now < check.return_deadline {
             self.schedule(CHECK_INTERVAL, Event::CheckImpairment(check));
         } else if deadline.is_some_and(|deadline| deadline < check.fault_end) {
             self.coverage.hit("impairment checked");
+            if check.takeover_timeout > TAKEOVER_TIMEOUT {
+                self.coverage.hit("unreliable link checked");
+            }
         }
     }
 
-    /// Returns whether the fault has had an effect. A node cannot notice a hung disk before it uses the disk.
+    /// Returns whether the fault has had an effect. A node cannot notice a hung disk before it uses the disk, or the
+    /// loss of large packets before it sends or receives one.
     fn has_effect(&self, check: &ImpairmentCheck) -> bool {
         let node = &self.nodes[check.affected[0]];
         match check.reason {
             _ if self.now >= check.fault_end => false,
             Impairment::WritesHung => node.storage.is_syncing(),
             Impairment::ReadsHung => node.storage.has_stalled_read,
+            _ if check.kind == FaultKind::DropLarge => {
+                let mut limits = self.node_links.iter().flat_map(|link| &link.size_limits);
+                limits.any(|limit| limit.stalled_at >= Some(self.history.faults[check.fault].1))
+            }
             _ => true,
         }
+    }
+
+    /// Describes the withdrawal of a node that the fault does not affect.
+    fn find_wrong_withdrawal(&self, check: &ImpairmentCheck) -> Option<String> {
+        let n = self.membership.members.iter().find(|n| !check.affected.contains(n) && self.has_withdrawn(*n))?;
+        Some(format!("n{n} has withdrawn, although the fault does not affect it"))
     }
 
     /// Returns the state machines of the shards of node `n` that are not paused.
@@ -244,7 +296,7 @@ impl<M: SimStateMachine> World<M> {
     /// Describes the first rule that is broken after the fault has ended.
     fn find_return_problem(&self, check: &ImpairmentCheck) -> Option<String> {
         let mut nodes = self.membership.members.iter();
-        if self.now >= check.fault_end + RETURN_TIMEOUT {
+        if self.now >= check.return_deadline {
             let n = nodes.find(|n| !self.unpaused_shards(*n).all(|shard| shard.status().ready))?;
             return Some(format!("n{n} is not ready long after the fault has ended"));
         }

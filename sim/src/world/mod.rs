@@ -20,6 +20,7 @@ pub mod cluster;
 mod cluster_state;
 mod corruption;
 pub mod deferred_inputs;
+mod degraded_links;
 mod device_sync;
 pub mod faults;
 pub mod ground_truth;
@@ -67,7 +68,7 @@ use wukong_check::history::{ConnIx, Event as HistoryEvent, History, Violation};
 use wukong_check::rng::Rng;
 use wukong_check::scenario::Scenario;
 use wukong_client::crypto::KeyPair;
-use wukong_core::ids::{OpId, SlotId};
+use wukong_core::ids::{LinkClass, OpId, SlotId};
 use wukong_core::store::Load;
 use wukong_core::{Completion, Input};
 
@@ -334,6 +335,19 @@ pub enum Event {
         /// The frame with its session and class.
         packet: Packet,
     },
+    /// A flapping link breaks or is restored.
+    Flap(Box<degraded_links::Flap>),
+    /// A stream of a link times out, if a large frame still stalls it.
+    StreamTimeout {
+        /// Index into `World::node_links`.
+        link: usize,
+        /// The connection that the timeout applies to (see `NodeLink::session`).
+        session: u64,
+        /// The end that sent the frame: 0 or 1.
+        side: usize,
+        /// The stream.
+        class: LinkClass,
+    },
     /// The connection of a link times out, if the link is still partitioned.
     LinkTimeout {
         /// Index into `World::node_links`.
@@ -562,6 +576,8 @@ impl<M: SimStateMachine> World<M> {
             Event::LinkUp { link, session, side } => self.on_link_up(link, session, side),
             Event::LinkDown { link, session, side } => self.on_link_down(link, session, side),
             Event::LinkFrame { link, side, packet } => self.on_link_frame(link, side, packet),
+            Event::Flap(flap) => self.flap(flap),
+            Event::StreamTimeout { link, session, side, class } => self.on_stream_timeout(link, session, side, class),
             Event::LinkTimeout { link, session } => self.on_link_timeout(link, session),
             // Ignore stale events, which were scheduled for an earlier process or for one that has ended.
             Event::Turn { .. }

@@ -10,6 +10,7 @@
 //! A partition holds frames back in one direction. If the partition ends before the connection times out, those frames
 //! are delivered late.
 
+use super::degraded_links::SizeLimit;
 use super::runtime_adapter::RuntimeCommand;
 use super::{Event, World};
 use crate::state_machine::SimStateMachine;
@@ -53,6 +54,8 @@ pub struct NodeLink {
     pub(crate) shard_msg_blocks: [u32; 2],
     /// Shard message frames that are held back by `shard_msg_blocks`, for each direction.
     blocked_shard_msgs: [Vec<Packet>; 2],
+    /// The loss of large packets, for each direction.
+    pub(super) size_limits: [SizeLimit; 2],
     /// New frames do not arrive before this time, in nanoseconds. Set by a `delay` fault.
     pub stalled_until: u64,
     /// Arrival time of the newest frame for each direction and class. Later frames must not arrive earlier.
@@ -65,7 +68,7 @@ pub struct NodeLink {
     bulk_bytes: [usize; 2],
     /// The number of the last connection that a shard reset while the link was not partitioned. The ends of that
     /// connection are notified with `LinkEnd::Reset` instead of `LinkEnd::Lost`.
-    reset_session: u64,
+    pub(super) reset_session: u64,
 }
 
 impl NodeLink {
@@ -81,6 +84,7 @@ impl NodeLink {
             partitions: [0; 2],
             shard_msg_blocks: [0; 2],
             blocked_shard_msgs: Default::default(),
+            size_limits: Default::default(),
             stalled_until: 0,
             last_arrivals: [[0; LinkClass::ALL.len()]; 2],
             delivered_at: [0; 2],
@@ -92,6 +96,11 @@ impl NodeLink {
 
     pub(crate) const fn is_partitioned(&self) -> bool {
         self.partitions[0] + self.partitions[1] > 0
+    }
+
+    /// Returns whether the control stream works, on which the two ends agree on a reset.
+    pub(super) fn can_agree_on_reset(&self) -> bool {
+        self.up && !self.is_partitioned() && !self.size_limits.iter().any(|limit| limit.is_stalled(LinkClass::Control))
     }
 }
 
@@ -194,6 +203,7 @@ impl<M: SimStateMachine> World<M> {
             return;
         }
         l.up = false;
+        l.size_limits.iter_mut().for_each(|limit| limit.held.clear());
         l.blocked_packets.iter_mut().for_each(VecDeque::clear);
         let (session, notified_up) = (l.session, l.notified_up);
         for (side, was_notified) in notified_up.into_iter().enumerate() {
@@ -225,7 +235,7 @@ impl<M: SimStateMachine> World<M> {
                 self.report_violation("LINK", message);
             }
             let l = &mut self.node_links[link];
-            if l.up && !l.is_partitioned() {
+            if l.can_agree_on_reset() {
                 l.reset_session = l.session;
             }
             self.break_link(link, MS, true);
@@ -256,10 +266,11 @@ impl<M: SimStateMachine> World<M> {
     }
 
     pub(super) fn on_link_frame(&mut self, link: usize, side: usize, packet: Packet) {
-        let l = &mut self.node_links[link];
-        if !l.up || l.session != packet.session {
+        if !self.node_links[link].up || self.node_links[link].session != packet.session {
             return;
         }
+        let Some(packet) = self.pass_size_limit(link, side, packet) else { return };
+        let l = &mut self.node_links[link];
         if l.shard_msg_blocks[side] > 0 && packet.class.carries_shard_msgs() {
             return l.blocked_shard_msgs[side].push(packet);
         }

@@ -63,6 +63,7 @@ pub fn storage_failures(h: &History) -> Intervals {
         K::LowSpace => true,
         K::Pause | K::DiskStall | K::ReadStall | K::SlowDisk | K::LowLimits => false,
         K::Partition | K::OneWay | K::BlockShardMsgs | K::Isolate | K::Delay | K::Reset | K::SlowNet => false,
+        K::DropLarge | K::Flap => false,
         _ => causes_outage(h, kind),
     };
     let faults = h.faults.iter().filter(|(kind, ..)| may_reject(*kind));

@@ -18,6 +18,8 @@ const MINORITY_CLOSE_TIMEOUT: u64 = 8 * SEC;
 const STABILIZE_TIMEOUT: u64 = 15 * SEC;
 /// Time after the end of a fault within which a node notices that its impairment has ended.
 const IMPAIRMENT_END_TIMEOUT: u64 = 5 * SEC;
+/// Additional time for a node that has lost a link. An unreliable link must stay open this long to count as working.
+const LINK_PROBATION: u64 = 12 * SEC;
 /// The longest recovery period after an impairment, 40 s, plus a margin for timer delays.
 const RECOVERY_PERIOD_MAX: u64 = 45 * SEC;
 
@@ -54,7 +56,9 @@ fn recovery_periods(h: &History, faults: &Intervals, end: u64) -> Result<Vec<(u6
     let mut periods = Vec::new();
     for (node, states) in &h.cluster.nodes {
         for (from, to) in states.recovering.since(0) {
-            if !faults.overlaps(from.saturating_sub(IMPAIRMENT_END_TIMEOUT), from) {
+            let has_lost_link = h.cluster.link_drops.iter().any(|(at, n, _)| n == node && *at < from);
+            let timeout = IMPAIRMENT_END_TIMEOUT + if has_lost_link { LINK_PROBATION } else { 0 };
+            if !faults.overlaps(from.saturating_sub(timeout), from) {
                 return violation("MAJORITY", from, format!("no fault explains why n{node} was impaired"));
             }
             let deadline = from + RECOVERY_PERIOD_MAX + stalled_within(h, *node, from, to);

@@ -59,6 +59,11 @@ pub enum FaultKind {
     OneWay,
     /// Shard messages from `node` to `to` are blocked. Votes, log replication and pings still pass.
     BlockShardMsgs,
+    /// A frame of more than `amount` bytes from `node` to `to` stalls its stream, as on a path with a wrong MTU.
+    DropLarge,
+    /// The link between `node` and `to` breaks once per `period`, and stays broken for `down`. With several links, each
+    /// breaks `amount` milliseconds after the previous one.
+    Flap,
     /// All traffic between `node` and the other nodes is blocked.
     Isolate,
     /// Traffic between `node` and `to` is held back until the fault ends.
@@ -92,6 +97,19 @@ pub enum FaultKind {
     RemoveFeed,
     /// The disruptive sites among those of `run inject=` may fire.
     Inject,
+}
+
+/// The links that a `one-way`, `block-shard-msgs`, `drop-large` or `flap` fault affects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LinkSet {
+    /// The link from `node` to `to`.
+    One,
+    /// The links from `node` to all other nodes.
+    Out,
+    /// The links from all other nodes to `node`.
+    In,
+    /// All links of `node`, in both directions.
+    All,
 }
 
 /// The kind of event that a `crash` or `hang` fault counts before it takes effect.
@@ -248,6 +266,8 @@ words! {
         "rollback" = FaultKind::Rollback,
         "bit-rot" = FaultKind::BitRot,
         "block-shard-msgs" = FaultKind::BlockShardMsgs,
+        "drop-large" = FaultKind::DropLarge,
+        "flap" = FaultKind::Flap,
         "transfer" = FaultKind::Transfer,
         "low-limits" = FaultKind::LowLimits,
         "remove-feed" = FaultKind::RemoveFeed,
@@ -272,6 +292,7 @@ words! {
         "recvs" = Trigger::Recvs,
         "group-recvs" = Trigger::GroupRecvs,
         "shard-msgs" = Trigger::ShardMsgs;
+    LinkSet: "one" = LinkSet::One, "out" = LinkSet::Out, "in" = LinkSet::In, "all" = LinkSet::All;
     CrashSurvival: "synced" = CrashSurvival::Synced, "all" = CrashSurvival::All, "prefix" = CrashSurvival::Prefix;
 }
 
@@ -286,6 +307,7 @@ impl FaultKind {
                 | Self::Partition
                 | Self::OneWay
                 | Self::BlockShardMsgs
+                | Self::DropLarge
                 | Self::Isolate
                 | Self::Rollback
                 | Self::SlowNet
@@ -324,6 +346,10 @@ lines! {
         slot: u16 = 0,
         /// Index of the node at the other end of the link. In a `hook` fault, the ID of the receiver.
         to: u8 = 1,
+        /// The affected links. Any value but `one` replaces `to`.
+        links: LinkSet = LinkSet::One,
+        /// Duration from one break of a `flap` to the next.
+        period: Nanos = Nanos(3 * SEC),
         /// Duration of the fault.
         duration: Nanos = Nanos(0),
         /// A count: the events to wait for (`crash`, `hang`), the loads to skip (`load-error`), or the messages to send
@@ -333,11 +359,11 @@ lines! {
         trigger: Trigger = Trigger::Outputs,
         /// The writes that survive a `crash`.
         keep: CrashSurvival = CrashSurvival::Synced,
-        /// Duration from a `crash` or the end of a `shutdown` until the process restarts, or for which a `rollback`
-        /// uses the older copy.
+        /// Duration from a `crash` or the end of a `shutdown` until the process restarts, for which a `rollback`
+        /// uses the older copy, or for which a `flap` breaks a link.
         down: Nanos = Nanos(200 * MS),
-        /// A magnitude: milliseconds (`slow-disk`, and signed for `clock-jump`), bytes per message (`flood`), or a
-        /// latency factor (`slow-net`).
+        /// A magnitude: milliseconds (`slow-disk`, `flap`, and signed for `clock-jump`), bytes per message (`flood`) or
+        /// frame (`drop-large`), or a latency factor (`slow-net`).
         amount: i64 = 0,
         /// Index of the shard that a `pause` affects. 255 means all shards. With `on`, any other value means the
         /// shard that takes part in the phase.

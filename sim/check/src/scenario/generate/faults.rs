@@ -1,6 +1,6 @@
 //! Draws the faults.
 
-use super::{Draw, Generator, WARM_UP, episodes, settings, stored_data, workloads};
+use super::{Draw, Generator, WARM_UP, episodes, links, settings, stored_data, workloads};
 use crate::clock::{MS, SEC};
 use crate::scenario::fault::{CrashSurvival, FaultKind as K, HOUR_MS, RowKind, Target, Trigger};
 use crate::scenario::line::Nanos;
@@ -18,6 +18,7 @@ const MIXED: &[Draw] = &[
     ("interrupted moves", 0, 1000, episodes::interrupted_moves),
     ("random faults", 1000, 330, random_faults),
     ("leader churn", 0, 250, leader_churn),
+    ("degraded links", 0, 100, links::degraded_links),
     ("load errors", 400, 250, load_errors),
     ("disk errors", 0, 40, disk_errors),
     ("power cuts", 40, 50, power_cuts),
@@ -112,7 +113,7 @@ fn impairment(g: &mut Generator) {
     (g.victim, g.s.node.slots) = (g.random_node(), g.s.node.slots.max(3));
     g.s.node.shards = if kind == K::Pause { 2 } else { g.s.node.shards };
     g.add(kind, node, at, duration).shard = g.pick(&[0, 1]);
-    g.extend_to(at + duration + 10_000);
+    g.extend_to(at + duration + if kind == K::BlockShardMsgs { links::RETURN_TIME } else { 10_000 });
 }
 
 pub(super) fn rolling_restart(g: &mut Generator) {

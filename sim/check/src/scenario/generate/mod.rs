@@ -10,6 +10,7 @@ mod changes;
 mod episodes;
 mod faults;
 mod hooks;
+mod links;
 mod settings;
 mod stored_data;
 mod users;
@@ -50,6 +51,7 @@ const DRAWS: &[Draw] = &[
     ("rolling restart", 0, 25, |g| faults::add_exclusive(g, faults::rolling_restart)),
     ("transfers", 0, 20, |g| faults::add_exclusive(g, faults::transfers)),
     ("failovers", 0, 35, |g| faults::add_exclusive(g, faults::failovers)),
+    ("unreliable links", 0, 50, |g| faults::add_exclusive(g, links::unreliable_links)),
     ("changes", 0, 300, changes::changes),
     ("faults", 880, 940, faults::faults),
     ("registers", 330, 500, workloads::registers),

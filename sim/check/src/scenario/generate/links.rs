@@ -1,0 +1,59 @@
+//! Draws the faults of links that open but do not work: they flap, or lose one direction or the large packets.
+
+use super::{Generator, WARM_UP};
+use crate::clock::MS;
+use crate::scenario::fault::{FaultFields, FaultKind as K, LinkSet, Target};
+use crate::scenario::line::Nanos;
+use crate::scenario::{Groups, Population, Scenario};
+
+/// Time from the end of such a fault until its node is ready again, with a margin.
+pub(super) const RETURN_TIME: u64 = 22_000;
+/// Duration of a fault of which the oracle checks the takeover.
+const DURATION: u64 = 32_000;
+
+/// The links of one node are unreliable for long enough that it must withdraw, and could return too early.
+pub(super) fn unreliable_links(g: &mut Generator) {
+    let at = g.rng.between(WARM_UP, 12_000);
+    add_degraded_links(g, at, DURATION);
+    // Each node has clients that keep sending frames above the size limit.
+    let (think, payload) = (Nanos(1_500 * MS), 3 * 1_400);
+    let population = Population { users: 12, think, payload, group: 300, idle: 0, freeze: 0, ..Population::default() };
+    g.s.populations = vec![population];
+    g.s.groups = vec![Groups { count: 2, share: 900, ..Groups::default() }];
+    g.s.backends.clear();
+    g.s.node.wire = Scenario::default().node.wire;
+    g.s.node.slots = g.s.node.slots.clamp(3, 6);
+    g.extend_to(at + DURATION + RETURN_TIME);
+    g.load_length = g.length();
+}
+
+/// Links degrade for some time among the other faults of the run.
+pub(super) fn degraded_links(g: &mut Generator) {
+    let (at, duration) = (g.random_time(), g.rng.between(2_000, 14_000));
+    let f = add_degraded_links(g, at, duration);
+    // Most workloads have only small messages.
+    f.amount /= 4;
+}
+
+fn add_degraded_links(g: &mut Generator, at: u64, duration: u64) -> &mut FaultFields {
+    use LinkSet::{All, In, One, Out};
+    let kind = g.pick(&[K::Flap, K::Flap, K::DropLarge, K::DropLarge, K::BlockShardMsgs]);
+    let links = g.pick(if kind == K::Flap { &[One, All] } else { &[Out, In, All, All] });
+    let period = g.pick(&[400, 1_000, 2_000, 3_000, 3_000, 5_000, 8_000]);
+    let down = g.pick(&[10, period / 10, period / 3, period / 2]);
+    let stagger = g.pick(&[0, period / 4, period / 2]);
+    let node = Target::Node(g.random_node());
+    g.victim = g.random_node();
+    let f = g.add(kind, node, at, duration);
+    f.links = links;
+    match kind {
+        K::Flap => {
+            f.period = Nanos(period * MS);
+            f.down = Nanos(down * MS);
+            f.amount = stagger as i64;
+        }
+        K::DropLarge => f.amount = 1_400,
+        _ => {}
+    }
+    f
+}
