@@ -90,6 +90,8 @@ pub struct StoreCheck {
     is_saving: bool,
     /// Whether the shards were told that this store has passed the check at startup.
     has_passed_startup: bool,
+    /// Whether this process has had a link.
+    has_had_link: bool,
     /// The value of the last [`CheckEvent::PluginVersion`].
     linked_plugin_version: u64,
     /// The state of [`StoreCheckTimer::Versions`].
@@ -165,6 +167,12 @@ impl StoreCheck {
     pub fn on_link_up(&mut self, ctx: &mut Ctx, peer: PeerProcess) {
         if ctx.config.shard != ShardId(0) {
             return;
+        }
+        // The other nodes may have started later than this process. The one that knows a newer store, or that has
+        // linked to a clone of this process, must still get its time to say so.
+        if !core::mem::replace(&mut self.has_had_link, true) && !self.has_passed_startup {
+            let wait_until = ctx.now.mono + ctx.config.store_check_wait;
+            ctx.arm(StoreCheckTimer::Wait, &mut self.wait_timer, wait_until);
         }
         let (is_compared, has_passed, has_peer_passed, is_open) = (false, false, false, false);
         let link =

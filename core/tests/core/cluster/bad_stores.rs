@@ -55,6 +55,10 @@ fn is_marked(c: &mut Cluster, n: usize) -> bool {
 fn assert_excluded(c: &mut Cluster) {
     c.advance(10 * SECOND);
     assert!(is_marked(c, VICTIM) && !c.node(VICTIM).is_ready());
+    assert_no_link_used(c);
+}
+
+fn assert_no_link_used(c: &mut Cluster) {
     let mut metrics = c.node(VICTIM).shards.iter().flatten().map(|shard| shard.view().metrics());
     assert!(metrics.all(|metrics| metrics.links.is_empty()), "the older copy has used a link");
 }
@@ -119,6 +123,24 @@ fn starting_node_waits_for_the_node_that_can_detect_the_rollback() {
     c.start(VICTIM);
     // The longest time until node 0 dials again: a connect timeout and a backoff.
     c.advance(4 * SECOND);
+    c.heal();
+    assert_excluded(&mut c);
+    assert_eq!(read(&mut c, 0), Ok(2));
+}
+
+#[test]
+fn node_that_started_alone_waits_for_the_other_nodes_after_its_first_link() {
+    let (mut c, _) = lose_second_message();
+    c.partition(0, VICTIM);
+    c.partition(0, 2);
+    c.partition(2, VICTIM);
+    c.start(2);
+    c.start(VICTIM);
+    c.advance(10 * SECOND);
+    c.partitions.remove(&(VICTIM, 2));
+    c.link_up(VICTIM, 2);
+    c.advance(4 * SECOND);
+    assert_no_link_used(&mut c);
     c.heal();
     assert_excluded(&mut c);
     assert_eq!(read(&mut c, 0), Ok(2));
