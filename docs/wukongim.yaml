@@ -183,8 +183,12 @@
 # an alternative to cluster.initNodes. Default: not set.
 #cluster.seed: ["10.0.0.1:11110"]
 
+# Let a node that names no peers create a cluster without `wukongim init`. Set this only where no other node can exist,
+# as in a StatefulSet with one pod. After the loss of its disk, the node starts an empty cluster. Default: false.
+#cluster.autoInit: false
+
 # Shared secret with which the nodes authenticate each other, at least 16 characters. A cluster requires it. A node that
-# has it and names no other node is a cluster of one, which others can join. Default: not set.
+# has it and names no other node creates a cluster of one after `wukongim init`. Default: not set.
 #cluster.secret: "at-least-sixteen-characters"
 
 # Second secret with which other nodes may connect to this node. Set it only while you replace cluster.secret. Default:

@@ -489,6 +489,7 @@ def write_changed_clusters(binary, temp, output):
     with Deployment(binary, resized, 1, will_grow=True) as deployment:
         writer = Writer(deployment)
         writer.write_sst(deployment)
+        subprocess.run([binary, "init", "--data-dir=node1"], cwd=resized, env={}, stdout=subprocess.DEVNULL, check=True)
         # Any cluster option adds the secret, which makes the node a cluster of one.
         deployment.start(options=["--replicas=3"])
         deployment.join(2, 3)

@@ -50,6 +50,7 @@ class Node:
             args += ["--join", join.peer]
         else:
             env["WK_CLUSTER_INITNODES"] = " ".join(f"{node.id}@{node.peer}" for node in nodes)
+            env["WK_CLUSTER_AUTOINIT"] = str(len(nodes) == 1).lower()
         with open(f"{self.data}.log", "ab") as log:
             self.process = subprocess.Popen([sys.argv[2], *args], env=env, stdout=log, stderr=log)
 

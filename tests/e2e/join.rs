@@ -56,6 +56,9 @@ fn standalone_node_with_secret_grows_to_three() {
     // The first node has a secret and names no other node, as in upstream's configuration.
     let mut cluster = Cluster::new(1, |_, _| options());
     fs::rename(unmount(&mut standalone, "moved"), cluster.nodes[0].data_dir()).expect("failed to move the directory");
+    spawn(&mut cluster.nodes[0]);
+    cluster.nodes[0].wait_for_log("waiting for confirmation");
+    cluster.nodes[0].init();
     cluster.launch();
     expected.check(&cluster.nodes[0]);
 
@@ -209,6 +212,7 @@ fn second_cluster_stops_and_real_one_keeps_serving() {
     let first = &mut cluster.nodes[0];
     let original = unmount(first, "original");
     first.options.args.retain(|arg| arg != "--nodes=3");
+    first.init();
     first.launch();
     cluster.nodes[1..].iter_mut().for_each(spawn);
     cluster.nodes[0].wait_for_failure("bootstrapped a second cluster");
@@ -228,6 +232,7 @@ fn second_cluster_stops_and_real_one_keeps_serving() {
 #[ignore = "slow: a variant of a join"]
 fn cluster_of_one_does_not_start_with_join_to_another_cluster() {
     let mut cluster = Cluster::new(2, |_, _| options());
+    cluster.nodes.iter().for_each(Server::init);
     cluster.nodes.iter_mut().for_each(Server::launch);
     let mut node = cluster.nodes.remove(1);
     let original_options = node.options.clone();
@@ -254,6 +259,7 @@ fn restored_cluster_only_warns_of_join_to_old_cluster() {
     drop(server);
     let mut cluster = Cluster::new(2, |_, _| options());
     repository.run_ok("restore --seq-skip 1000", Some(&cluster.nodes[1].data_dir()));
+    cluster.nodes.iter().for_each(Server::init);
     cluster.nodes.iter_mut().for_each(Server::launch);
     let mut restored = cluster.nodes.remove(1);
     restored.options = restored.options.clone().arg("--join").arg(cluster.peer_addr(0));

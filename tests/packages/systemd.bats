@@ -136,7 +136,11 @@ code_block() {
 
 @test "the start of a cluster node fails if its database cannot be opened" {
     install_deb
-    inside "echo 'cluster.secret: a-secret-for-this-test' >>$config; systemctl restart wukongim; systemctl stop wukongim
+    inside "echo 'cluster.secret: a-secret-for-this-test' >>$config; systemctl restart wukongim"
+    eventually prints 'systemctl show --property StatusText wukongim' 'wukongim init --data-dir'
+    inside 'wukongim init'
+    eventually prints 'systemctl show --property StatusText wukongim' 'started as a cluster node'
+    inside "systemctl stop wukongim
         find /var/lib/wukongim -name CURRENT -exec truncate --size 1 {} +"
     run -1 inside 'systemctl start wukongim'
 }

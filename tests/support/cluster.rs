@@ -28,9 +28,11 @@ impl Cluster {
         Cluster::with_node_list(3, options).launched()
     }
 
-    /// Creates `size` nodes that each have the full node list. Does not start them.
+    /// Creates `size` nodes that each have the full node list. Does not start them. A single node needs no
+    /// `wukongim init`, like the only pod of the Helm chart.
     #[must_use]
     pub fn with_node_list(size: usize, options: &Options) -> Cluster {
+        let options = if size == 1 { options.clone().env("WK_CLUSTER_AUTOINIT", "true") } else { options.clone() };
         Cluster::new(size, |cluster, _| {
             let list: Vec<String> = (0..size).map(|n| format!("{}@{}", n + 1, cluster.peer_addr(n))).collect();
             options.clone().env("WK_CLUSTER_INITNODES", list.join(" "))

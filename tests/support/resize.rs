@@ -81,6 +81,7 @@ impl Resizer {
             0 => options.clone(),
             _ => options.clone().arg(format!("--join={}", cluster.peer_addr(0))),
         });
+        cluster.nodes[0].init();
         let spare = cluster.nodes.split_off(1);
         (cluster, Resizer { spare, with_kills })
     }

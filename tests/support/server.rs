@@ -235,6 +235,18 @@ impl Server {
         command
     }
 
+    /// Runs `wukongim init` for the server's data directory.
+    ///
+    /// # Panics
+    /// Panics if the command fails.
+    #[track_caller]
+    pub fn init(&self) {
+        let mut command = Command::new(crate::server_binary());
+        configure(command.arg("init"), self.dir.path(), &self.ports);
+        let output = command.output().expect("failed to run the command");
+        assert!(output.status.success(), "{output:?}");
+    }
+
     /// Kills the server with SIGKILL to simulate a process crash. Unsynced data survives in the page cache.
     pub fn kill9(&mut self) {
         if let Some(mut child) = self.child.take() {

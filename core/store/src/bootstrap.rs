@@ -19,11 +19,13 @@
 //! An empty node that meets a member of an existing cluster takes no further part in a bootstrap, whatever its plan is.
 //! It sends a [`JoinRequest`] instead.
 
+mod confirmation;
 mod copy_check;
 mod error;
 mod info;
 mod join;
 
+pub use confirmation::AddrStatus;
 pub use copy_check::StartObstacle;
 pub use error::ClusterJoinError;
 pub use info::{BACKUP_KEY, NodeInfo, SKIPPED_SEQS_KEY, SLOT_COUNT_KEY, SharedSettings};
@@ -35,6 +37,7 @@ use crate::limits;
 use crate::topology::Topology;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use confirmation::{PeerContact, required_confirmation};
 use copy_check::CopyCheck;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::{NodeId, StoreId};
@@ -157,10 +160,12 @@ pub struct BootstrapOptions {
     pub replication_factor: u8,
     /// Whether the data directory has a database, from a backup or from its time as a standalone node.
     pub has_data: bool,
-    /// Whether this node may create a cluster on its own: after `wukongim init`, or with upstream's configuration.
+    /// Whether this node may create a cluster on its own: after `wukongim init`, or with `cluster.autoInit`.
     pub may_bootstrap_alone: bool,
     /// Whether the node's options name other nodes (`--join` or `--peer`).
     pub names_peers: bool,
+    /// Whether the node has the peer address of its last start.
+    pub addr_status: AddrStatus,
 }
 
 /// The state machine that makes one node a member of a cluster.
@@ -236,18 +241,23 @@ impl Bootstrap {
     /// shards yet. Returns `None` if there is none.
     #[must_use]
     pub fn obstacle(&self, now: Instant) -> Option<StartObstacle> {
-        if self.identity().is_some() || self.info.plan != BootstrapPlan::Count(1) {
-            self.copy_check.obstacle(now, &self.info)
-        } else if self.options.may_bootstrap_alone {
-            self.copy_check.awaits_peers.then_some(StartObstacle::PeersSilent)
-        } else {
-            Some(StartObstacle::NotInitialized)
+        if self.must_join() {
+            return None;
         }
+        let confirmation = required_confirmation(&self.info, &self.options, self.copy_check.peers);
+        if self.identity().is_some() {
+            return self.copy_check.obstacle(now, &self.info, confirmation);
+        }
+        let awaits_peers = self.info.plan == BootstrapPlan::Count(1) && self.copy_check.peers == PeerContact::Awaited;
+        confirmation.or(awaits_peers.then_some(StartObstacle::PeersSilent))
     }
 
     /// Records that [`Self::on_node_info`] has handled a response from every address in the node's options.
-    pub const fn on_all_peers_responded(&mut self) {
-        self.copy_check.awaits_peers = false;
+    /// `is_only_itself` means that all of them came from this node's own store.
+    pub fn on_all_peers_responded(&mut self, is_only_itself: bool) {
+        if self.copy_check.peers == PeerContact::Awaited {
+            self.copy_check.peers = if is_only_itself { PeerContact::NoPeers } else { PeerContact::Responded };
+        }
     }
 
     /// Returns the cluster of `other`, if it is one that this node may join.
@@ -312,7 +322,7 @@ impl Bootstrap {
 
     fn become_member(&mut self, identity: ClusterIdentity, topology: Topology) {
         (self.info.state, self.info.topology) = (BootstrapState::Bootstrapped(identity), Some(topology));
-        self.copy_check.awaits_peers = false;
+        self.copy_check.peers = PeerContact::Responded;
         self.info.discovered.clear();
     }
 
@@ -343,6 +353,10 @@ impl Bootstrap {
     pub fn on_node_info(&mut self, now: Instant, other: &NodeInfo) -> Result<bool, ClusterJoinError> {
         self.update_discovered(now);
         match (&self.info.state, &other.state) {
+            // A starting process never reports that it is running, so the sender is another process.
+            _ if other.member.store == self.info.member.store && other.running => {
+                Err(ClusterJoinError::RunningAt(other.member.clone()))
+            }
             // Ignore this node's own info.
             _ if other.member.store == self.info.member.store => Ok(false),
             (BootstrapState::Bootstrapped(_), _) => self.on_info_as_member(now, other),

@@ -34,7 +34,7 @@ use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use wukong_api::api::ChangeCluster;
-use wukong_api::bootstrap::{JoinRequest, Member, NodeInfo};
+use wukong_api::bootstrap::{ClusterJoinError, JoinRequest, NodeInfo};
 use wukong_api::ids::{Incarnation, NodeId, PeerProcess, ShardAddr, SlotId};
 use wukong_api::limits::BOOTSTRAP_NODES_MAX;
 use wukong_api::route::Route;
@@ -181,8 +181,8 @@ pub struct Cluster {
     mismatches: std::sync::Mutex<mismatches::Mismatches>,
     addr_overrides: AddrOverrides,
     restore_info: serde_json::Value,
-    /// A member of the cluster in whose place this node has bootstrapped a second one, or `None` if none is known.
-    second_cluster_witness: watch::Sender<Option<Member>>,
+    /// The result of [`Self::wait_for_conflict`], or `None` if there is none yet.
+    conflict: watch::Sender<Option<ClusterJoinError>>,
     rpc_transport: Arc<RpcTransport>,
     /// Inbox of the shard that hosts the cluster slot, the Raft group that stores cluster-wide state. Like every shard,
     /// this shard also knows the leaders of all slots.
@@ -206,7 +206,7 @@ impl Cluster {
             mismatches: std::sync::Mutex::default(),
             addr_overrides,
             restore_info,
-            second_cluster_witness: watch::Sender::new(None),
+            conflict: watch::Sender::new(None),
             rpc_transport,
             inbox,
         };

@@ -200,6 +200,7 @@ impl Settings {
             peers: &self.peer,
             seeds: &self.join,
             count: self.nodes,
+            auto_init: self.auto_init,
             listen: self.peer_listen,
             addr: self.peer_addr.as_deref(),
             secret: non_empty(&self.cluster_secret),

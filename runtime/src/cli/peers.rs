@@ -83,6 +83,8 @@ pub struct MembershipArgs<'a> {
     pub seeds: &'a [SeedArg],
     /// The value of `--nodes`: the size of the cluster that this node bootstraps.
     pub count: Option<u8>,
+    /// The value of `--auto-init`.
+    pub auto_init: bool,
     /// The value of `--peer-listen`.
     pub listen: SocketAddr,
     /// The value of `--peer-addr`.
@@ -143,7 +145,7 @@ impl MembershipArgs<'_> {
             listen: self.listen,
             secrets: ClusterSecrets { current: secret.to_owned(), accepted: self.accepted_secret.map(str::to_owned) },
             addr: self.addr.map(str::to_owned).or(own_entries.pop().map(|(_, addr)| addr)),
-            bootstraps_without_init: plan == BootstrapPlan::Count(1) && self.count.is_none(),
+            bootstraps_without_init: plan == BootstrapPlan::Count(1) && self.auto_init,
             plan,
             nodes: AddrOverrides(nodes.into_iter().collect()),
             join,
@@ -200,6 +202,7 @@ mod tests {
                 peers: &peers,
                 seeds: &seeds,
                 count,
+                auto_init: false,
                 listen: ([127, 0, 0, 1], 0).into(),
                 addr: None,
                 secret,

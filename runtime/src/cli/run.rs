@@ -256,12 +256,13 @@ async fn serve(args: &RunArgs, settings: &Settings, layers: &Layers, config: Nod
     EXIT_SUCCESS
 }
 
-/// Shuts down a node that must leave its cluster because of `error`. After a repair, starts the server again.
+/// Shuts down a node that must leave its cluster because of `error`. After a repair, and after yielding to a clone,
+/// starts the server again.
 async fn leave_cluster(node: Node, error: &ClusterJoinError, signals: &mut Signals) -> u8 {
     if let Err(fault) = node.shutdown().await {
         tracing::error!(error = %fault, remedy = remedy(fault), "storage failed during shutdown");
     }
-    if !matches!(error, ClusterJoinError::Repaired(_)) {
+    if !matches!(error, ClusterJoinError::Repaired(_) | ClusterJoinError::CloneLinked(_)) {
         return fail(&error.to_string());
     }
     // The new program would not see a signal that has arrived during the shutdown.

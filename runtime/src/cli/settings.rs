@@ -190,8 +190,11 @@ settings! {
         /// (--nodes). This is an alternative to cluster.initNodes.
         join: Vec<SeedArg> = "cluster.seed", Format("HOST:PORT", parse_seed), delimiter(' '), alias("seed"),
             example("10.0.0.1:11110");
+        /// Let a node that names no peers create a cluster without `wukongim init`. Set this only where no other node
+        /// can exist, as in a StatefulSet with one pod. After the loss of its disk, the node starts an empty cluster.
+        auto_init: bool = "cluster.autoInit", BOOL, default(false);
         /// Shared secret with which the nodes authenticate each other, at least 16 characters. A cluster requires it.
-        /// A node that has it and names no other node is a cluster of one, which others can join.
+        /// A node that has it and names no other node creates a cluster of one after `wukongim init`.
         cluster_secret: Option<String> = "cluster.secret", SECRET, secret(), example("at-least-sixteen-characters");
         /// Second secret with which other nodes may connect to this node. Set it only while you replace cluster.secret.
         cluster_accepted_secret: Option<String> = "cluster.acceptedSecret", SECRET, secret(),

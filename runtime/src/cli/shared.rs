@@ -113,7 +113,7 @@ mod tests {
         // The membership, which the topology, the bootstrap or the handshake checks.
         "cluster.nodeId cluster.initNodes cluster.nodes cluster.seed cluster.secret cluster.acceptedSecret \
          cluster.addr cluster.serverAddr cluster.zone cluster.replicas cluster.slotReplicaCount \
-         cluster.channelReplicaCount cluster.autoReplaceAfter cluster.id cluster.settingsRevision \
+         cluster.channelReplicaCount cluster.autoInit cluster.autoReplaceAfter cluster.id cluster.settingsRevision \
          cluster.maxFeatureLevel cluster.certFile cluster.keyFile cluster.caFile cluster.allowPlaintext",
         // The access to the node's own ports.
         "acceptedManagerToken metricsToken allowedOrigins allowedHosts trustedProxies auth.users jwt.secret \

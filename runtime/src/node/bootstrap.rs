@@ -4,12 +4,14 @@
 //! node that is already a member waits for one response or error from each peer, to compare settings and to get
 //! the latest topology. If that topology has retired its store, the node fails to start, or joins again after a repair.
 
+mod address;
 mod driver;
 mod join;
 mod status;
 
-use super::{NodeConfig, PeerOptions, StartError, advertise};
+use super::{NodeConfig, PeerOptions, StartError};
 use crate::logging::print_line;
+use address::StartAddrs;
 use driver::{BootstrapDriver, Membership};
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -42,6 +44,8 @@ pub(super) struct BootstrapResult {
     pub is_topology_confirmed: bool,
     /// The nodes that were already running when they responded.
     pub running_nodes: Vec<NodeId>,
+    /// The configured or newly confirmed peer address, which the topology must get. `None` keeps the topology's.
+    pub reported_addr: Option<String>,
     pub info: NodeInfo,
     pub rpc_transport: Arc<RpcTransport>,
     pub incoming_rpcs: IncomingRpcs,
@@ -56,8 +60,10 @@ pub(super) fn check_directory(dir: &DataDir, peers: Option<&PeerOptions>) -> Res
     let path = dir.path().display();
     // A newly restored directory has a database too, but all nodes of the new cluster restore the same one.
     let was_used = dir.has_database() && restored_from(dir.path()).map_err(StartError::Restore)?.is_none();
+    // A node that names no peers waits for `wukongim init` instead.
+    let needs_init = |peers: &PeerOptions| peers.plan != BootstrapPlan::Count(1) && !dir.is_init_requested();
     match (*dir.bootstrap_state() == BootstrapState::Free, peers) {
-        (true, Some(peers)) if was_used && !peers.may_bootstrap_alone(dir) => Err(StartError::Cluster(format!(
+        (true, Some(peers)) if was_used && needs_init(peers) => Err(StartError::Cluster(format!(
             "the data directory {path} was used by a standalone node and may contain messages. To create a new cluster \
              from it, run `wukongim init` once. If the cluster already exists, use this node's current data directory \
              or an empty one."
@@ -108,16 +114,20 @@ pub(super) async fn run(
         loop {
             leave_retired_store(dir)?;
             let info = local_info(config, options, dir, bound).await?;
-            let driver = BootstrapDriver::new(config, options, dir, info, &status)?;
-            let membership = driver.run(&rpc_transport, &mut incoming_rpcs).await?;
-            if membership.topology.admits(membership.info.member.replica()) {
-                return Ok::<_, StartError>(membership);
+            let stored_addr = dir.stored_addr()?;
+            let current = address::current(options, stored_addr.as_deref(), bound).await;
+            let addrs = StartAddrs { current: &current, stored: stored_addr.as_deref() };
+            let driver = BootstrapDriver::new(config, options, dir, info, addrs, &status)?;
+            if let Some(membership) = driver.run(&rpc_transport, &mut incoming_rpcs).await?
+                && membership.topology.admits(membership.info.member.replica())
+            {
+                return Ok::<_, StartError>((membership, current));
             }
         }
     };
     let (peer_port, api_port) =
         (peer_port.try_clone().map_err(listen_error)?, api_port.try_clone().map_err(listen_error)?);
-    let membership = tokio::select! {
+    let (membership, current_addr) = tokio::select! {
         membership = become_member => membership?,
         never = crate::systemd::notify_waiting(status.subscribe()) => match never {},
         Err(e) = rpc_transport.clone().serve_rpc_only(peer_port, unauthenticated_max) => return Err(listen_error(e)),
@@ -131,15 +141,26 @@ pub(super) async fn run(
     let Membership { identity, topology, mut info, is_topology_confirmed, running_nodes, names_only_itself } =
         membership;
     dir.check_cluster(config.cluster)?;
-    dir.clear_init_request()?;
+    let confirmed_addr = dir.confirmed_addr().filter(|addr| *addr == current_addr);
+    let reported_addr = options.addr.clone().or(confirmed_addr);
+    dir.finish_confirmation(&current_addr)?;
     // The status warns of a node with a `Count` plan, because it can ask no other node at its next start.
     info.plan = if names_only_itself { BootstrapPlan::Count(1) } else { options.plan.clone() };
     info.settings.remove(BACKUP_KEY);
-    if let Some(addr) = known_addr(options, dir) {
+    if let Some(addr) = reported_addr.clone().or_else(|| known_addr(options, dir)) {
         info.member.addr = addr;
     }
     let state = ClusterState::new(identity, config.settings_revision, info.settings.clone());
-    Ok(BootstrapResult { state, topology, is_topology_confirmed, running_nodes, info, rpc_transport, incoming_rpcs })
+    Ok(BootstrapResult {
+        state,
+        topology,
+        is_topology_confirmed,
+        running_nodes,
+        reported_addr,
+        info,
+        rpc_transport,
+        incoming_rpcs,
+    })
 }
 
 /// Fails if the stored topology has retired the store of `dir`. After a repair, gives `dir` a new store instead.
@@ -173,11 +194,9 @@ async fn local_info(
     dir: &DataDir,
     bound: SocketAddr,
 ) -> Result<NodeInfo, StartError> {
-    let seed = options.named_addrs().next();
-    let addr = match (known_addr(options, dir), seed) {
-        (Some(addr), _) => addr,
-        (None, Some(seed)) => advertise::reachable_addr_via(seed, bound).await.to_string(),
-        (None, None) => advertise::reachable_addr(bound).to_string(),
+    let addr = match known_addr(options, dir) {
+        Some(addr) => addr,
+        None => address::detect(options, bound).await,
     };
     let mut settings = shared_settings(config, &options.secrets.current);
     // All replicas of a new channel must start its log at the same seq.

@@ -178,8 +178,7 @@ pub struct PeerOptions {
     pub addr: Option<String>,
     /// The way in which the cluster's initial members are determined: by `--peer`, `--nodes` or `--join`.
     pub plan: BootstrapPlan,
-    /// Whether the node has only a secret, like upstream's first node. It then creates a cluster without
-    /// `wukongim init`.
+    /// Whether the node names no peers and has `cluster.autoInit`. It then creates a cluster without `wukongim init`.
     pub bootstraps_without_init: bool,
     /// The ID and `host:port` of each node in the `--peer` list, without this node.
     pub nodes: AddrOverrides,
@@ -318,16 +317,20 @@ impl Node {
     }
 
     /// Waits until the node must leave its cluster, and returns the reason: its configuration conflicts with the stored
-    /// cluster state, its store is retired, or its cluster is a mistaken second one. The caller must then shut the node
-    /// down. After [`ClusterJoinError::Repaired`], the next start joins the cluster again.
+    /// cluster state, its store is retired, its cluster is a mistaken second one, or it must yield to a clone. The
+    /// caller must then shut the node down. After [`ClusterJoinError::Repaired`], the next start joins the cluster
+    /// again. After [`ClusterJoinError::CloneLinked`], it waits for the end of the clone's links.
     pub async fn wait_for_cluster_error(&self) -> ClusterJoinError {
         let Some(links) = &self.links else { return std::future::pending().await };
         tokio::select! {
             error = links.wait_until_retired() => error,
             error = self.wait_for_state_mismatch(links) => error,
-            error = links.cluster.wait_for_second_cluster() => {
-                // Without the mark, a service manager would restart the node, and it would accept messages again.
-                if let Err(error) = self.storage.dir().mark_second_cluster(&error.to_string()) {
+            error = links.cluster.wait_for_conflict() => {
+                if matches!(error, ClusterJoinError::CloneLinked(_)) {
+                    // The shards would begin to use the links during the shutdown.
+                    links.shutdown.send_replace(true);
+                } else if let Err(error) = self.storage.dir().mark_second_cluster(&error.to_string()) {
+                    // Without the mark, a service manager restarts the node, and it accepts messages again.
                     tracing::error!(%error, "failed to mark the data directory; do not start this node again");
                 }
                 error

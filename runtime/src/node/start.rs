@@ -134,6 +134,7 @@ pub(super) async fn start(
     let restore_history = restore_info.history();
     let is_topology_confirmed = membership.as_ref().is_some_and(|(_, _, result)| result.is_topology_confirmed);
     let running_nodes = membership.as_ref().map_or_else(Vec::new, |(_, _, result)| result.running_nodes.clone());
+    let peer_addr = membership.as_ref().and_then(|(_, _, result)| result.reported_addr.clone()).unwrap_or_default();
     let accept_rollback = rollback::take_acceptance(&dir, topology.as_ref(), is_topology_confirmed)?;
     let dropped_hook_revision = match &expected_state {
         Some(state) => hook_history::record(dir.path(), state.revision, &state.settings)?,
@@ -285,7 +286,7 @@ pub(super) async fn start(
             hooks: hub.config(),
             prune_delay: Some(config.retention.prune_delay),
             topology: topology.clone(),
-            peer_addr: config.peers.as_ref().and_then(|peers| peers.addr.clone()).unwrap_or_default(),
+            peer_addr: peer_addr.clone(),
             zone: config.peers.as_ref().map(|peers| peers.zone.clone()).unwrap_or_default(),
             cluster: cluster_identity.map_or(0, |cluster_identity| cluster_identity.cluster),
             state: expected_state.clone(),

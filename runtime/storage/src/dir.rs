@@ -13,7 +13,9 @@
 //! RESTORED       replaces RESTORING when the restore is complete; removed at the first start
 //! RESTORE_INFO   the restore epoch and the skipped seqs, if the data was ever restored
 //! ACCEPT_ROLLBACK  created by an operator to start a cluster node from an older copy; removed at the next start
-//! INIT           created by `wukongim init`; removed when the node has become a member of a cluster
+//! ADDRESS        the peer address at which a cluster node has last served (dir/confirmation.rs)
+//! UNCONFIRMED    exists while a cluster node waits for `wukongim init`
+//! INIT           created by `wukongim init`; removed before the node serves
 //! SCRUB          the progress of the background check of all files (engine/scrub.rs)
 //! SECOND_CLUSTER exists if this node has bootstrapped a second cluster by mistake; blocks the start
 //! retired-STORE/ the data of the previous store, after a repair (dir/member.rs)
@@ -21,7 +23,10 @@
 //! search/        the search index, if search is enabled (docs/guide/search.md)
 //! ```
 
+mod confirmation;
 mod member;
+
+pub use confirmation::InitOutcome;
 
 use crate::cluster_id::ClusterId;
 use crate::error::OpenError;
@@ -168,14 +173,17 @@ impl DataDir {
         // so that there is at most one open per millisecond. The incarnation then cannot grow faster than that time, so
         // no incarnation is used twice (unless the clock is set back).
         thread::sleep(OPEN_INTERVAL_MIN.saturating_sub(started_at.elapsed()));
-        Ok(Self {
+        let dir = Self {
             path: path.to_path_buf(),
             identity,
             bootstrap_state: metadata.bootstrap_state,
             topology: Mutex::new(metadata.topology),
             incarnation,
             _lock: lock,
-        })
+        };
+        // The request of an earlier process says nothing about this one, which may have other options.
+        dir.withdraw_confirmation_request()?;
+        Ok(dir)
     }
 
     /// Returns the path that was passed to [`Self::open`].

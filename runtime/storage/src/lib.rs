@@ -52,7 +52,7 @@ pub use bulk::{BulkDb, BulkError, DbSnapshot};
 pub use cluster_id::ClusterId;
 pub use compaction_steps::CompactionError;
 pub use corruption::OnCorruption;
-pub use dir::{DataDir, Identity};
+pub use dir::{DataDir, Identity, InitOutcome};
 pub use dir::{
     HOOKS_FILE, JWKS_FILE, PLUGINS_FILE, RESTORE_FORMAT, RESTORE_INFO_FILE, RESTORED_FILE, RESTORING_FILE,
     SYSTEM_UIDS_FILE, store_created_ms,

@@ -131,7 +131,7 @@ fn run_check_data(dir: &Path) -> Output {
     Command::new(wukong_tests::server_binary()).arg("check-data").arg(dir).output().expect("run check-data")
 }
 
-fn copy_dir(from: &Path, to: &Path) {
+pub fn copy_dir(from: &Path, to: &Path) {
     fs::create_dir_all(to).expect("create the directory");
     for entry in fs::read_dir(from).expect("list the directory") {
         let (path, target) = entry.map(|e| (e.path(), to.join(e.file_name()))).expect("read the entry");

@@ -170,6 +170,17 @@ pub enum ClusterJoinError {
         /// The member that has the link to the other process.
         witness: NodeId,
     },
+    /// Another process with the store of this node has responded. The value describes that process.
+    #[error(
+        "node {node} is already running on another copy of this data directory, at {addr}. If this host is a clone, \
+         give it an empty data directory and its own --node-id and --peer-addr.",
+        node = .0.node, addr = .0.addr
+    )]
+    RunningAt(Member),
+    /// The member with this id is linked to another process with the store of this running node, which takes
+    /// precedence. This process must close its links at once, and start again.
+    #[error("node {0} is linked to another process of this node, which runs on a copy of this data directory.")]
+    CloneLinked(NodeId),
 }
 
 impl ClusterJoinError {

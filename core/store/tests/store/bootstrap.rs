@@ -8,8 +8,8 @@ use wukong_base::ids::{NodeId, StoreId};
 use wukong_base::rng::RngStream;
 use wukong_base::time::Instant;
 use wukong_store::bootstrap::{
-    Bootstrap, BootstrapOptions, BootstrapPlan, BootstrapState, ClusterIdentity, ClusterJoinError, Member, NodeInfo,
-    SKIPPED_SEQS_KEY, SharedSettings,
+    AddrStatus, Bootstrap, BootstrapOptions, BootstrapPlan, BootstrapState, ClusterIdentity, ClusterJoinError, Member,
+    NodeInfo, SKIPPED_SEQS_KEY, SharedSettings,
 };
 use wukong_store::cluster::ClusterState;
 use wukong_store::limits::{BOOTSTRAP_LISTEN_TIME, BOOTSTRAP_NODE_TIMEOUT};
@@ -38,6 +38,7 @@ pub fn boot_with(disk: &NodeInfo, configure: impl FnOnce(&mut BootstrapOptions))
         has_data: false,
         may_bootstrap_alone: true,
         names_peers: false,
+        addr_status: AddrStatus::Accepted,
     };
     configure(&mut options);
     Bootstrap::new(disk.clone(), options, Instant(0)).expect("the plan should match the stored bootstrap state")

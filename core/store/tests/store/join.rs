@@ -5,8 +5,8 @@ use wukong_base::ids::{NodeId, StoreId};
 use wukong_base::replica::Replica;
 use wukong_base::time::{Instant, WallTime};
 use wukong_store::bootstrap::{
-    BootstrapPlan, BootstrapState, ClusterIdentity, ClusterJoinError, JoinRequest, JoinStep, NodeInfo,
-    SKIPPED_SEQS_KEY, StartObstacle,
+    AddrStatus, Bootstrap, BootstrapPlan, BootstrapState, ClusterIdentity, ClusterJoinError, JoinRequest, JoinStep,
+    NodeInfo, SKIPPED_SEQS_KEY, StartObstacle,
 };
 use wukong_store::cluster::ClusterState;
 use wukong_store::levels::FEATURE_LEVEL;
@@ -86,7 +86,7 @@ fn node_creates_a_cluster_alone_only_after_init_and_responses_of_its_peers() {
         let (mut node, peer) = (boot_with(&disk, |options| options.names_peers = true), node_info(1, 21, plan));
         assert_eq!(boot(&peer).on_node_info(START, node.info()), Ok(false));
         assert_eq!((node.on_node_info(MUCH_LATER, &peer), node.tick(MUCH_LATER)), (Ok(false), false));
-        node.on_all_peers_responded();
+        node.on_all_peers_responded(false);
         assert_eq!((node.tick(MUCH_LATER), node.obstacle(MUCH_LATER)), (true, None));
     }
 }
@@ -121,6 +121,88 @@ fn clone_of_a_linked_node_exits_and_a_restarted_node_only_waits() {
     let results = [1, 2, 3, 4].map(|n: u32| clone.on_node_info(START + PREVIOUS_LINK_WAIT * n / 4, &linked));
     assert_eq!(results, [Ok(false), Ok(false), Ok(false), Err(error)]);
     assert_eq!((node.on_node_info(START, &real_member(2)), node.obstacle(START)), (Ok(false), None));
+}
+
+#[test]
+fn empty_node_that_joins_only_itself_asks_for_init_until_it_meets_a_member() {
+    let mut node = boot_with(&node_info(1, 21, BootstrapPlan::Join), |options| {
+        options.may_bootstrap_alone = false;
+        options.names_peers = true;
+    });
+    assert_eq!(node.obstacle(MUCH_LATER), None);
+    node.on_all_peers_responded(true);
+    assert_eq!((node.tick(MUCH_LATER), node.obstacle(MUCH_LATER)), (false, Some(StartObstacle::NotInitialized)));
+    node.on_node_info(MUCH_LATER, &real_member(2)).unwrap();
+    assert_eq!((node.must_join(), node.obstacle(MUCH_LATER)), (true, None));
+}
+
+#[test]
+fn changed_address_needs_a_confirmation_of_that_address() {
+    for (stored, confirmed, expected) in [
+        (Some("new:1"), None, AddrStatus::Accepted),
+        (None, None, AddrStatus::Accepted),
+        (Some("old:1"), Some("new:1"), AddrStatus::Accepted),
+        (Some("old:1"), None, AddrStatus::Unconfirmed),
+        (Some("old:1"), Some("other:1"), AddrStatus::Unconfirmed),
+        (Some("old:1"), Some(""), AddrStatus::Unconfirmed),
+    ] {
+        assert_eq!(AddrStatus::new("new:1", stored, confirmed), expected, "{stored:?} {confirmed:?}");
+    }
+}
+
+fn boot_at_new_address(disk: &NodeInfo, names_peers: bool) -> Bootstrap {
+    boot_with(disk, |options| {
+        options.has_data = true;
+        options.names_peers = names_peers;
+        options.addr_status = AddrStatus::Unconfirmed;
+    })
+}
+
+#[test]
+fn only_voter_without_peers_waits_at_a_new_address_until_a_member_responds() {
+    let (alone, joiner) = (member(1, 7, &[(1, 11)]), request(2, 12, false));
+    let topology = Some(after_join(alone.topology.as_ref().unwrap(), &joiner));
+    let peer = NodeInfo { state: alone.state.clone(), topology: topology.clone(), ..joiner.info };
+    for disk in [alone.clone(), NodeInfo { topology, ..alone }] {
+        for joins_itself in [false, true] {
+            let mut node = boot_at_new_address(&disk, joins_itself);
+            node.on_all_peers_responded(joins_itself);
+            for outsider in [node_info(3, 23, BootstrapPlan::Join), member(3, 8, &[(3, 23)])] {
+                assert_eq!(node.on_node_info(START, &outsider), Ok(false));
+            }
+            assert_eq!(node.obstacle(MUCH_LATER), Some(StartObstacle::AddrUnconfirmed));
+            node.on_node_info(START, &peer).unwrap();
+            assert_eq!(node.obstacle(START), None);
+        }
+    }
+    assert_eq!(boot_at_new_address(&real_member(1), false).obstacle(START), None, "it commits nothing by itself");
+}
+
+#[test]
+fn copy_exits_if_its_original_responds() {
+    let original = member(1, 7, &[(1, 11)]);
+    let starting = NodeInfo { running: false, ..original.clone() };
+    assert_eq!(boot(&starting).on_node_info(START, &starting), Ok(false));
+    assert_eq!(boot(&starting).on_node_info(START, &original), Err(ClusterJoinError::RunningAt(original.member)));
+}
+
+#[test]
+fn exactly_one_of_two_clones_remains_however_the_members_are_divided() {
+    let stores = [(1, 11), (2, 12), (3, 13), (4, 14), (5, 15)];
+    let (clone, members) = (member(3, 7, &stores), [1, 2, 4, 5]);
+    let witness = |node| NodeInfo { linked_stores: vec![replica(3, 13)], ..member(node, 7, &stores) };
+    // Each member is linked to the first clone (1), to the second one (2), or to neither (0).
+    for layout in 1..3_u32.pow(4) {
+        let links = |owner| {
+            let owned = (0..).zip(members).filter(|(digit, _)| layout / 3_u32.pow(*digit) % 3 == owner);
+            Vec::from_iter(owned.map(|(_, node)| NodeId(node)))
+        };
+        let yields =
+            |own, other| links(other).iter().any(|node| clone.must_yield_to_clone(&witness(node.0), &links(own)));
+        assert_ne!(yields(1, 2), yields(2, 1), "{:?} {:?}", links(1), links(2));
+    }
+    assert!(!clone.must_yield_to_clone(&witness(1), &[NodeId(1)]), "the witness may report the link of this process");
+    assert!(!clone.must_yield_to_clone(&member(1, 7, &stores), &[]));
 }
 
 #[test]

@@ -84,6 +84,10 @@ spec:
             # The index has one digit, so the ID is 1000 plus the index.
             - {name: WK_CLUSTER_NODEID, value: "100$(POD_INDEX)"}
             - {name: WK_CLUSTER_INITNODES, value: {{ include "wukongim.initNodes" . | quote }}}
+            {{- if eq (int .Values.replicas) 1 }}
+            # The only pod has no other node to ask whether its cluster exists.
+            - {name: WK_CLUSTER_AUTOINIT, value: "true"}
+            {{- end }}
             - {name: WK_CLUSTER_SERVERADDR, value: "{{ $host }}:11110"}
             - {name: WK_CONFIG, value: /etc/wukongim/wukongim.yaml}
             - {name: WK_ROOTDIR, value: /root/wukongim}

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, Semaphore};
 use tokio::task::JoinHandle;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use wukong_api::bootstrap::{BootstrapState, ClusterJoinError, Member, NodeInfo};
 use wukong_api::ids::NodeId;
-use wukong_api::store::limits::BOOTSTRAP_LISTEN_TIME;
+use wukong_api::store::limits::{BOOTSTRAP_LISTEN_TIME, PREVIOUS_LINK_WAIT};
 use wukong_api::store::rows::Replica;
 use wukong_api::store::topology::{NodeRecord, Topology};
 use wukong_util::sync::lock;
@@ -22,6 +22,11 @@ use wukong_util::sync::lock;
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout of an exchange of [`NodeInfo`].
 const EXCHANGE_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// Delay before a member is asked again whether it is linked to a clone of this process. The two ends of a new link do
+/// not see it come up at the same instant.
+const CLONE_RECHECK_DELAY: Duration = Duration::from_millis(500);
+/// Time for which an address from a process that has links takes precedence over one from a process without links.
+const LINKED_ADDR_PRECEDENCE: Duration = Duration::from_secs(3);
 
 // An empty bootstrap node must hear from its cluster while it listens, even if its host was unreachable just before.
 const _: () = assert!(ANNOUNCE_INTERVAL.as_millis() + EXCHANGE_TIMEOUT.as_millis() < BOOTSTRAP_LISTEN_TIME.as_millis());
@@ -44,6 +49,8 @@ struct AnnouncedAddr {
     member: Member,
     /// The address in the topology. The announcement is outdated as soon as the topology has another one.
     replaced: String,
+    /// The time of the announcement if its sender had a link to any node, and otherwise `None`.
+    linked_at: Option<Instant>,
 }
 
 /// The state that is derived from the topology.
@@ -110,13 +117,14 @@ impl Cluster {
     pub fn on_node_info(&self, other: NodeInfo) {
         self.compare_settings(&other);
         if other.state == self.info.state {
-            self.on_announced_addr(&other.member);
+            self.on_announced_addr(&other.member, !other.linked_stores.is_empty());
             // The shard validates the topology, and outputs it if it adopts it.
             if let Some(topology) = other.topology.filter(|topology| topology.version > self.topology().version) {
                 self.inbox.push_control(Control::Topology(Box::new(topology)));
             }
         } else if self.info.is_second_cluster_of(&other) {
-            self.second_cluster_witness.send_replace(Some(other.member));
+            self.conflict
+                .send_replace(Some(ClusterJoinError::SecondCluster { node: self.node(), witness: other.member }));
         } else if other.cluster().is_some()
             && !std::mem::replace(&mut lock(&self.members).has_logged_other_cluster, true)
         {
@@ -131,28 +139,50 @@ impl Cluster {
 
     /// Uses the address of `member` if it has no usable link. A node that has moved needs a link to the controller
     /// before the topology can get its new address, and only the node with the lower id dials.
-    fn on_announced_addr(&self, member: &Member) {
+    ///
+    /// `has_links` says whether the sender is linked to any node. Of two clones, that one must also get this link.
+    fn on_announced_addr(&self, member: &Member, has_links: bool) {
         if self.peers.usable_links().iter().any(|link| link.node == member.node) {
             return;
         }
         let mut members = lock(&self.members);
-        let topology = self.topology();
+        let linked_at = members.announced.get(&member.node).and_then(|previous| previous.linked_at);
+        if !has_links && linked_at.is_some_and(|at| at.elapsed() < LINKED_ADDR_PRECEDENCE) {
+            return;
+        }
+        let (topology, linked_at) = (self.topology(), has_links.then(Instant::now));
         if let Some(record) = topology.node(member.node).filter(|record| record.replica == member.replica()) {
-            let announced = AnnouncedAddr { member: member.clone(), replaced: record.addr.clone() };
+            let announced = AnnouncedAddr { member: member.clone(), replaced: record.addr.clone(), linked_at };
             members.announced.insert(member.node, announced);
             self.update_peers(&mut members, &topology);
         }
     }
 
-    /// Waits until this node learns that it has bootstrapped a second cluster by mistake.
-    pub async fn wait_for_second_cluster(&self) -> ClusterJoinError {
-        let mut witnesses = self.second_cluster_witness.subscribe();
+    /// Waits until this node learns that it has bootstrapped a second cluster by mistake, or that it must yield to a
+    /// clone.
+    pub async fn wait_for_conflict(&self) -> ClusterJoinError {
+        let mut conflicts = self.conflict.subscribe();
         loop {
-            if let Some(witness) = witnesses.borrow_and_update().clone() {
-                return ClusterJoinError::SecondCluster { node: self.node(), witness };
+            if let Some(conflict) = conflicts.borrow_and_update().clone() {
+                return conflict;
             }
             // The wait cannot fail, because `self` owns the sender.
-            let _ = witnesses.changed().await;
+            let _ = conflicts.changed().await;
+        }
+    }
+
+    /// Reports a conflict if `witness`, the response from `addr`, and a second response both show that this process
+    /// must yield to a clone.
+    async fn check_for_clone(&self, witness: &NodeInfo, addr: &str) {
+        let must_yield =
+            |info: &NodeInfo| self.info.must_yield_to_clone(info, &self.peers.recent_links(PREVIOUS_LINK_WAIT));
+        if !must_yield(witness) {
+            return;
+        }
+        sleep(CLONE_RECHECK_DELAY).await;
+        let node = witness.member.node;
+        if self.exchange_info(node, addr).await.is_ok_and(|info| must_yield(&info)) {
+            self.conflict.send_replace(Some(ClusterJoinError::CloneLinked(node)));
         }
     }
 
@@ -186,7 +216,8 @@ impl Cluster {
                         lock(&cluster.members).missing_stores.remove(&store);
                     }
                     if let Some(info) = info {
-                        cluster.on_node_info(info);
+                        cluster.on_node_info(info.clone());
+                        cluster.check_for_clone(&info, &addr).await;
                     }
                 };
                 in_flight.entry(node).or_insert_with(|| tokio::spawn(announce));

@@ -18,6 +18,7 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::task::Waker;
+use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use wukong_api::ids::{Incarnation, LinkClass, LinkEnd, NodeId, PeerProcess, StoreId};
@@ -122,6 +123,8 @@ struct PeerState {
     /// The address and the store of the node, or `None` if it is not a peer at present.
     remote: Option<RemotePeer>,
     current: Option<CurrentLink>,
+    /// The time at which a link that was up has last ended, or `None` if none has.
+    link_ended_at: Option<Instant>,
     /// The reason why the last link ended or could not be opened.
     last_error: Option<String>,
     /// The last error that was logged as a warning. Used to suppress repeated warnings. Cleared when a link that was up
@@ -271,6 +274,15 @@ impl LinkManager {
     pub fn usable_links(&self) -> Vec<PeerProcess> {
         let peers = self.lock_each_peer();
         peers.filter_map(|(_, state)| Some(state.current.as_ref().filter(|c| c.is_usable())?.link.process)).collect()
+    }
+
+    /// Returns the nodes whose link is up, or was up within the last `period`.
+    pub fn recent_links(&self, period: Duration) -> Vec<NodeId> {
+        let is_recent = |state: &PeerState| {
+            state.current.as_ref().is_some_and(CurrentLink::is_up)
+                || state.link_ended_at.is_some_and(|at| at.elapsed() < period)
+        };
+        self.lock_each_peer().filter(|(_, state)| is_recent(state)).map(|(node, _)| node).collect()
     }
 
     /// Returns the address of `node`, or `None` if it is not a peer.
@@ -458,6 +470,7 @@ impl LinkManager {
         let reason = if link.shutdown_received.load(Ordering::SeqCst) { "the peer was asked to stop" } else { reason };
         if link.set_phase(LinkPhase::Down) == LinkPhase::Up {
             state.last_logged_error = None;
+            state.link_ended_at = Some(Instant::now());
             add(&self.stats.peer_links_down, 1);
             let end = if link.reset_received.load(Ordering::SeqCst) { LinkEnd::Reset } else { LinkEnd::Lost };
             tracing::info!(node = node.0, incarnation = incarnation.0, ?end, %reason, "link down");

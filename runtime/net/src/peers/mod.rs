@@ -278,6 +278,12 @@ impl Peers {
         self.manager.usable_links()
     }
 
+    /// Returns the nodes whose link is up, or was up within the last `period`.
+    #[must_use]
+    pub fn recent_links(&self, period: Duration) -> Vec<NodeId> {
+        self.manager.recent_links(period)
+    }
+
     /// Returns [`PeersConfig::ordinal`].
     #[must_use]
     pub fn ordinal(&self) -> u8 {

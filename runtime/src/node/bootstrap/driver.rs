@@ -1,5 +1,6 @@
 //! Performs the I/O for the [`Bootstrap`] state machine: node RPCs, timer ticks and writes to the data directory.
 
+use super::address::StartAddrs;
 use super::join::{Admitted, JOIN_INTERVAL, JoinAttempts};
 use super::status::{self, Responses};
 use crate::logging::print_line;
@@ -12,7 +13,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 use wukong_api::bootstrap::{
-    BACKUP_KEY, Bootstrap, BootstrapOptions, BootstrapState, ClusterIdentity, ClusterJoinError, NodeInfo,
+    AddrStatus, BACKUP_KEY, Bootstrap, BootstrapOptions, BootstrapState, ClusterIdentity, ClusterJoinError, NodeInfo,
     SKIPPED_SEQS_KEY, StartObstacle,
 };
 use wukong_api::ids::NodeId;
@@ -43,6 +44,9 @@ pub(super) struct BootstrapDriver<'a> {
     contacts: BTreeSet<String>,
     responses: Responses,
     join: JoinAttempts,
+    addrs: StartAddrs<'a>,
+    /// Whether the data directory has a request for `wukongim init`.
+    awaits_confirmation: bool,
     /// The current status message, which the health probes of the HTTP API return.
     status: &'a watch::Sender<String>,
 }
@@ -58,7 +62,7 @@ pub(super) struct Membership {
     pub is_topology_confirmed: bool,
     /// The nodes that were already running when they responded.
     pub running_nodes: Vec<NodeId>,
-    /// Whether the options have `--join`, and each of its addresses leads to this node.
+    /// Whether the options have addresses of peers, and each of them leads to this node.
     pub names_only_itself: bool,
 }
 
@@ -69,12 +73,17 @@ impl<'a> BootstrapDriver<'a> {
         options: &'a PeerOptions,
         dir: &'a mut DataDir,
         info: NodeInfo,
+        addrs: StartAddrs<'a>,
         status: &'a watch::Sender<String>,
     ) -> Result<Self, StartError> {
         let mut contacts: BTreeSet<String> = options.named_addrs().cloned().collect();
         contacts.extend(info.topology.iter().flat_map(|topology| options.remote_addrs(topology, config.node_id)));
         if let BootstrapState::Rejoining(addrs) = &info.state {
             contacts.extend(addrs.iter().cloned());
+        }
+        // If this directory is a copy that needs no other node, the original may still run at the advertised address.
+        if info.topology.as_ref().is_some_and(|topology| topology.has_only_voter(info.member.replica())) {
+            contacts.insert(info.member.addr.clone());
         }
         let bootstrap_options = BootstrapOptions {
             cluster: dir.identity().cluster.0,
@@ -83,28 +92,44 @@ impl<'a> BootstrapDriver<'a> {
             has_data: dir.has_database(),
             may_bootstrap_alone: options.may_bootstrap_alone(dir),
             names_peers: options.named_addrs().next().is_some(),
+            addr_status: AddrStatus::new(addrs.current, addrs.stored, dir.confirmed_addr().as_deref()),
         };
         let clock = Clock::start();
         let bootstrap = Bootstrap::new(info, bootstrap_options, clock.now().mono)?;
         let (responses, join) = (Responses::new(), JoinAttempts::new());
-        Ok(Self { bootstrap, config, options, dir, clock, contacts, responses, join, status })
+        Ok(Self {
+            bootstrap,
+            config,
+            options,
+            dir,
+            clock,
+            contacts,
+            responses,
+            join,
+            addrs,
+            awaits_confirmation: false,
+            status,
+        })
     }
 
     /// Sends this node's `NodeInfo` to all contacts periodically, and responds to the requests of peers.
     ///
     /// Returns when the node has a cluster, each contact has responded or failed at least once, and the state machine
-    /// reports no obstacle.
+    /// reports no obstacle. Returns `None` if the operator has confirmed the start meanwhile, which needs a new run.
     pub async fn run(
         mut self,
         rpc_transport: &Arc<RpcTransport>,
         incoming_rpcs: &mut IncomingRpcs,
-    ) -> Result<Membership, StartError> {
+    ) -> Result<Option<Membership>, StartError> {
         // `busy_addrs` holds the addresses that have a request in flight.
         let (mut busy_addrs, mut in_flight) = (BTreeSet::new(), JoinSet::new());
         let mut ticker = interval(POLL_INTERVAL);
         loop {
             tokio::select! {
                 _ = ticker.tick() => {
+                    if self.awaits_confirmation && self.dir.confirmed_addr().as_deref() == Some(self.addrs.current) {
+                        return Ok(None);
+                    }
                     if self.bootstrap.tick(self.clock.now().mono) {
                         self.persist()?;
                     }
@@ -141,6 +166,7 @@ impl<'a> BootstrapDriver<'a> {
                 self.join.send_if_due(&self.bootstrap, &self.responses, self.config, self.options, rpc_transport)?;
             }
             let obstacle = self.bootstrap.obstacle(self.clock.now().mono);
+            self.update_confirmation_request(obstacle)?;
             match self.bootstrap.info().cluster() {
                 // Keep waiting until each address has responded or failed.
                 _ if self.responses.len() < self.contacts.len() => {}
@@ -149,17 +175,27 @@ impl<'a> BootstrapDriver<'a> {
                     self.check_cluster_id(identity, topology)?;
                     self.check_join_addrs(identity, topology)?;
                     let running = self.responses.values().flatten().filter(|info| info.running);
-                    return Ok(Membership {
+                    return Ok(Some(Membership {
                         identity: identity.clone(),
                         topology: topology.clone(),
                         info: self.bootstrap.info().clone(),
                         is_topology_confirmed: self.is_confirmed(topology),
                         running_nodes: running.map(|info| info.member.node).collect(),
                         names_only_itself: self.names_only_itself(),
-                    });
+                    }));
                 }
                 None => self.report_status(None),
             }
+        }
+    }
+
+    /// Lets `wukongim init` confirm the start exactly as long as `obstacle` needs that.
+    fn update_confirmation_request(&mut self, obstacle: Option<StartObstacle>) -> Result<(), StartError> {
+        let is_needed = obstacle.is_some_and(StartObstacle::needs_confirmation);
+        match (std::mem::replace(&mut self.awaits_confirmation, is_needed), is_needed) {
+            (false, true) => Ok(self.dir.ask_for_confirmation(self.addrs.current)?),
+            (true, false) => Ok(self.dir.withdraw_confirmation_request()?),
+            _ => Ok(()),
         }
     }
 
@@ -167,7 +203,7 @@ impl<'a> BootstrapDriver<'a> {
     fn names_only_itself(&self) -> bool {
         let store = self.bootstrap.info().member.store;
         let is_own = |addr: &String| matches!(self.responses.get(addr), Some(Ok(info)) if info.member.store == store);
-        !self.options.join.is_empty() && self.options.join.iter().all(is_own)
+        self.options.named_addrs().next().is_some() && self.options.named_addrs().all(is_own)
     }
 
     /// Computes [`Membership::is_topology_confirmed`].
@@ -302,7 +338,7 @@ impl<'a> BootstrapDriver<'a> {
         }
         self.responses.insert(addr.to_owned(), response);
         if self.options.named_addrs().all(|addr| self.responses.get(addr).is_some_and(Result::is_ok)) {
-            self.bootstrap.on_all_peers_responded();
+            self.bootstrap.on_all_peers_responded(self.names_only_itself());
         }
         Ok(())
     }
@@ -312,8 +348,12 @@ impl<'a> BootstrapDriver<'a> {
     fn report_status(&self, obstacle: Option<StartObstacle>) {
         let message = if self.bootstrap.must_join() {
             status::describe_join(self.join.obstacle(), &self.responses)
+        } else if let Some(obstacle) = obstacle.filter(|obstacle| obstacle.needs_confirmation()) {
+            status::describe_confirmation(obstacle, self.dir.path(), self.addrs)
         } else if let Some(obstacle) = obstacle {
-            format!("{obstacle}{}", status::list_errors(&self.responses, |_| true))
+            let own_addr = &self.bootstrap.info().member.addr;
+            let is_peer = |addr: &str| addr != own_addr || self.options.named_addrs().any(|named| named == addr);
+            format!("{obstacle}{}", status::list_errors(&self.responses, is_peer))
         } else {
             status::describe_bootstrap(self.bootstrap.info(), self.options, &self.responses)
         };

@@ -1,8 +1,10 @@
 //! The messages with which a starting node says what it is waiting for.
 
+use super::address::StartAddrs;
 use crate::node::PeerOptions;
 use std::collections::BTreeMap;
-use wukong_api::bootstrap::{BootstrapPlan, NodeInfo};
+use std::path::{self, Path};
+use wukong_api::bootstrap::{BootstrapPlan, NodeInfo, StartObstacle};
 use wukong_net::peers::RpcTransportError;
 use wukong_net::tls::explain;
 
@@ -24,6 +26,19 @@ pub(super) fn describe_bootstrap(local: &NodeInfo, options: &PeerOptions, respon
     // Hide the connection error of a node that the bootstrap node has already discovered, because that node is running.
     let is_missing = |addr: &str| !bootstrap_node.is_some_and(|info| info.discovered.iter().any(|m| m.addr == addr));
     format!("the cluster is not bootstrapped yet: waiting for {waiting_for}{}", list_errors(responses, is_missing))
+}
+
+/// Describes `obstacle`, and the command that confirms the start of the node in `dir`. The probes and systemd show only
+/// the first line of a status, so this is one line.
+pub(super) fn describe_confirmation(obstacle: StartObstacle, dir: &Path, addrs: StartAddrs<'_>) -> String {
+    let purpose = match addrs.stored.filter(|_| obstacle == StartObstacle::AddrUnconfirmed) {
+        Some(stored) => format!("If the node has only moved from {stored} to {}", addrs.current),
+        None => "To create a new cluster".to_owned(),
+    };
+    let dir = path::absolute(dir).unwrap_or_else(|_| dir.to_owned()).display().to_string();
+    let is_plain = dir.chars().all(|c| c.is_alphanumeric() || "/._-".contains(c));
+    let dir = if is_plain { dir } else { format!("'{}'", dir.replace('\'', r"'\''")) };
+    format!("waiting for confirmation: {obstacle}. {purpose}, run `wukongim init --data-dir {dir}` on this host")
 }
 
 /// Describes why an existing cluster has not admitted this node. `obstacle` is the result of the last request, or

@@ -2,8 +2,8 @@
 //! and the change to a new store during a repair.
 
 use super::{
-    DB_DIR, DataDir, DirMetadata, Identity, PLUGINS_FILE, RESTORE_INFO_FILE, SCRUB_FILE, SEARCH_DIR, SYNCED_SEQ_FILE,
-    create_dir, new_store_id, reject_incompatible_data, write_identity, write_incarnation,
+    DB_DIR, DataDir, Identity, PLUGINS_FILE, RESTORE_INFO_FILE, SCRUB_FILE, SEARCH_DIR, SYNCED_SEQ_FILE, create_dir,
+    new_store_id, write_identity, write_incarnation,
 };
 use crate::cluster_id::ClusterId;
 use crate::error::OpenError;
@@ -17,43 +17,12 @@ use wukong_util::sync::lock;
 
 /// The name of the file that keeps a second cluster from starting again. It contains the error for the operator.
 const SECOND_CLUSTER_FILE: &str = "SECOND_CLUSTER";
-/// The name of the file with which `wukongim init` lets the node create a cluster on its own.
-const INIT_FILE: &str = "INIT";
 /// The start of the name of the directory that holds a retired store. The store id follows, as 32 hexadecimal digits.
 const RETIRED_DIR_PREFIX: &str = "retired-";
 /// The entries of a data directory that are kept with a retired store.
 const STORE_ENTRIES: [&str; 5] = [DB_DIR, SYNCED_SEQ_FILE, SCRUB_FILE, PLUGINS_FILE, RESTORE_INFO_FILE];
 
 impl DataDir {
-    /// Lets the next process in the directory `path` create a cluster on its own. Returns `false`, and changes nothing,
-    /// if the directory is already bound to a cluster.
-    ///
-    /// # Errors
-    /// Fails if a server is using the directory, or if it cannot be read or written.
-    pub fn request_init(path: &Path) -> Result<bool, OpenError> {
-        create_dir(path)?;
-        reject_incompatible_data(path)?;
-        let _lock = super::lock(path)?;
-        if DirMetadata::read(path)?.is_some_and(|stored| stored.bootstrap_state != BootstrapState::Free) {
-            return Ok(false);
-        }
-        file::write_atomic(path, INIT_FILE, b"").map(|()| true)
-    }
-
-    /// Returns whether [`Self::request_init`] was called, and the directory belongs to no cluster yet.
-    #[must_use]
-    pub fn is_init_requested(&self) -> bool {
-        self.bootstrap_state == BootstrapState::Free && self.path.join(INIT_FILE).exists()
-    }
-
-    /// Removes the request of [`Self::request_init`], if there is one.
-    ///
-    /// # Errors
-    /// Fails if the file cannot be removed.
-    pub fn clear_init_request(&self) -> Result<(), OpenError> {
-        self.take_marker(INIT_FILE).map(drop)
-    }
-
     /// Returns the latest topology that this directory has stored, which may be outdated. Returns `None` unless the
     /// directory has bootstrapped or joined a cluster.
     #[must_use]

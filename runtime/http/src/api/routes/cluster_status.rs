@@ -182,8 +182,8 @@ fn missing_peers_warnings(nodes: &[NodeSnapshot]) -> impl Iterator<Item = String
     nodes.iter().filter(|node| node.info.as_ref().is_ok_and(|info| info.names_no_peers)).filter_map(|node| {
         let peer = nodes.iter().find(|other| other.id != node.id)?.record.as_ref()?;
         Some(format!(
-            "node {} names no peers, so it can form a second cluster if its disk is lost or rolled back. Restart it \
-             with --join {} (cluster.seed) and without --nodes, or with the node list.",
+            "node {} names no peers, so it can form a second cluster if its disk is rolled back. Restart it with \
+             --join {} (cluster.seed) and without --nodes, or with the node list.",
             node.id, peer.addr
         ))
     })
