@@ -2,15 +2,16 @@
 
 use crate::feeds::{accept_all, node_with_feed, run_receiver};
 use crate::receipts::{change_members, erase, key, message, node, row_count};
-use crate::support::{Node, SECOND, config};
+use crate::support::{Node, SECOND, config, group_send};
 use bytes::BytesMut;
 use wukong_core::api::GroupOp::{Add, Disband, Remove, SetRole, Update};
 use wukong_core::api::Role::{Admin, Member, Owner};
 use wukong_core::api::hooks::HookItem;
 use wukong_core::api::retention::RowSubject;
 use wukong_core::api::{
-    ApiRequest, ApiResponse, Authorize, BlockUsers, ChangeGroup, ChangeList, ChannelLocator, CreateFile, CreateGroup,
-    GroupOp, GroupPatch, ListChange, ProfilePatch, ReadMembers, ReadProfile, SendRequest, SetChannel, SetUserProfile,
+    ApiRequest, ApiResponse, Authorize, BlockUsers, ChangeGroup, ChangeList, ChannelLocator, ConversationSync,
+    CreateFile, CreateGroup, GroupOp, GroupPatch, ListChange, ProfilePatch, ReadMembers, ReadProfile, SendRequest,
+    SetChannel, SetUserProfile,
 };
 use wukong_core::error::ErrorCode::{self, ChannelNotAccessible, MemberNotFound, OwnerMustTransfer, RoleRequired};
 use wukong_core::error::Refusal;
@@ -205,6 +206,25 @@ fn replaced_list_keeps_only_the_roles_of_those_who_stay() {
     assert_eq!(t.call("ann", Remove, "ann"), refused(RoleRequired));
     t.apply("", SetRole(Owner), "cat");
     t.apply("ann", Remove, "ann");
+}
+
+#[test]
+fn failed_replacement_lets_no_outsider_read() {
+    let mut team = Team::new();
+    let change = ListChange::Set(uids("ann eve fay gus"));
+    let request = ChangeList { channel: team.key.clone(), list: ListKind::Members, change };
+    team.n.hold_writes = true;
+    team.n.call_on_shard(team.n.shard_for_key(&team.key.id), request.into());
+    // Only the first of the two commands is stored.
+    team.n.sync_next_write();
+    let mut n = team.n.crash_and_restart();
+    n.advance(30 * SECOND);
+    n.log_in(0, 1, "bob");
+    n.send_bytes(1, &group_send(&team.key.id, "secret"));
+    assert_eq!(n.take_acks(1)[0].0, ReasonCode::SUCCESS);
+    let conversations = ["cat", "eve"]
+        .map(|uid| n.request(ConversationSync { uid: uid.into(), msg_count: 1, ..ConversationSync::default() }).len());
+    assert_eq!(conversations, [1, 0]);
 }
 
 #[test]

@@ -10,6 +10,7 @@ use crate::shard_msg::{Access, AccessCheck, MemberHint, ReadJob};
 use crate::slot::Slots;
 use crate::store::QueryResult;
 use crate::store::access::{AccessInput, ListEntries};
+use crate::store::lists::{ChannelRecord, ListKind};
 use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -19,6 +20,12 @@ use wukong_proto::Text;
 /// Returns the users whom `job` must authorize.
 fn uids_of(job: &ReadJob) -> &[Text] {
     if let Access::ForRecipients(_, uids) = &job.access { uids } else { slice::from_ref(&job.viewer) }
+}
+
+/// Returns whether an up-to-date membership row can replace the lookup in the member list of `record`. The users of a
+/// staged list have such rows too, but they are not members, and a failed replacement never makes them members.
+fn is_row_sufficient(record: &ChannelRecord) -> bool {
+    !record.floors.has_member_floors && record.list(ListKind::Members).staged == 0
 }
 
 impl Channels {
@@ -54,7 +61,7 @@ impl Channels {
             Access::ForRecipients(action, _) => AccessCheck::new(action),
             Access::Granted | Access::Denied(_) | Access::RecipientFloors(_) => return self.on_read(ctx, slots, job),
         };
-        if check.member == MemberHint::IsMember && rows.record.as_ref().is_some_and(|r| !r.floors.has_member_floors) {
+        if check.member == MemberHint::IsMember && rows.record.as_ref().is_some_and(is_row_sufficient) {
             rows.entries = vec![ListEntries { member_floor: Some(0), ..ListEntries::default() }];
         }
         let input = AccessInput { contact: check.contact, ..ctx.config.access_input(&job.channel) };
