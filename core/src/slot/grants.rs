@@ -204,7 +204,7 @@ impl Slots {
 
     /// Returns the time by which all leases granted by former leaders of the slot will have expired. This includes the
     /// leases that those leaders granted to themselves. The leases of a sole voter end with its process.
-    fn former_leases_expire_at(&self, id: SlotId) -> Instant {
+    pub(crate) fn former_leases_expire_at(&self, id: SlotId) -> Instant {
         let slot = self.slots.get(&id.0).filter(|_| !self.is_sole_voter());
         slot.map_or(Instant(0), |slot| slot.serving_since + limits::LEASE_EXPIRY_AFTER_ELECTION)
     }

@@ -76,6 +76,8 @@ pub struct Users {
     jwt_calls: BTreeMap<HookId, JwtCall>,
     /// The presence state of each slot that this shard leads.
     presence_by_slot: BTreeMap<SlotId, SlotPresence>,
+    /// The time by which the leases of all owners whose links have gone down will have expired.
+    lost_leases_expire_at: Instant,
     timer: TimerState,
     next_login_id: u64,
     online_count: usize,
@@ -95,6 +97,7 @@ impl Users {
             awaiting_quorum: BTreeMap::new(),
             jwt_calls: BTreeMap::new(),
             presence_by_slot: BTreeMap::new(),
+            lost_leases_expire_at: Instant(0),
             timer: TimerState::default(),
             next_login_id: 0,
             online_count: 0,

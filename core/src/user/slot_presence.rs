@@ -24,6 +24,7 @@ use crate::instrument::SimOnly;
 use crate::map::{BTreeMap, BTreeSet};
 use crate::router::Router;
 use crate::shard_msg::{CredentialResync, Notification, PresenceResync, ResyncEntry, SessionCredential};
+use crate::slot::limits::LEASE_EXPIRY;
 use crate::slot::{SlotWaiter, Slots};
 use crate::store::presence::{LoginSeq, PresenceWatermarks};
 use crate::tables::logouts::RecordLogout;
@@ -43,6 +44,15 @@ struct PendingResync {
     credentials: BTreeMap<ConnId, SessionCredential>,
     /// `true` once the last page has arrived.
     complete: bool,
+}
+
+/// An API call or a login that waits for the kicks of a user.
+#[derive(Clone, Debug)]
+struct KickWaiter {
+    uid: Text,
+    waiter: SlotWaiter,
+    /// Whether it also waits for the leases of unreachable owners, under which a connection can send and follow rooms.
+    awaits_leases: bool,
 }
 
 /// The presence state of one slot that this shard leads. It lasts for one leader epoch.
@@ -70,7 +80,9 @@ pub(super) struct SlotPresence {
     /// The logouts that are not applied yet, with their uids, because a command names its user only by a hash.
     pub proposed_logouts: VecDeque<(RecordLogout, Text)>,
     /// API calls and logins that have kicked a user and wait until the kick can no longer be lost.
-    kick_waiters: Vec<(Text, SlotWaiter)>,
+    kick_waiters: Vec<KickWaiter>,
+    /// Former `kick_waiters` that wait until these times, at which the leases of unreachable owners have expired.
+    lease_waiters: Vec<(Instant, SlotWaiter)>,
     monitor: SimOnly<PresenceMonitor>,
 }
 
@@ -84,7 +96,8 @@ impl SlotPresence {
     }
 
     pub fn in_flight(&self) -> usize {
-        usize::from(!self.is_synced()) + self.resyncs.len() + self.checks.pending.len() + self.kick_waiters.len()
+        let waiters = self.kick_waiters.len() + self.lease_waiters.len();
+        usize::from(!self.is_synced()) + self.resyncs.len() + self.checks.pending.len() + waiters
     }
 
     /// Proposes a watermark update if `propose_at` has been reached. A new leader first waits until all owners have
@@ -176,7 +189,8 @@ impl Users {
     /// because their owners resync with the next leader.
     pub fn on_leadership_lost(&mut self, ctx: &Router, slots: &mut Slots, slot: SlotId) {
         let Some(presence) = self.presence_by_slot.remove(&slot) else { return };
-        slots.outcomes.extend(presence.kick_waiters.into_iter().map(|(_, waiter)| (waiter, Outcome::Unknown)));
+        slots.outcomes.extend(presence.kick_waiters.into_iter().map(|kick| (kick.waiter, Outcome::Unknown)));
+        slots.outcomes.extend(presence.lease_waiters.into_iter().map(|(_, waiter)| (waiter, Outcome::Unknown)));
         self.abandon_logins_if(|event| ctx.leader_for_key(&event.uid).slot == slot);
         for index in self.by_slot[usize::from(slot.0)].clone() {
             let conns = &mut self.slab[index as usize].conns;
@@ -191,6 +205,7 @@ impl Users {
     /// committed.
     pub fn on_link_down(&mut self, ctx: &mut Router, process: ShardAddr) {
         let now = ctx.now.mono;
+        self.lost_leases_expire_at = now + LEASE_EXPIRY;
         self.abandon_logins_if(|event| event.conn.shard.is_same_process(process));
         for presence in self.presence_by_slot.values_mut() {
             if let Some(monitor) = presence.monitor.get_or_create(&ctx.instruments) {
@@ -273,6 +288,7 @@ impl Users {
 
     /// Starts the watermark updates and checks that are due, and completes the API calls whose kicks are confirmed.
     pub fn run_slot_presence(&mut self, ctx: &mut Router, slots: &mut Slots) {
+        let now = ctx.now.mono;
         let mut next = Instant::NEVER;
         let has_unacked_kick =
             |uid: &Text| self.by_uid.get(uid).is_some_and(|i| self.slab[*i as usize].conns.iter().any(|p| p.kicked));
@@ -284,9 +300,15 @@ impl Users {
                     monitor.on_synced(watermarks);
                 }
                 let is_checked = |uid: &Text| !presence.checks.is_pending(uid);
-                let done = presence.kick_waiters.extract_if(.., |(uid, _)| is_checked(uid) && !has_unacked_kick(uid));
-                slots.outcomes.extend(done.map(|(_, waiter)| (waiter, Outcome::Done)));
+                let is_kicked = |kick: &mut KickWaiter| is_checked(&kick.uid) && !has_unacked_kick(&kick.uid);
+                for KickWaiter { waiter, awaits_leases, .. } in presence.kick_waiters.extract_if(.., is_kicked) {
+                    let leases_expire_at = slots.former_leases_expire_at(*slot).max(self.lost_leases_expire_at);
+                    presence.lease_waiters.push((if awaits_leases { leases_expire_at } else { now }, waiter));
+                }
             }
+            let done = presence.lease_waiters.extract_if(.., |(at, _)| *at <= now);
+            slots.outcomes.extend(done.map(|(_, waiter)| (waiter, Outcome::Done)));
+            next = presence.lease_waiters.iter().map(|(at, _)| *at).fold(next, Instant::min);
         }
         ctx.arm(UserTimer::SlotPresence, &mut self.timer, next);
     }
@@ -348,11 +370,15 @@ impl Users {
         }
     }
 
-    /// Kicks the anonymous connections of a visitor whose reservation is committed, and calls [`Self::await_kicks`].
-    /// The applied reservation cannot cause this kick, because it contains no uid.
+    /// Kicks the anonymous connections of a visitor whose reservation is committed. The applied reservation cannot
+    /// cause this kick, because it contains no uid.
+    ///
+    /// `waiter` waits as in [`Self::await_kicks`], and then for the leases of the owners that may have missed the kick.
+    /// An invalidation would do the same, but it would cost a message to every shard for each request of a visitor.
     pub fn kick_anonymous(&mut self, ctx: &mut Router, slots: &mut Slots, waiter: SlotWaiter, uid: Text) {
         self.kick_with_logins(ctx, &uid, &Kick::ANONYMOUS);
-        self.await_kicks(ctx, slots, waiter, uid);
+        let awaits_leases = ctx.config.access.anonymous_visitors;
+        self.add_kick_waiter(ctx, slots, KickWaiter { uid, waiter, awaits_leases });
     }
 
     /// Waits for the kicks that the applied revocations of `uid` cause. `waiter` receives one of these outcomes:
@@ -361,10 +387,14 @@ impl Users {
     ///   the kick, or when the committed watermarks have invalidated the connections.
     /// - `Unknown` if this shard does not lead the slot, or loses the leadership first.
     pub fn await_kicks(&mut self, ctx: &mut Router, slots: &mut Slots, waiter: SlotWaiter, uid: Text) {
-        let Some(presence) = self.presence_by_slot.get_mut(&ctx.leader_for_key(&uid).slot) else {
-            return slots.outcomes.push_back((waiter, Outcome::Unknown));
+        self.add_kick_waiter(ctx, slots, KickWaiter { uid, waiter, awaits_leases: false });
+    }
+
+    fn add_kick_waiter(&mut self, ctx: &mut Router, slots: &mut Slots, kick: KickWaiter) {
+        let Some(presence) = self.presence_by_slot.get_mut(&ctx.leader_for_key(&kick.uid).slot) else {
+            return slots.outcomes.push_back((kick.waiter, Outcome::Unknown));
         };
-        presence.kick_waiters.push((uid, waiter));
+        presence.kick_waiters.push(kick);
         ctx.run_queue.push_back(UserRun::SlotPresence);
     }
 }

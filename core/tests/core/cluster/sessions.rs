@@ -2,10 +2,11 @@
 
 use super::Cluster;
 use crate::jwt::{complete_hook, connack, connect, issue, logout, renewal, valid};
-use crate::support::SECOND;
+use crate::support::{SECOND, connect_frame};
 use wukong_core::CloseReason;
-use wukong_core::api::auth::{JwtClaims, RenewalResult};
+use wukong_core::api::auth::{Authenticate, Credential, JwtClaims, RenewalResult};
 use wukong_core::api::{ApiRequest, ApiResponse};
+use wukong_core::error::LoginError;
 use wukong_proto::ReasonCode;
 
 /// Logs Ann in on a follower, with a JWT that is valid for 20 s. Returns the leader, her node and the third node.
@@ -55,4 +56,48 @@ fn connection_that_missed_its_kick_cannot_send_after_the_partition() {
     c.heal();
     c.advance(5 * SECOND);
     assert_eq!(c.log_rows(leader), []);
+}
+
+/// Cuts the link to the node of an anonymous visitor, or lets that node's leader fail. Returns the nanoseconds after
+/// which a request with the visitor's JWT succeeds.
+fn time_until_visitor_is_authenticated(has_election: bool) -> u64 {
+    const VISITOR: &str = "kim___vstr";
+    const STEP: u64 = SECOND / 20;
+    let mut c = Cluster::with_config(3, 1, |config| {
+        config.token_auth = true;
+        config.jwt_login = true;
+        config.access.anonymous_visitors = true;
+    });
+    let mut leader = c.wait_for_leader();
+    let owner = (leader + 1) % 3;
+    c.advance(5 * SECOND);
+    c.node(owner).open(0, 1);
+    c.node(owner).send_bytes(1, &connect_frame(VISITOR, "other", ""));
+    c.advance(SECOND / 2);
+    assert_eq!(connack(c.node(owner), 1), Some(ReasonCode::SUCCESS));
+    if has_election {
+        c.crash(leader);
+        leader = c.wait_for_leader();
+    } else {
+        c.partition(leader, owner);
+    }
+    let request = Authenticate { uid: VISITOR.into(), credential: Credential::Jwt(issue(c.node(leader))) };
+    let mut response = c.node(leader).call_on_shard(0, request.into());
+    let mut elapsed = 0;
+    while response.is_none() {
+        c.advance(STEP);
+        elapsed += STEP;
+        response = c.node(leader).responses.pop();
+    }
+    assert_eq!(response, Some(None::<LoginError>.into()));
+    elapsed
+}
+
+#[test]
+fn jwt_of_visitor_takes_effect_after_the_leases_of_anonymous_connections() {
+    // A lease lasts 1 s, and a deposed leader can grant one for 2 s.
+    for (has_election, seconds) in [(false, 1), (true, 3)] {
+        let elapsed = time_until_visitor_is_authenticated(has_election);
+        assert!((seconds * SECOND..(seconds + 1) * SECOND).contains(&elapsed), "{has_election}: {elapsed} ns");
+    }
 }
