@@ -235,22 +235,23 @@ impl Pusher {
     }
 
     /// Assigns the next sequence number to a push and queues it for the currently registered connections. Returns the
-    /// number of owners on this node for which it was queued.
+    /// number of owners on this node for which it waits in a queue.
     ///
     /// Offline recipients are skipped. Their clients fetch the messages by syncing after they connect.
     fn enqueue(&mut self, ctx: &mut Router, slots: &Slots, users: &Users, from: ShardAddr, push: &Push) -> usize {
         let call = ctx.start_handler(Handler::PushLookup);
         self.last_push_seq += 1;
         let mut owners: SmallVec<[ShardAddr; 2]> = SmallVec::new();
+        let mut local_owners = 0;
         for (owner, conns) in find_conns(ctx, users, &mut self.online, &self.owners, push) {
             // Skip an owner whose link is down. Its connections miss this push; see `try_ack`.
             if ctx.is_reachable(owner) {
                 let batch = OwnerBatch { push_seq: self.last_push_seq, conns, deliveries: push.deliveries.clone() };
-                self.owners.entry(owner).or_default().push(ctx, owner, batch);
+                let is_queued = self.owners.entry(owner).or_default().push(ctx, owner, batch);
+                local_owners += usize::from(is_queued && ctx.is_local(owner));
                 owners.push(owner);
             }
         }
-        let local_owners = owners.iter().filter(|owner| ctx.is_local(**owner)).count();
         let offline = offline::find_recipients(ctx, users, push);
         // A sole voter has nothing to confirm. It cannot be deposed, and a crash that loses its queues also closes the
         // connections, whose clients then sync.

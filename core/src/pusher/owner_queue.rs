@@ -182,13 +182,13 @@ impl OwnerQueue {
         self.acked_seq >= push_seq
     }
 
-    /// Appends a batch and schedules the queue.
+    /// Appends a batch and schedules the queue. Returns `false` if no deliveries of the batch are left to send.
     ///
     /// If the queue for a remote owner is full and the batch cannot use the reserve, the batch's messages are dropped.
     /// If any of them is a stored message, the recipient connections are kicked, so that their clients reconnect and
     /// sync. An empty batch with the same sequence number replaces the dropped batch. The owner's response to the
     /// delivery barrier for that number then confirms that the kicks have arrived.
-    pub fn push(&mut self, ctx: &mut Router, owner: ShardAddr, mut batch: OwnerBatch) {
+    pub fn push(&mut self, ctx: &mut Router, owner: ShardAddr, mut batch: OwnerBatch) -> bool {
         if !ctx.is_local(owner) {
             ctx.record_queue(Queue::OwnerBytes, self.bytes, None);
         }
@@ -205,8 +205,6 @@ impl OwnerQueue {
                 ctx.notify(owner, Notification::Kick { conn, disconnect: None, after: Duration::ZERO, reason });
             }
             batch.deliveries = Deliveries::new();
-            // One empty batch at the end is enough, because a barrier also covers all earlier sequence numbers.
-            self.batches.pop_back_if(|last| last.conns.is_empty());
         }
         if self.may_overtake(ctx, owner, &batch) {
             cover!(ctx, "push overtook the backlog of other channels");
@@ -217,10 +215,14 @@ impl OwnerQueue {
                 deliveries.iter().for_each(|delivery| self.send(ctx, owner, recipient, delivery.clone()));
             }
         }
+        let is_queued = !batch.conns.is_empty();
+        // One empty batch at the end is enough, because a barrier also covers all earlier sequence numbers.
+        self.batches.pop_back_if(|last| !is_queued && last.conns.is_empty());
         self.bytes += batch.bytes();
         self.events += batch.events();
         self.batches.push_back(batch);
         self.schedule(ctx, owner);
+        is_queued
     }
 
     /// Returns whether `batch` may be sent before the backlog. Only ordinary messages may, because a command or an
@@ -258,7 +260,7 @@ impl OwnerQueue {
 
     /// Sends deliveries until they amount to `page_sizes.drain` events, and returns the number of events. A large
     /// delivery to this node counts as several events. Calls `on_sent` with the sequence number of each completed
-    /// batch.
+    /// batch that is not empty.
     pub fn run(&mut self, ctx: &mut Router, owner: ShardAddr, mut on_sent: impl FnMut(&mut Router, u64)) -> usize {
         let mut handled = 0;
         while let Some(batch) = self.batches.front() {
@@ -301,7 +303,9 @@ impl OwnerQueue {
             self.events -= batch.events();
             self.channels.remove(batch);
             self.reserve.release(batch);
-            on_sent(ctx, batch.push_seq);
+            if conn_count > 0 {
+                on_sent(ctx, batch.push_seq);
+            }
             self.batches.pop_front();
         }
         self.kicked.clear();

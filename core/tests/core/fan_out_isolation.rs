@@ -228,6 +228,25 @@ fn small_message_overtakes_only_other_channels() {
 }
 
 #[test]
+fn more_small_messages_than_credit_overtake_a_backlog() {
+    let user_limits = UserLimits { messages: 0, bytes: 0, new_chats: 0, ..config(1).user_limits };
+    let mut n = Node::new(ShardConfig { user_limits, slots: 1, shard_msg_credit: 256, ..config(1) });
+    [(EVE, "eve"), (ANN, "ann")].into_iter().for_each(|(conn, uid)| n.log_in(0, conn, uid));
+    DEVICES.for_each(|conn| n.connect(0, conn, "mallory", &conn.to_string()));
+    let peers = 100..500;
+    peers.clone().for_each(|conn| n.log_in(0, conn, &format!("peer{conn}")));
+    start_backlog(&mut n, 12, 64_000);
+    peers.clone().for_each(|conn| feed_send(&mut n, ANN, &format!("peer{conn}"), "m", 1));
+    let mut received = 0;
+    while received < peers.clone().count() {
+        assert!(n.run_once());
+        received += peers.clone().map(|conn| n.take_frames(conn).len()).sum::<usize>();
+    }
+    let large = n.counter("recvs") - received as u64;
+    assert!(large < 6 * DEVICES.count() as u64, "{large} large deliveries came first");
+}
+
+#[test]
 fn large_deliveries_do_not_fill_the_inbox_of_a_slow_shard() {
     let mut n = node(2, config(1).user_limits);
     start_backlog(&mut n, 12, 64_000);
