@@ -126,3 +126,23 @@ fn every_input_accepts_id_as_string_and_rejects_inexact_number() {
         }
     }
 }
+
+#[test]
+fn rounded_id_changes_no_imported_message() {
+    let w = World::new("");
+    // JavaScript prints the second ID as the first.
+    let ids = [1_724_470_000_000_000_000_i64, 1_724_470_000_000_000_001];
+    let message = |seq: usize| json!({"message_seq": seq, "timestamp": 1_700_000_000, "message_id": ids[seq - 1]});
+    w.post("/message/import", team(json!({"messages": [message(1), message(2)]})));
+    for (path, fields) in [
+        ("/message/delete", json!({"message_ids": [ids[0]]})),
+        ("/message/recall", json!({"message_id": ids[0]})),
+        ("/message/react", json!({"message_id": ids[0], "login_uid": "ann", "emoji": "x"})),
+    ] {
+        let response = w.server.api().post(path, &team(fields));
+        assert!(response.status == 400 && response.body.contains("may have been rounded"), "{path}: {}", response.body);
+    }
+    for id in [json!(ids[0].to_string()), json!(ids[1])] {
+        assert_eq!(w.post("/message/delete", team(json!({"message_ids": [id]})))["messages"], 1);
+    }
+}

@@ -16,13 +16,41 @@ const EXPECTED: &str = "a 64-bit integer without a fraction or an exponent, or a
 /// A message ID as a decimal string.
 #[derive(ToSchema)]
 #[schema(value_type = String, pattern = "^-?[0-9]*$")]
-struct MessageId(i64);
+struct MessageId(ParsedId);
+
+/// The value of a [`MessageId`].
+struct ParsedId {
+    id: i64,
+    /// Whether the ID was a JSON number that JavaScript also prints for other IDs.
+    may_be_rounded: bool,
+}
+
+impl ParsedId {
+    /// Returns the ID, unless it may be the rounded ID of another message.
+    fn exact(self) -> Result<i64, InvalidRequest> {
+        if self.may_be_rounded {
+            let id = self.id;
+            return Err(InvalidRequest(format!(
+                "the message id {id} may have been rounded by JavaScript: pass the value of message_idstr, as a string"
+            )));
+        }
+        Ok(self.id)
+    }
+}
+
+/// Returns whether JavaScript can print `id` after it has parsed another integer. It prints at most 17 significant
+/// digits. The server assigns no such IDs, but an imported message can have one.
+fn may_be_rounded(id: i64) -> bool {
+    let significant_digits = id.unsigned_abs().to_string().trim_end_matches('0').len();
+    id.unsigned_abs() >= 1 << f64::MANTISSA_DIGITS && significant_digits <= 17
+}
 
 impl<'de> Deserialize<'de> for MessageId {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let value = JsonText::deserialize(deserializer)?;
         let text = value.string().unwrap_or(value.as_text().into());
-        let id = text.parse().ok().filter(|_| !text.starts_with('+')).map(Self);
+        let id = text.parse().ok().filter(|_| !text.starts_with('+'));
+        let id = id.map(|id| Self(ParsedId { id, may_be_rounded: value.string().is_none() && may_be_rounded(id) }));
         id.ok_or_else(|| Error::custom(format_args!("has the invalid message id {text:.40}: expected {EXPECTED}")))
     }
 }
@@ -46,13 +74,22 @@ impl MessageIdParam {
 
     /// Returns the id, or 0 if both fields are missing, `null` or empty strings. Fails unless it is exactly an integer.
     pub fn get(&self) -> Result<i64, InvalidRequest> {
+        Ok(self.parse()?.map_or(0, |parsed| parsed.id))
+    }
+
+    /// Like [`Self::get`], for a request that changes the message. Also fails for a number that may be rounded.
+    pub fn get_exact(&self) -> Result<i64, InvalidRequest> {
+        self.parse()?.map_or(Ok(0), ParsedId::exact)
+    }
+
+    fn parse(&self) -> Result<Option<ParsedId>, InvalidRequest> {
         for (name, value) in [("message_idstr", &self.message_idstr), ("message_id", &self.message_id)] {
             if let Some(value) = value.as_ref().filter(|v| !v.parse_as(name).is_ok_and(|text: String| text.is_empty()))
             {
-                return Ok(value.parse(name)?.0);
+                return Ok(Some(value.parse(name)?.0));
             }
         }
-        Ok(0)
+        Ok(None)
     }
 }
 
@@ -71,6 +108,15 @@ pub struct MessageIdsParam {
 impl MessageIdsParam {
     /// Returns the ids. Fails if there are too many, or if one of them is not exactly an integer.
     pub fn get(self) -> Result<Vec<i64>, InvalidRequest> {
+        Ok(self.parse()?.iter().map(|parsed| parsed.id).collect())
+    }
+
+    /// Like [`Self::get`], for a request that changes the messages. Also fails for a number that may be rounded.
+    pub fn get_exact(self) -> Result<Vec<i64>, InvalidRequest> {
+        self.parse()?.into_iter().map(ParsedId::exact).collect()
+    }
+
+    fn parse(self) -> Result<Vec<ParsedId>, InvalidRequest> {
         let strings = self.message_idstrs.0;
         let ids = if strings.is_empty() { self.message_ids.parse("message_ids")?.0 } else { strings };
         Ok(ids.into_iter().map(|id| id.0).collect())

@@ -23,7 +23,7 @@ pub(super) fn routes() -> Vec<Route> {
 /// Sets or clears the one reaction of a user to a message. A repeated request changes nothing.
 #[utoipa::path(post, path = "/message/react")]
 async fn react(api: ApiState, Body(body): Body<ReactRequest>) -> HandlerResult {
-    let (locator, message_id) = (body.channel.require_type()?.into_locator(body.login_uid.0), body.id.get()?);
+    let (locator, message_id) = (body.channel.require_type()?.into_locator(body.login_uid.0), body.id.get_exact()?);
     let as_backend = body.emoji.is_empty() && matches!(api.actor, Actor::Backend);
     let floor = api.conversation_floor(&locator).await?;
     let result = call_ok(&api, React { locator, message_id, emoji: body.emoji.into(), floor, as_backend }).await;

@@ -215,7 +215,7 @@ impl DeleteMessagesRequest {
     fn into_selection(self) -> Result<Selection, HttpError> {
         // A negative seq becomes 0, which matches no message.
         let seqs = Vec::from_iter(self.lists.message_seqs.0.into_iter().map(|seq| seq.max(0).unsigned_abs()));
-        let (ids, client_msg_nos) = (self.lists.ids.get()?, self.lists.client_msg_nos.0);
+        let (ids, client_msg_nos) = (self.lists.ids.get_exact()?, self.lists.client_msg_nos.0);
         let (from, to, sender) = (self.from_seq, self.to_seq, self.from_uid);
         match (seqs.len() + ids.len() + client_msg_nos.len() > 0, from.max(to) > 0, !sender.is_empty()) {
             (true, false, has_sender) => {

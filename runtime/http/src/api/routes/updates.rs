@@ -41,7 +41,7 @@ async fn change_message(
             Some(AuthorRule { window_ms: window.as_millis() as u64 })
         }
     };
-    let (locator, message_id) = (target.channel.require_type()?.into_locator(target.login_uid), target.id.get()?);
+    let (locator, message_id) = (target.channel.require_type()?.into_locator(target.login_uid), target.id.get_exact()?);
     let updated = call_shard(api, UpdateMessage { locator, message_id, change, author_rule }).await?;
     let (message_id, message_seq, revision) =
         (message_id.to_string(), updated.seq.to_string(), revision_fields(updated.revision));
