@@ -39,7 +39,7 @@ fn every_api_route_is_denied_unless_its_resource_is_granted() {
 }
 
 #[test]
-fn backend_response_that_repeats_a_message_requires_permission_for_messages() {
+fn backend_response_that_repeats_a_message_is_not_kept() {
     let accounts = "--auth-user=hooks:pw:[hooks:r] --auth-user=reader:pw:[*:r]";
     let w =
         World::new(&format!("{HTTP} --manager-on --manager-addr=127.0.0.1:0 {accounts} --webhook-max-retry-age=1s"));
@@ -56,9 +56,13 @@ fn backend_response_that_repeats_a_message_requires_permission_for_messages() {
         let get = |path: &str| console_api(&w.server).request("GET", path, &[("Authorization", &authorization)], "");
         for path in ["/hooks/calls", "/hooks/dead_letters"] {
             let body = get(path).body;
-            assert!(body.contains("status 422") && body.contains("walnut") == may_read, "{name} {path}: {body}");
+            assert!(body.contains("status 422") && !body.contains("walnut"), "{name} {path}: {body}");
         }
-        assert!(may_read || !get("/hooks").body.contains("walnut"));
+        assert!(!get("/hooks").body.contains("walnut"));
         assert_eq!(get(&dead_letter).status, if may_read { 200 } else { 403 });
     }
+    w.wait_for_log("hook call failed");
+    assert!(!w.server.log().contains("walnut"));
+    // A test event has no message, so its result can show the response.
+    assert!(w.post("/hooks/test", json!({})).to_string().contains("walnut"));
 }

@@ -13,15 +13,17 @@ use wukong_tests::support::run_in_parallel;
 fn events_arrive_in_order_after_backend_recovers() {
     // Each failure is a pair: the backend's reply (`None` stops the backend), and a text that the reported error must
     // contain.
-    let common_failures = [
-        (None, "no connection"),
-        (Some(Reply::Error), "out of order"),
-        (Some(Reply::CloseConnection), "connection was lost"),
-        (Some(Reply::NoResponse), ""),
-    ];
+    let common_failures =
+        [(None, "no connection"), (Some(Reply::CloseConnection), "connection was lost"), (Some(Reply::NoResponse), "")];
     let cases = [
-        (HTTP, [(Some(Reply::Status(307)), "redirects"), (Some(Reply::Busy), "503")]),
-        (GRPC, [(Some(Reply::Empty), "status is 0"), (Some(Reply::Busy), "Unavailable")]),
+        (
+            HTTP,
+            [(Some(Reply::Error), "status 500"), (Some(Reply::Status(307)), "redirects"), (Some(Reply::Busy), "503")],
+        ),
+        (
+            GRPC,
+            [(Some(Reply::Error), "Unknown"), (Some(Reply::Empty), "status is 0"), (Some(Reply::Busy), "Unavailable")],
+        ),
     ];
     run_in_parallel(cases, |(transport, transport_failures)| {
         let mut w = World::new(&format!("{transport} --webhook-timeout=2s"));

@@ -44,7 +44,7 @@ fn poison_messages_become_dead_letters_managed_by_cli() {
     let first = assert_cli("list --limit 3", 0, &format!("--after {}", ids[2]));
     let rest = assert_cli(&format!("list --after {}", ids[2]), 0, ids[3]);
     assert_eq!([first, rest].map(|page| page.matches("rejected").count()), [3, 1]);
-    let details: Value = serde_json::from_str(&assert_cli(&format!("show {}", ids[0]), 0, "out of order")).unwrap();
+    let details: Value = serde_json::from_str(&assert_cli(&format!("show {}", ids[0]), 0, "Unknown")).unwrap();
     w.respond_with(|_| OK);
     assert_cli(&format!("retry {}", ids[0]), 0, "1 will be retried");
     assert_eq!(w.wait_for_items(NOTIFY, good_ids.len() + 1)[good_ids.len()], details["bodies"][0][0]);

@@ -108,6 +108,17 @@ fn messages_are_rejected_while_fail_closed_plugin_is_down() {
 
 #[test]
 #[ignore = "needs Python 3"]
+fn error_text_of_plugin_is_not_kept() {
+    let w = World::start(Options::default(), &[("a", 0)]);
+    assert_eq!(w.connect("ann").send_to_bob("error"), 15);
+    let calls = wait_for("a failed call", TIMEOUT, || {
+        Some(w.api.get("/hooks/calls").body).filter(|calls| calls.contains("answered with status 1"))
+    });
+    assert!(!calls.contains("requested error"), "{calls}");
+}
+
+#[test]
+#[ignore = "needs Python 3"]
 fn fail_open_plugin_failure_rejects_no_message() {
     let w = World::start(Options::default().env("WK_PLUGIN_FAILOPEN", "a"), &[("a", 0)]);
     let mut ann = w.connect("ann");

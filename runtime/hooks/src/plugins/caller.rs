@@ -47,7 +47,14 @@ impl HookCaller for PluginCaller {
                 HookPayload::Notify { feed, items } => self.notify(feed, &items).await,
                 HookPayload::CheckToken(_) => Ok(HookResult::Failed("plugins do not check tokens".into())),
             };
-            result.unwrap_or_else(|e| HookResult::Failed(e.to_string().into()))
+            result.unwrap_or_else(|error| match error {
+                // The text may quote a message. Dead letters and the log would keep it after an erasure.
+                CallError::Rejected { status, text } => {
+                    tracing::debug!(plugin = %self.plugin_no, status, error = %text, "plugin call failed");
+                    HookResult::Failed(format!("the plugin answered with status {status}").into())
+                }
+                error => HookResult::Failed(error.to_string().into()),
+            })
         })
     }
 }
@@ -68,7 +75,9 @@ impl PluginCaller {
         let timeout = options.timeout.min(limits::SEND_TIMEOUT_MAX);
         let response = conn.request("/plugin/send", &send_packet(&message).encode_to_vec(), timeout).await;
         match &response {
-            Ok(_) | Err(CallError::Failed(_)) => *lock(&conn.last_send_response_at) = Some(Instant::now()),
+            Ok(_) | Err(CallError::Rejected { .. } | CallError::Failed(_)) => {
+                *lock(&conn.last_send_response_at) = Some(Instant::now())
+            }
             // If the plugin recently responded to another `Send` call, it is slow, not hung, so keep it connected.
             // Disconnecting it would let users bypass its checks by overloading it.
             Err(CallError::Timeout)

@@ -32,7 +32,15 @@ pub enum CallError {
     /// The plugin did not respond before the timeout.
     #[error("the plugin did not respond in time")]
     Timeout,
-    /// The plugin returned an error or a malformed response.
+    /// The plugin responded with an error status. Its `text` may quote the request.
+    #[error("the plugin answered with status {status}: {text}")]
+    Rejected {
+        /// The status of the response frame.
+        status: u8,
+        /// The printable part of the response body.
+        text: String,
+    },
+    /// The plugin returned a malformed response.
     #[error("{0}")]
     Failed(String),
 }
@@ -172,10 +180,7 @@ impl PluginConn {
             () = tokio::time::sleep(timeout) => return Err(CallError::Timeout),
         };
         if status != frame::OK {
-            return Err(CallError::Failed(format!(
-                "the plugin answered with status {status}: {}",
-                output::printable(&body)
-            )));
+            return Err(CallError::Rejected { status, text: output::printable(&body) });
         }
         Ok(body)
     }

@@ -169,7 +169,9 @@ impl Plugins {
         let Some(conn) = self.serving_conn(plugin_no) else { return Ok(()) };
         let config = self.records().installed.get(plugin_no).ok_or(PluginError::UnknownPlugin)?.config_json();
         match conn.request("/plugin/config_update", &config, limits::CONFIG_UPDATE_TIMEOUT).await {
-            Err(error @ CallError::Failed(_)) => return Err(PluginError::ConfigRejected(error)),
+            Err(error @ (CallError::Rejected { .. } | CallError::Failed(_))) => {
+                return Err(PluginError::ConfigRejected(error));
+            }
             // Closing the connection with a fault restarts the plugin. It receives the new configuration when it
             // starts.
             Err(CallError::Timeout) => {

@@ -107,14 +107,17 @@ impl HookCaller for Backend {
                         .query(Some(CHECK_TOKEN), checks::token_check_request(&login))
                         .await
                         .or_else(checks::denial_from_client_error);
-                    // Remove the response body from a failure. The body may contain the token, and failures are shown
-                    // to operators.
+                    // The response body may contain the token, which not even the debug log may show.
                     response
                         .and_then(checks::token_check_result)
                         .map_err(|f| CallFailure { response_body: Bytes::new(), ..f })
                 }
             };
-            result.unwrap_or_else(|failure| self.failure_result(&failure))
+            // The response body may quote a message. Dead letters and the log would keep it after an erasure.
+            result.unwrap_or_else(|failure| {
+                tracing::debug!(error = %self.endpoint.describe_failure(&failure), "backend call failed");
+                self.failure_result(&CallFailure { response_body: Bytes::new(), ..failure })
+            })
         })
     }
 

@@ -199,7 +199,7 @@ async fn call_plugin(
         Err(CallError::NotConnected) => return Err(not_found_error()),
         // This is upstream's error text for a timeout.
         Err(CallError::Timeout) => "context deadline exceeded".to_owned(),
-        Err(CallError::Failed(reason)) => reason,
+        Err(error @ (CallError::Rejected { .. } | CallError::Failed(_))) => error.to_string(),
     };
     Ok(response::text(StatusCode::INTERNAL_SERVER_ERROR, reason))
 }
