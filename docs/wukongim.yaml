@@ -83,6 +83,10 @@
 # SECRET` or in the `token` header. The user managerUID also logs in with this secret. Default: not set.
 #managerToken: "change-me"
 
+# With JWT login, start although the HTTP API has no managerToken and listens on an address other than loopback. Anyone
+# who can reach that address can then act as any user. Default: false.
+#allowUnauthenticatedApi: true
+
 # Second token that is accepted in place of managerToken. Set it only while you replace managerToken. Default: not set.
 #acceptedManagerToken: "the-next-token"
 
@@ -394,10 +398,16 @@
 # ---- Permissions of users (docs/reference/permissions.md) ----
 
 # Treat users as untrusted. This selects the strict permissions, and changes the defaults of the other access settings.
-# Use the same access settings on all nodes. Default: true with loginJwt, or with clientApi.addr if tokens are verified.
+# Use the same access settings on all nodes. Default: true with access.strictByDefault, loginJwt, or clientApi.addr if
+# tokens are verified.
 #access.strict: true
 
-# Let visitors log in without a token. Default: false with access.strict, otherwise true.
+# Make true the default of access.strict. Unlike that setting, it lets data of version 0.1.0 keep its rules. The Helm
+# chart and the Compose files set it. Default: false.
+#access.strictByDefault: false
+
+# Let visitors log in without a token, within the limits of anonymous visitors. Default: false with access.strict or if
+# tokens are verified.
 #access.anonymousVisitors: true
 
 # Channel types that clients may use although your backend has not created the channel: 3 (customer service), 6 (info),
@@ -417,6 +427,26 @@
 
 # Content types that clients may send even as system messages (1000 to 2000) or commands. Default: not set.
 #access.clientContentTypes: [1014]
+
+# ---- Limits of anonymous visitors (docs/operations/security.md) ----
+
+# Maximum messages per minute from one anonymous visitor. 0 disables any limit in this section. Default: 60.
+#anonymous.messagesPerVisitor: 60
+
+# Maximum bytes per minute from one anonymous visitor. A larger message is always rejected. Default: 65536.
+#anonymous.bytesPerVisitor: 65536
+
+# Maximum anonymous messages per minute from one IPv4 address or IPv6 /48 to this node. Default: 180.
+#anonymous.messagesPerAddress: 180
+
+# Maximum anonymous bytes per minute from one address. Default: 131072.
+#anonymous.bytesPerAddress: 131072
+
+# Maximum anonymous logins per minute from one address. Default: 60.
+#anonymous.loginsPerAddress: 60
+
+# Maximum number of anonymous connections from one address. Default: 200.
+#anonymous.connectionsPerAddress: 200
 
 # ---- TLS (docs/operations/tls.md) ----
 
@@ -580,6 +610,10 @@
 # Unix socket for plugins. Set it to accept plugins that you start manually. The path must not contain capital letters.
 # Default: a private socket, only for the plugins in plugin.dir.
 #plugin.socketPath: "/run/wukongim/plugins.sock"
+
+# Names of further environment variables that plugins get. They get no others, except PATH, HOME, TMPDIR, TZ, LANG,
+# LC_ALL, SSL_CERT_FILE and SSL_CERT_DIR. Default: not set.
+#plugin.env: ["HTTPS_PROXY"]
 
 # Time limit for a plugin to check one message. Values above 4.5s are reduced to 4.5s. By default, if a plugin hangs or
 # crashes, the message that it was checking is rejected. Other messages are accepted unchecked until the plugin is

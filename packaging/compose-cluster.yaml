@@ -7,6 +7,8 @@ x-shared: &shared
   WK_CLUSTER_SECRET: ${CLUSTER_SECRET:?set CLUSTER_SECRET, for example to the output of openssl rand -hex 32}
   WK_MANAGERTOKEN: ${MANAGER_TOKEN:?set MANAGER_TOKEN, for example to the output of openssl rand -hex 32}
   WK_TOKENAUTHON: "true"
+  # Treat users as untrusted (access.strict), unless the cluster was created with other rules.
+  WK_ACCESS_STRICTBYDEFAULT: "true"
   WK_EXTERNAL_IP: ${EXTERNAL_IP:?set EXTERNAL_IP to the address at which clients reach this host}
 
 x-node: &node

@@ -21,6 +21,9 @@ dataDir: /var/lib/wukongim
 # Users log in with a token that your backend has registered.
 tokenAuthOn: true
 
+# Treat users as untrusted. See docs/reference/permissions.md.
+access.strict: true
+
 # The secret of the HTTP API and the console.
 managerToken: $token
 

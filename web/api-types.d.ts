@@ -1627,6 +1627,7 @@ export interface components {
     UpgradeResult: {
       feature_level: number;
       previous_level: number;
+      warnings?: string[];
     };
     UploadRequest: {
       avatar?: boolean;

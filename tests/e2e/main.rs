@@ -15,6 +15,7 @@ mod backup_salvage;
 mod bench;
 mod build_scripts;
 mod catch_up;
+mod changed_defaults;
 mod chaos;
 mod chat_page;
 mod cli;

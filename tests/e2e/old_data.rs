@@ -30,6 +30,16 @@ fn released_standalone_directory_opens_and_serves() {
     }
 }
 
+/// The fixture has JWT login, with which new data would not start.
+#[test]
+fn directory_of_first_release_starts_with_an_unauthenticated_api() {
+    let fixture = Fixture::unpack("0.1.0", "standalone");
+    let mut server = Server::new(fixture.options().arg(crate::changed_defaults::PUBLIC_API));
+    fixture.install("node1", &mut server);
+    server.launch();
+    server.wait_for_log(crate::changed_defaults::KEPT_API);
+}
+
 #[test]
 fn released_cluster_directories_open_and_serve() {
     for version in RELEASES {

@@ -197,6 +197,10 @@ fn compose_file_variables_form_cluster() {
         .and_then(|addr| addr.strip_prefix("192.0.2.1:"))
         .expect("tcp_addr must have the external IP");
     assert!(file.contains(&format!("\"{port}:5100\"")), "{route}");
+
+    let status = cluster.nodes[0].api().request("GET", "/cluster/status", &[("token", MANAGER_TOKEN)], "").json();
+    let stored = &status["cluster_slot"]["stored"]["settings"];
+    assert_eq!([&stored["access.strict"], &stored["access.anonymousVisitors"]], ["true", "false"]);
 }
 
 #[test]

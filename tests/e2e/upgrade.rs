@@ -16,13 +16,13 @@ use wukong_tests::support::{Cluster, Options, Server};
 const PREVIOUS_LEVEL: u16 = FEATURE_LEVEL - 1;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Version {
+pub enum Version {
     Previous,
     Current,
 }
 
 /// Stops `node` if it is running, and selects the version of its next process.
-fn install(node: &mut Server, version: Version) {
+pub fn install(node: &mut Server, version: Version) {
     if node.is_running() {
         assert_eq!(node.sigterm().code(), Some(0));
     }
@@ -36,7 +36,7 @@ fn install(node: &mut Server, version: Version) {
 
 /// Runs `wukongim cluster ARGS`, asserts its exit code, and returns its output.
 #[track_caller]
-fn cluster_command(node: &Server, args: &str, code: i32) -> String {
+pub fn cluster_command(node: &Server, args: &str, code: i32) -> String {
     let mut command = Command::new(wukong_tests::server_binary());
     run(command.args(["cluster", "--http", &node.http()]).args(args.split(' ')).env_clear(), code)
 }

@@ -70,6 +70,8 @@ code_block() {
     install_deb
     run -2 inside 'wukongim chat --uid alice --to bob --token guess'
     [[ $output = *'rejected this token'* ]]
+    run -2 inside 'wukongim chat --uid anyone___vstr --to bob'
+    prints 'wukongim config' ' strict: true'
     prints 'curl -si http://127.0.0.1:5001/varz' ' 401 '
     prints "stat -c '%a %U:%G' $config" '640 root:wukongim'
     prints "stat -c '%a %U' /var/lib/wukongim" '700 wukongim'

@@ -242,6 +242,9 @@ pub struct UpgradeResult {
     pub previous_level: u16,
     /// The feature level after the request. It equals `previous_level` if no node supports a higher level.
     pub feature_level: u16,
+    /// A message for each setting that keeps the default of an earlier version, with the steps to take.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 #[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]

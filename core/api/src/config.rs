@@ -1,10 +1,12 @@
 //! The configuration of a shard: the operator's settings, and the runtime's information about the data directory.
 
+mod anonymous;
 mod hooks;
 mod levels;
 pub mod limits;
 mod seq_skip;
 
+pub use anonymous::AnonymousLimits;
 pub use hooks::{ChannelTypes, FeedConfig, HookConfig, Interceptor};
 pub use levels::FeatureLevels;
 pub use seq_skip::SeqSkip;
@@ -64,6 +66,8 @@ pub struct ShardConfig {
     pub address_limits: AddressLimits,
     /// The rate limits per user.
     pub user_limits: UserLimits,
+    /// The limits of anonymous visitors, for the whole node.
+    pub anonymous_limits: AnonymousLimits,
     /// The maximum total size of this shard's client output buffers, in bytes. Above it, the connection with the
     /// largest buffer is closed. Defaults to `limits::OUTPUT_BUFFER_TOTAL_MAX`.
     pub output_buffer_max: usize,
@@ -187,6 +191,7 @@ impl Default for ShardConfig {
             hint_commands: false,
             address_limits: AddressLimits::default(),
             user_limits: UserLimits::default(),
+            anonymous_limits: AnonymousLimits::DEFAULT,
             output_buffer_max: limits::OUTPUT_BUFFER_TOTAL_MAX,
             unacked_max: limits::UNACKED_TOTAL_BYTES_MAX,
             queue_divisor: 1,

@@ -40,6 +40,10 @@ crate::counters! {
     logins_over_token_check_rate,
     /// Connections closed because they sent too many bytes before logging in.
     logins_too_large,
+    /// Logins of visitors that were rejected because of the limits of anonymous visitors.
+    anonymous_logins_refused,
+    /// Messages that were rejected because of the limits of anonymous visitors.
+    anonymous_sends_refused,
     /// SEND frames received from clients.
     sends,
     /// Requests to the user's slot leader to check again whether a connected user is banned from sending.

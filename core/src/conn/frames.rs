@@ -13,8 +13,8 @@ use super::{ConnRun, ConnState, Conns, PendingAck, crypto};
 use crate::api::hooks::SendingDevice;
 use crate::ctx::Ctx;
 use crate::error::{CloseReason, LoginError};
-use crate::ids::ConnId;
 use crate::ids::channel::check_uid;
+use crate::ids::{ConnId, kind};
 use crate::observation::Observation;
 use crate::router::Router;
 use crate::shard_msg::{ConnectEvent, SendEvent};
@@ -282,6 +282,12 @@ impl Conns {
                 return self.refuse(ctx, id, LoginError::TooManyGuesses);
             }
         }
+        // Only the user authority knows whether the visitor is anonymous, but a login there causes hook events.
+        if kind::is_visitor(&uid)
+            && handshake.network.is_some_and(|network| self.anonymous.is_over_login_rate(ctx.now.mono, network))
+        {
+            return self.refuse_visitor(ctx, id);
+        }
         if let Some(network) = handshake.network.filter(|_| ctx.config.hooks.token_check.is_some())
             && !self.address_limiter.try_token_check(ctx.now.mono, network)
         {
@@ -416,6 +422,11 @@ impl Conns {
             }
         };
         conn.usage.add(ctx, id, &conn.uid, payload.len());
+        if !self.anonymous.try_send(ctx.now.mono, id, &send, payload.len()) {
+            ctx.counters.conn.anonymous_sends_refused += 1;
+            self.renew_pause(ctx, id);
+            return self.on_send_ack(ctx, id, message_id, message_id, 0, ReasonCode::RATE_LIMIT);
+        }
         let (ban, paused) = (conn.send_ban, conn.pause.is_some());
         let device = || SendingDevice {
             conn: ctx.local_address(id),

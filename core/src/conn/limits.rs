@@ -92,6 +92,11 @@ pub const TOKEN_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// Maximum number of IP addresses that a shard tracks. Idle entries are evicted as new ones are added. At the limit,
 /// new addresses are exempt from per-address limits.
 pub const ADDRESSES_MAX: usize = 65_536;
+/// Maximum number of anonymous visitors, and of their addresses, that a shard tracks. At the limit, new ones are
+/// refused.
+pub const ANONYMOUS_ENTRIES_MAX: usize = 65_536;
+/// Factor by which the messages and bytes of all anonymous visitors together may exceed the limits of one address.
+pub const ANONYMOUS_TOTAL_FACTOR: u64 = 64;
 /// Upper bound in bytes for a RECV frame without its payload: the setting byte, seven strings with their lengths, and
 /// the ids. The payload is the base64 of the padded ciphertext.
 pub const RECV_OVERHEAD_MAX: usize = 64 * KIB;

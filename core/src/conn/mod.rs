@@ -8,6 +8,7 @@
 //! submodules add decoding, delivery, retries and limits to [`Conns`].
 
 pub mod address;
+mod anonymous;
 pub mod chain;
 mod counters;
 mod deleted_ids;
@@ -253,6 +254,7 @@ pub struct Conns {
     presence: OwnerPresence,
     shedding: Shedding,
     address_limiter: AddressLimiter,
+    anonymous: anonymous::AnonymousLimiter,
     output_buffers: OutputBufferUsage,
     /// Connections that have a SEND waiting for a message ID.
     id_waiters: Vec<ConnId>,
@@ -287,6 +289,7 @@ impl Conns {
             presence: OwnerPresence::new(ctx),
             shedding: Shedding::default(),
             address_limiter: AddressLimiter::new(ctx.config.address_limits, ctx.config.shards, hash_seed),
+            anonymous: anonymous::AnonymousLimiter::new(ctx.config.anonymous_limits, ctx.config.shards),
             output_buffers: OutputBufferUsage::new(ctx.config.output_buffer_max),
             id_waiters: Vec::new(),
             dirty: Vec::new(),
@@ -461,6 +464,7 @@ impl Conns {
     fn tear_down(&mut self, ctx: &mut Router, id: ConnId) {
         self.end_session(ctx, id);
         self.subscriptions.remove_conn(ctx, id);
+        self.anonymous.release(id);
         let Some(conn) = self.map.get_mut(&id) else {
             return;
         };
@@ -586,6 +590,7 @@ impl Conns {
             self.address_limiter.refund_token_check(network);
         }
         match verdict {
+            ConnectVerdict::Accepted { .. } if !self.admit_if_anonymous(ctx, id) => {}
             ConnectVerdict::Accepted { level, send_ban, .. } => self.accept(ctx, id, level, send_ban),
             ConnectVerdict::Refused(error) => self.on_login_refused(ctx, id, error),
             ConnectVerdict::Unavailable => self.close(ctx, id, CloseReason::ConnectUnavailable),

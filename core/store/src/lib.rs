@@ -13,6 +13,7 @@ pub mod access;
 pub mod batch;
 pub mod bootstrap;
 pub mod cluster;
+pub mod defaults;
 pub mod events;
 mod held_snapshots;
 pub mod hooks;

@@ -2,6 +2,7 @@
 //! network.
 
 mod admission;
+mod anonymous_visitors;
 mod chat;
 mod client_quirks;
 mod clock_jumps;

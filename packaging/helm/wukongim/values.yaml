@@ -40,6 +40,9 @@ existingSecret: ""
 # `search.on: true`, because Helm reads a bare `on` as `true`.
 config:
   tokenAuthOn: true
+  # Treat users as untrusted (docs/reference/permissions.md), unless the cluster was created with other rules. To
+  # choose, set access.strict.
+  access.strictByDefault: true
   # Keep this equal to the CPU request. Without it, the server would start a shard for each CPU of the host.
   shards: 2
 

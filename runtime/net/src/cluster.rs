@@ -129,6 +129,12 @@ pub struct SettingsStatus {
     pub transitional_keys: Vec<String>,
     /// The highest feature level that the process supports.
     pub supported_level: u16,
+    /// A warning for each setting that keeps the default of an earlier version.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub kept_defaults: Vec<String>,
+    /// The reason why the process would not start again at a higher feature level, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upgrade_obstacle: Option<String>,
 }
 
 /// The node RPC client state for one other node.

@@ -3,7 +3,7 @@
 use super::formats::Format;
 use super::settings::Settings;
 use anyhow::{Context, bail};
-use wukong_api::config::{AccessRules, HistoryVisibility, UserLimits};
+use wukong_api::config::{AccessRules, AnonymousLimits, HistoryVisibility, UserLimits};
 use wukong_api::ids::access_rules::IMPLICIT_CHANNEL_TYPES;
 use wukong_api::ids::content_rules::ContentRules;
 use wukong_http::api::client::ClientFeature;
@@ -32,13 +32,28 @@ impl Settings {
         }
     }
 
-    /// Returns the access rules. With JWT login or a client API, no backend stands between the users and the server, so
-    /// the rules are strict by default.
-    pub(super) fn access_rules(&self, has_jwt_login: bool, verifies_tokens: bool) -> AccessRules {
+    pub(super) const fn anonymous_limits(&self) -> AnonymousLimits {
+        AnonymousLimits {
+            visitor_messages: self.anonymous_messages,
+            visitor_bytes: self.anonymous_bytes,
+            address_messages: self.anonymous_messages_per_address,
+            address_bytes: self.anonymous_bytes_per_address,
+            address_logins: self.anonymous_logins_per_address,
+            address_conns: self.anonymous_conns_per_address,
+        }
+    }
+
+    /// Returns `true` with JWT login or a public client API, where no backend stands between the users and the server.
+    pub(super) const fn faces_users(&self, has_jwt_login: bool, verifies_tokens: bool) -> bool {
         // A client API that accepts any token can listen only on a loopback address.
-        let has_public_api = self.client_api.is_some() && verifies_tokens;
-        let mut rules = AccessRules::new(self.strict_access.unwrap_or(has_jwt_login || has_public_api));
-        rules.anonymous_visitors = self.anonymous_visitors.unwrap_or(rules.anonymous_visitors);
+        has_jwt_login || (self.client_api.is_some() && verifies_tokens)
+    }
+
+    /// Returns the access rules. `defaults.rs` lists the defaults that an earlier version had.
+    pub(super) fn access_rules(&self, has_jwt_login: bool, verifies_tokens: bool) -> AccessRules {
+        let is_strict_by_default = self.strict_by_default || self.faces_users(has_jwt_login, verifies_tokens);
+        let mut rules = AccessRules::new(self.strict_access.unwrap_or(is_strict_by_default));
+        rules.anonymous_visitors = self.anonymous_visitors.unwrap_or(!rules.strict && !verifies_tokens);
         if !self.implicit_channel_types.is_empty() {
             rules.implicit_channel_types = IMPLICIT_CHANNEL_TYPES.into();
             rules.implicit_channel_types.retain(|kind| self.implicit_channel_types.contains(kind));

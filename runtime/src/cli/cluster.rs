@@ -3,7 +3,7 @@
 mod status;
 mod wait;
 
-use super::api_client::{ApiArgs, format_table};
+use super::api_client::{ApiArgs, format_table, printable};
 use anyhow::{Result, ensure};
 use serde_json::json;
 use status::{format_addresses, format_can_stop, format_status};
@@ -278,5 +278,6 @@ fn upgrade(api: &Api, dry_run: bool) -> CommandResult {
     } else {
         format!("Raised the feature level from {from} to {to}.")
     };
-    Ok((text, 0))
+    let warnings = response.warnings.iter().map(|warning| format!("\nWarning: {}", printable(warning)));
+    Ok((text + &String::from_iter(warnings), 0))
 }

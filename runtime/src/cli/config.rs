@@ -5,10 +5,11 @@ use super::settings::Settings;
 use super::sizing::Sizing;
 use crate::node::{ExternalAddrs, NodeConfig, PeerOptions, Timeouts};
 use anyhow::{Context as _, Result, anyhow, bail};
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use wukong_api::config::AddressLimits;
 use wukong_api::ids::NodeId;
+use wukong_api::store::defaults::DefaultsChoice;
 use wukong_hooks::plugins::PluginOptions;
 use wukong_http::api::{self, BenchSettings};
 use wukong_http::auth::SecretHash;
@@ -82,10 +83,12 @@ impl Settings {
         }
         let accepted_manager_token = self.checked_accepted_manager_token()?;
         let http_ip = if manager_token.is_some() { Ipv4Addr::UNSPECIFIED } else { Ipv4Addr::LOCALHOST };
+        let http: SocketAddr = self.http_addr.unwrap_or((http_ip, HTTP_PORT).into());
         let sizing = Sizing::new(Resources::available());
         let shards = self.shards.unwrap_or(sizing.shards);
         Ok(NodeConfig {
             shared_settings: self.shared_settings(token_auth, login_jwt.is_enabled(), &access_rules),
+            defaults: DefaultsChoice::default(),
             data_dir: self.data_dir(),
             node_id,
             shards,
@@ -95,7 +98,8 @@ impl Settings {
             notifications: self.notifications(),
             tcp: self.tcp_addr,
             websocket: self.ws_addr,
-            http: self.http_addr.unwrap_or((http_ip, HTTP_PORT).into()),
+            http,
+            has_forbidden_api: !http.ip().to_canonical().is_loopback() && self.forbids_public_api(&login_jwt),
             external: ExternalAddrs {
                 ip: self.external_ip.clone(),
                 tcp_addr: self.external_tcp_addr.clone(),
@@ -130,6 +134,7 @@ impl Settings {
                 unauthenticated: self.unauthenticated_per_address,
             },
             user_limits,
+            anonymous_limits: self.anonymous_limits(),
             output_buffer_max: self.max_output_buffer.unwrap_or(sizing.output_buffer_bytes),
             channel_bytes_max: self.max_channel_memory.unwrap_or(sizing.channel_bytes),
             activations_max: self.max_activations,
@@ -157,6 +162,12 @@ impl Settings {
             supported_level: self.supported_level(),
             peers,
         })
+    }
+
+    /// Returns `true` if the HTTP API must stay on loopback, because it has no secret and would bypass JWT login.
+    pub(super) fn forbids_public_api(&self, login_jwt: &wukong_http::jwt::JwtSettings) -> bool {
+        let has_secret = non_empty(&self.manager_token).is_some();
+        login_jwt.is_enabled() && !has_secret && self.allow_unauthenticated_api != Some(true)
     }
 
     fn login_jwt(&self) -> wukong_http::jwt::JwtSettings {
@@ -237,6 +248,7 @@ impl Settings {
             revision: self.settings_revision,
             transitional_keys: keys.collect(),
             supported_level: self.supported_level(),
+            ..SettingsStatus::default()
         }
     }
 
@@ -297,6 +309,7 @@ impl Settings {
         Ok(PluginOptions {
             dir: self.plugin_dir.clone().or_else(|| Some(self.root_dir.as_ref()?.join("plugins"))),
             socket: self.plugin_socket_path.clone(),
+            env: self.plugin_env.clone(),
             timeout: self.plugin_timeout,
             fail_closed: self.plugin_fail_closed.clone(),
             fail_open: self.plugin_fail_open.clone(),

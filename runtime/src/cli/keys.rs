@@ -81,7 +81,7 @@ const SECURITY_KEYS: &[(&str, SecurityRule)] = &[
         "customerService.visitorsSuffix",
         Unsupported {
             is_harmless: |text| matches!(text, "___vstr" | "____vstr"),
-            remedy: "treat each uid that ends with ___vstr as a visitor, who may log in without a token",
+            remedy: "treat each uid that ends with ___vstr as a visitor",
         },
     ),
 ];

@@ -19,6 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use wukong_api::store::defaults::ChangedDefault;
 
 /// The file that is read from the working directory, if it exists and no other file is specified.
 const DEFAULT_FILE: &str = "wukongim.yaml";
@@ -55,6 +56,10 @@ pub struct SettingsArgs {
 
     #[command(flatten)]
     flags: Flags,
+
+    /// The defaults of an earlier version that replace those of this one.
+    #[arg(skip)]
+    kept_defaults: Vec<ChangedDefault>,
 }
 
 /// The flags of all settings, as they were given on the command line.
@@ -116,6 +121,11 @@ pub struct Layers {
 }
 
 impl SettingsArgs {
+    /// Returns these arguments with the earlier values of `kept_defaults` as the defaults.
+    pub(super) fn with_defaults(&self, kept_defaults: Vec<ChangedDefault>) -> Self {
+        Self { kept_defaults, ..self.clone() }
+    }
+
     /// Loads the settings from the configuration file, the environment of this process and the flags.
     ///
     /// # Errors
@@ -131,7 +141,8 @@ impl SettingsArgs {
     fn load_with(&self, mut environment: Environment) -> Result<(Settings, Layers)> {
         let mut layers = Layers::default();
         for spec in SPECS.iter() {
-            let Some(default) = &spec.default else { continue };
+            let kept = self.kept_defaults.iter().find(|kept| kept.key == spec.key).map(|kept| &kept.previous);
+            let Some(default) = kept.or(spec.default.as_ref()) else { continue };
             layers.assign(spec, [default], "default".to_owned(), "default");
         }
         if let Some(path) = environment.remove("WK_DEFAULTS").map(PathBuf::from) {

@@ -1,14 +1,15 @@
 //! The `wukongim run` command: sets up logging and signal handling, starts the node, and shuts it down.
 
 use super::banner;
+use super::defaults::Configuration;
 use super::formats::{log_filter, parse_duration};
-use super::layers::{Layers, SettingsArgs};
+use super::layers::SettingsArgs;
 use super::reload::{self, LogFilterHandle};
 use super::settings::Settings;
 use super::stop::PidFile;
 use super::{heap_trim, huge_pages};
 use crate::logging;
-use crate::node::{ListenAddrs, Node, NodeConfig, ShutdownOutcome};
+use crate::node::{self, ListenAddrs, Node, NodeConfig, ShutdownOutcome, StartError};
 use crate::systemd;
 use anyhow::{Context as _, Result, anyhow};
 use serde_json::json;
@@ -90,6 +91,10 @@ pub struct RunArgs {
     #[arg(long, hide = true, value_name = "FILE")]
     test_free_space_file: Option<PathBuf>,
 
+    /// Check the settings as if other hosts could reach the HTTP API, which may then stay on loopback.
+    #[arg(long, hide = true)]
+    test_public_api: bool,
+
     /// Shorten a timeout, for example kick-close=100ms.
     #[arg(long, hide = true, value_name = "NAME=TIME")]
     test_timeout: Vec<String>,
@@ -99,6 +104,7 @@ impl RunArgs {
     /// Builds the node's configuration from `settings` and the `--test-*` flags.
     pub fn node_config(&self, settings: &Settings) -> Result<NodeConfig> {
         let mut config = settings.node_config()?;
+        config.has_forbidden_api |= self.test_public_api && settings.forbids_public_api(&config.login_jwt);
         config.storage.faults = FaultInjection {
             unsafe_no_sync: self.test_unsafe_no_sync,
             always_parallel: self.test_always_parallel,
@@ -121,16 +127,23 @@ impl RunArgs {
 /// Fails if the configuration is invalid. That is the only case in which this function returns.
 pub fn run(args: &RunArgs, commit: &'static str) -> Result<ExitCode> {
     let enable_huge_pages = huge_pages::disable_until_needed();
-    let (settings, layers) = args.settings.load()?;
-    let mut config = args.node_config(&settings)?;
-    config.http_settings.commit = commit;
+    let (settings, _) = args.settings.load()?;
+    let defaults = settings.defaults_without_data(&args.node_config(&settings)?);
     let log = logging::init(log_filter(settings.log_spec())?, settings.log_format);
     abort_on_panic();
+    let files_limit = banner::raise_open_files_limit();
+    let defaults = node::defaults::read(&settings.data_dir(), defaults).unwrap_or_else(|e| exit(fail(&e.to_string())));
+    // A node that has yet to join does not know the defaults of its cluster, so `Node::start` makes the check.
+    let may_join = defaults.known.revision.is_none() && !(settings.peer.is_empty() && settings.join.is_empty());
+    let configuration = Configuration::load(args, defaults, commit)?;
+    if !may_join {
+        configuration.node.check_api_access()?;
+    }
     match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => {
             runtime.spawn(enable_huge_pages);
             runtime.spawn(heap_trim::trim_periodically());
-            exit(runtime.block_on(serve(args, &settings, &layers, config, log)))
+            exit(runtime.block_on(serve(args, configuration, files_limit, log)))
         }
         Err(e) => exit(fail(&format!("failed to start the async runtime: {e}"))),
     }
@@ -155,7 +168,7 @@ fn fail(error: &str) -> u8 {
     EXIT_FAILURE
 }
 
-async fn serve(args: &RunArgs, settings: &Settings, layers: &Layers, config: NodeConfig, log: LogFilterHandle) -> u8 {
+async fn serve(args: &RunArgs, mut configuration: Configuration, files_limit: Option<u64>, log: LogFilterHandle) -> u8 {
     let started_at = Instant::now();
     let (reload_trigger, hangups) = sync_channel(1);
     let mut signals = match Signals::new(reload_trigger) {
@@ -164,7 +177,7 @@ async fn serve(args: &RunArgs, settings: &Settings, layers: &Layers, config: Nod
     };
     let advice = if cfg!(debug_assertions) { "; for production, use `make dist`" } else { "" };
     banner::print_line(&format!("wukongim    {} ({}{advice})", env!("CARGO_PKG_VERSION"), wukong_storage::BUILD));
-    let files_limit = banner::raise_open_files_limit();
+    let Configuration { settings, layers, .. } = &configuration;
     if let Some(path) = &layers.file {
         banner::print_line(&format!("config      {}", path.display()));
     }
@@ -175,13 +188,9 @@ async fn serve(args: &RunArgs, settings: &Settings, layers: &Layers, config: Nod
     }
     // The PID file is removed when this function returns. A call of `exit` leaves it, because the disk may hang.
     let mut pid_file = None;
-    let create_pid_file = || match PidFile::create(&config.data_dir) {
-        Ok(file) => pid_file = Some(file),
-        Err(e) => banner::warn(&format!("failed to write the PID file, so `wukongim stop` will not work: {e}")),
-    };
     let start_result = tokio::select! {
         biased;
-        start_result = Node::start(config.clone(), on_halt(), create_pid_file) => start_result,
+        start_result = start_node(args, &mut configuration, &mut pid_file) => start_result,
         () = signals.wait_for_shutdown() => {
             banner::print_line("stopped");
             return EXIT_SUCCESS;
@@ -191,10 +200,12 @@ async fn serve(args: &RunArgs, settings: &Settings, layers: &Layers, config: Nod
         Ok(node) => node,
         Err(e) => return fail(&e.to_string()),
     };
-    if let Err(e) = reload::spawn(hangups, &args.settings, layers, node.reload_handle(), log) {
+    let Configuration { args: settings_args, settings, layers, node: config } = configuration;
+    if let Err(e) = reload::spawn(hangups, &settings_args, &layers, node.reload_handle(), log) {
         banner::warn(&format!("configuration reload on SIGHUP is unavailable: {e}"));
     }
     banner::print_startup(&config, &node);
+    config.http_settings.status.kept_defaults.iter().for_each(|warning| banner::warn(warning));
     banner::print_self_check(&config, files_limit, node.file_budget);
 
     let report_not_ready = async {
@@ -254,6 +265,24 @@ async fn serve(args: &RunArgs, settings: &Settings, layers: &Layers, config: Nod
         },
     }
     EXIT_SUCCESS
+}
+
+/// Starts the node. If its cluster keeps other defaults, replaces `configuration` and starts again.
+async fn start_node(args: &RunArgs, configuration: &mut Configuration, pid_file: &mut Option<PidFile>) -> Result<Node> {
+    loop {
+        let config = &configuration.node;
+        let create_pid_file = || match PidFile::create(&config.data_dir) {
+            Ok(file) => *pid_file = Some(file),
+            Err(e) => banner::warn(&format!("failed to write the PID file, so `wukongim stop` will not work: {e}")),
+        };
+        match Node::start(config.clone(), on_halt(), create_pid_file).await {
+            Err(StartError::OtherDefaults(defaults)) => {
+                *pid_file = None;
+                *configuration = Configuration::load(args, *defaults, config.http_settings.commit)?;
+            }
+            result => return Ok(result?),
+        }
+    }
 }
 
 /// Shuts down a node that must leave its cluster because of `error`. After a repair, and after yielding to a clone,

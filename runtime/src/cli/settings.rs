@@ -23,10 +23,10 @@ use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::time::Duration;
-use wukong_api::config::HistoryVisibility;
 use wukong_api::config::limits::{
     ADDRESS_CONNECT_BURST, ADDRESS_CONNECTS_PER_SECOND, ADDRESS_UNAUTHENTICATED_MAX, REPLICAS,
 };
+use wukong_api::config::{AnonymousLimits, HistoryVisibility};
 use wukong_api::ids::FeedKind;
 use wukong_api::ids::channel::MANAGER_UID;
 use wukong_api::limits;
@@ -103,6 +103,9 @@ settings! {
         /// secret.
         manager_token: Option<String> = "managerToken", SECRET, secret(), example("change-me"),
             summary("Require this token on the HTTP API, and open it to other hosts");
+        /// With JWT login, start although the HTTP API has no managerToken and listens on an address other than
+        /// loopback. Anyone who can reach that address can then act as any user.
+        allow_unauthenticated_api: Option<bool> = "allowUnauthenticatedApi", BOOL, example("true"), unset("false");
         /// Second token that is accepted in place of managerToken. Set it only while you replace managerToken.
         accepted_manager_token: Option<String> = "acceptedManagerToken", SECRET, secret(), example("the-next-token");
         /// Secret that allows only `/metrics`, so that a monitoring system does not need the manager token.
@@ -367,10 +370,13 @@ settings! {
         /// Treat users as untrusted. This selects the strict permissions, and changes the defaults of the other access
         /// settings. Use the same access settings on all nodes.
         strict_access: Option<bool> = "access.strict", BOOL, example("true"),
-            unset("true with loginJwt, or with clientApi.addr if tokens are verified");
-        /// Let visitors log in without a token.
+            unset("true with access.strictByDefault, loginJwt, or clientApi.addr if tokens are verified");
+        /// Make true the default of access.strict. Unlike that setting, it lets data of version 0.1.0 keep its rules.
+        /// The Helm chart and the Compose files set it.
+        strict_by_default: bool = "access.strictByDefault", BOOL, default(false);
+        /// Let visitors log in without a token, within the limits of anonymous visitors.
         anonymous_visitors: Option<bool> = "access.anonymousVisitors", BOOL, example("true"),
-            unset("false with access.strict, otherwise true");
+            unset("false with access.strict or if tokens are verified");
         /// Channel types that clients may use although your backend has not created the channel: 3 (customer service),
         /// 6 (info), 10 (visitors) or 11 (agent).
         implicit_channel_types: Vec<u8> = "access.implicitChannelTypes", IMPLICIT_CHANNEL_TYPE, example("10,11"),
@@ -386,6 +392,26 @@ settings! {
         client_commands: Vec<String> = "access.clientCommands", text("NAME"), example("typing"), unset("typing");
         /// Content types that clients may send even as system messages (1000 to 2000) or commands.
         client_content_types: Vec<i32> = "access.clientContentTypes", CONTENT_TYPE, example("1014");
+    }
+
+    "Limits of anonymous visitors (docs/operations/security.md)" {
+        /// Maximum messages per minute from one anonymous visitor. 0 disables any limit in this section.
+        anonymous_messages: u32 = "anonymous.messagesPerVisitor", NUMBER,
+            default(AnonymousLimits::DEFAULT.visitor_messages);
+        /// Maximum bytes per minute from one anonymous visitor. A larger message is always rejected.
+        anonymous_bytes: u64 = "anonymous.bytesPerVisitor", BYTES, default(AnonymousLimits::DEFAULT.visitor_bytes);
+        /// Maximum anonymous messages per minute from one IPv4 address or IPv6 /48 to this node.
+        anonymous_messages_per_address: u32 = "anonymous.messagesPerAddress", NUMBER,
+            default(AnonymousLimits::DEFAULT.address_messages);
+        /// Maximum anonymous bytes per minute from one address.
+        anonymous_bytes_per_address: u64 = "anonymous.bytesPerAddress", BYTES,
+            default(AnonymousLimits::DEFAULT.address_bytes);
+        /// Maximum anonymous logins per minute from one address.
+        anonymous_logins_per_address: u32 = "anonymous.loginsPerAddress", NUMBER,
+            default(AnonymousLimits::DEFAULT.address_logins);
+        /// Maximum number of anonymous connections from one address.
+        anonymous_conns_per_address: u32 = "anonymous.connectionsPerAddress", NUMBER,
+            default(AnonymousLimits::DEFAULT.address_conns);
     }
 
     "TLS (docs/operations/tls.md)" {
@@ -525,6 +551,9 @@ settings! {
         /// letters.
         plugin_socket_path: Option<PathBuf> = "plugin.socketPath", PLUGIN_SOCKET, example("/run/wukongim/plugins.sock"),
             unset("a private socket, only for the plugins in plugin.dir");
+        /// Names of further environment variables that plugins get. They get no others, except PATH, HOME, TMPDIR, TZ,
+        /// LANG, LC_ALL, SSL_CERT_FILE and SSL_CERT_DIR.
+        plugin_env: Vec<String> = "plugin.env", text("NAME"), example("HTTPS_PROXY");
         /// Time limit for a plugin to check one message. Values above 4.5s are reduced to 4.5s. By default, if a plugin
         /// hangs or crashes, the message that it was checking is rejected. Other messages are accepted unchecked until
         /// the plugin is available again.

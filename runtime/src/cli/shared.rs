@@ -100,7 +100,7 @@ mod tests {
     const INDIRECT: &str = "managerToken loginJwt.secret loginJwt.publicKey loginJwt.jwksUrl cluster.removedHooks \
         webhook.httpAddr webhook.grpcAddr webhook.focusEvents webhook.streamEvent \
         agent.webhook.httpAddr beforeSend.httpAddr beforeSend.grpcAddr tokenCheck.httpAddr tokenCheck.grpcAddr \
-        datasource.addr notifications.webPushContact notifications.gorushUrl";
+        datasource.addr notifications.webPushContact notifications.gorushUrl access.strictByDefault";
 
     /// The settings that may differ between nodes, grouped by the reason.
     const PER_NODE: [&str; 7] = [
@@ -108,7 +108,7 @@ mod tests {
         "dataDir rootDir ready.file addr wsAddr httpAddr external.ip external.tcpAddr external.wsAddr external.wssAddr \
          intranet.tcpAddr clientApi.addr wssAddr tls.tcpAddr tls.https wssConfig.certFile wssConfig.keyFile plugin.dir \
          plugin.socketPath manager.on manager.addr external.managerAddr demo.on demo.addr demo.oidcClientId \
-         external.clientApiUrl \
+         external.clientApiUrl plugin.env \
          files.publicBucket files.linkBase",
         // The membership, which the topology, the bootstrap or the handshake checks.
         "cluster.nodeId cluster.initNodes cluster.nodes cluster.seed cluster.secret cluster.acceptedSecret \
@@ -117,7 +117,9 @@ mod tests {
          cluster.maxFeatureLevel cluster.certFile cluster.keyFile cluster.caFile cluster.allowPlaintext",
         // The access to the node's own ports.
         "acceptedManagerToken metricsToken allowedOrigins allowedHosts trustedProxies auth.users jwt.secret \
-         jwt.acceptedSecret jwt.expire jwt.issuer bench.apiEnable bench.apiToken",
+         jwt.acceptedSecret jwt.expire jwt.issuer bench.apiEnable bench.apiToken allowUnauthenticatedApi \
+         anonymous.messagesPerVisitor anonymous.bytesPerVisitor anonymous.messagesPerAddress anonymous.bytesPerAddress \
+         anonymous.loginsPerAddress anonymous.connectionsPerAddress",
         // The claims that belong to the JWT keys. A reload changes them together with the keys, without a revision.
         "loginJwt.audience loginJwt.issuer loginJwt.requiredClaims loginJwt.anyAudience",
         // Capacity and pacing. Work above a limit waits, or its caller gets an error.

@@ -45,6 +45,11 @@ pub fn run(Args { check, run: mut args }: Args) -> Result<ExitCode> {
     let config = args.node_config(&settings)?;
     config.webhooks.check_root_certs()?;
     config.tls.check()?;
+    match config.check_api_access() {
+        // Only `wukongim run` reads the data, whose feature level may still allow this.
+        Err(error) if config.data_dir.exists() => drop(writeln!(std::io::stderr(), "warning: {error}")),
+        result => result?,
+    }
     let text = match (check, layers.unknown.len()) {
         (Some(path), 0) => format!("{}: valid", path.display()),
         (Some(path), unknown) => format!("{}: valid, but {unknown} unknown setting(s) are ignored", path.display()),

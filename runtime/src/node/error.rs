@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use wukong_api::bootstrap::ClusterJoinError;
 use wukong_api::error::BootError;
 use wukong_api::ids::NodeId;
+use wukong_api::store::defaults::DefaultsChoice;
 use wukong_http::auth::SessionError;
 use wukong_net::tls::TlsError;
 use wukong_services::monitor::MonitorError;
@@ -43,6 +44,16 @@ pub enum StartError {
     /// The node could not bootstrap or join its cluster.
     #[error("{0}")]
     Cluster(String),
+    /// A running member has shown that this node must start again with these defaults.
+    #[error("the cluster keeps other defaults than this node.")]
+    OtherDefaults(Box<DefaultsChoice>),
+    /// JWT login is enabled, and the HTTP API would listen on this address without a secret.
+    #[error(
+        "httpAddr is {0}, but managerToken is not set, so anyone who can reach the HTTP API could bypass JWT login. \
+         Set managerToken, or use a loopback address. If only your backend can reach this address, set \
+         allowUnauthenticatedApi: true."
+    )]
+    UnauthenticatedApi(SocketAddr),
     /// A listen address could not be bound.
     #[error("cannot listen on {addr} for {purpose}: {error}. {}", listen_remedy(error, option))]
     Listen {

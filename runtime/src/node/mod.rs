@@ -7,6 +7,7 @@ mod bootstrap;
 mod chat_page;
 mod client_api;
 mod console;
+pub mod defaults;
 mod error;
 mod file_budget;
 mod hook_history;
@@ -36,7 +37,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use wukong_api::bootstrap::{BootstrapPlan, ClusterJoinError};
-use wukong_api::config::{AddressLimits, UserLimits};
+use wukong_api::config::{AddressLimits, AnonymousLimits, UserLimits};
 use wukong_api::error::StoreFault;
 use wukong_api::ids::{Incarnation, NodeId, SlotId, shard_of};
 use wukong_api::limits;
@@ -85,6 +86,8 @@ pub struct NodeConfig {
     pub websocket: SocketAddr,
     /// The listen address of the HTTP API. Port 0 selects a free port.
     pub http: SocketAddr,
+    /// `true` if the node must not start, because with JWT login, other hosts could use the HTTP API without a secret.
+    pub has_forbidden_api: bool,
     /// Overrides for the addresses that `GET /route` returns.
     pub external: ExternalAddrs,
     /// If `true`, clients must log in with a valid token.
@@ -126,6 +129,8 @@ pub struct NodeConfig {
     pub address_limits: AddressLimits,
     /// The per-user rate limits for sending.
     pub user_limits: UserLimits,
+    /// The limits of the visitors who log in without a token.
+    pub anonymous_limits: AnonymousLimits,
     /// The maximum total size of all client output buffers, in bytes.
     pub output_buffer_max: u64,
     /// The maximum total size of the channels in memory, in bytes.
@@ -160,10 +165,22 @@ pub struct NodeConfig {
     pub settings_revision: u64,
     /// The settings that must be equal on all nodes, without those that depend on a secret or on the data directory.
     pub shared_settings: wukong_api::bootstrap::SharedSettings,
+    /// The choice of defaults with which this configuration was built.
+    pub defaults: wukong_api::store::defaults::DefaultsChoice,
     /// The highest feature level that the node supports: that of this version, unless the operator has set a lower one.
     pub supported_level: u16,
     /// The cluster options. `None` means a standalone node.
     pub peers: Option<PeerOptions>,
+}
+
+impl NodeConfig {
+    /// Checks that the HTTP API cannot be used to bypass JWT login.
+    ///
+    /// # Errors
+    /// Fails if [`Self::has_forbidden_api`] is `true`.
+    pub const fn check_api_access(&self) -> Result<(), StartError> {
+        if self.has_forbidden_api { Err(StartError::UnauthenticatedApi(self.http)) } else { Ok(()) }
+    }
 }
 
 /// The options for finding and connecting to the other nodes of a cluster.

@@ -9,8 +9,8 @@ use super::file_budget::FileBudget;
 use super::links::{LinkParts, Links, follow_topology};
 use super::tls_ports::TlsPorts;
 use super::{
-    ExternalAddrs, ListenAddrs, Node, NodeConfig, StartError, advertise, bootstrap, chat_page, hook_history, metrics,
-    rollback, shard_caches,
+    ExternalAddrs, ListenAddrs, Node, NodeConfig, StartError, advertise, bootstrap, chat_page, defaults, hook_history,
+    metrics, rollback, shard_caches,
 };
 use crate::recorder::{Recorder, RecordingStateMachine};
 use std::io;
@@ -125,6 +125,7 @@ pub(super) async fn start(
                 .await?;
         membership = Some((options, listeners.remove(0), bootstrapped));
     }
+    config.check_api_access()?;
     let expected_state = membership.as_ref().map(|(_, _, bootstrapped)| bootstrapped.state.clone());
     let cluster_identity = expected_state.as_ref().map(|state| &state.identity);
     let topology = dir.topology();
@@ -161,6 +162,7 @@ pub(super) async fn start(
     };
     let (mut storage, stores) = Storage::start(dir, config.shards, options, on_completions)?;
     let levels = check_levels(&storage, config.supported_level, initial_level)?;
+    defaults::record(&config.data_dir, &config.defaults);
     let notified_inboxes = inboxes.clone();
     let on_disk_space =
         Box::new(move |low| notified_inboxes.iter().for_each(|inbox| inbox.push_control(Control::DiskSpace { low })));
@@ -278,6 +280,7 @@ pub(super) async fn start(
             accepted_manager_token: config.accepted_manager_token.as_deref().map(Text::from),
             address_limits: limits.address,
             user_limits: limits.user,
+            anonymous_limits: config.anonymous_limits,
             output_buffer_max: limits.output_buffer_max,
             channel_bytes_max: usize::try_from(config.channel_bytes_max).unwrap_or(usize::MAX) / shard_count,
             activations_max: config.activations_per_shard(),

@@ -9,6 +9,7 @@
 //! floor          the highest RocksDB sequence number that is known to be synced (synced_seq.rs)
 //! PLUGINS        plugin configuration and bindings, if there are any
 //! HOOKS          the hooks with which a cluster node has run, if there are any
+//! DEFAULTS       a cache that says that the node keeps no default of an earlier version
 //! RESTORING      names the backup that is being restored (docs/operations/backup.md)
 //! RESTORED       replaces RESTORING when the restore is complete; removed at the first start
 //! RESTORE_INFO   the restore epoch and the skipped seqs, if the data was ever restored

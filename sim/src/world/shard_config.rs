@@ -50,6 +50,8 @@ impl<M: SimStateMachine> World<M> {
             person_whitelist: node.person_whitelist,
             access: self.access_rules(),
             user_limits: node.user_limits(),
+            // The simulated visitors send as fast as all other users.
+            anonymous_limits: wukong_core::config::AnonymousLimits::NONE,
             output_buffer_max: node.shard_output_buffer_max(),
             page_sizes: node.page_sizes(),
             hooks: self.hook_config(),

@@ -524,6 +524,18 @@ pub const OTHER_ROUTES: &[CompatEntry] = &[
          tests/e2e/jwt.rs::logout_erasure_and_ban_survive_a_crash",
     ),
     entry(
+        "8.1",
+        "With token authentication, a visitor needs a token, unless `access.anonymousVisitors` is set",
+        Better(""),
+        "tests/e2e/changed_defaults.rs::anonymous_visitors_need_a_setting_and_have_limits",
+    ),
+    entry(
+        "13",
+        "Plugins get only basic environment variables, and those in `plugin.env`",
+        Better(""),
+        "tests/external/plugins/mod.rs::plugin_receives_http_requests_without_server_secrets",
+    ),
+    entry(
         "22",
         "A JSON-RPC `recv` always has `redDot`",
         Better(""),

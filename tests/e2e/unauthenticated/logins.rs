@@ -28,7 +28,9 @@ fn manager_needs_token_and_visitor_needs_it_only_if_registered() {
     let server = Server::start(Options::default());
     assert_eq!(login_refusal(&server, "____manager", ""), AUTH_FAILED, "the manager must be disabled by default");
     assert_eq!(login_refusal(&server, "ann", ""), None);
-    let server = Server::start(Options::default().arg("--token-auth").env("WK_MANAGERTOKEN", "secret"));
+    let server = Server::start(
+        Options::default().arg("--token-auth").arg("--anonymous-visitors").env("WK_MANAGERTOKEN", "secret"),
+    );
     assert_eq!(login_refusal(&server, "____manager", "secre"), AUTH_FAILED);
     assert_eq!(login_refusal(&server, "____manager", "secret"), None);
     assert_eq!(login_refusal(&server, "v___vstr", ""), None);

@@ -48,6 +48,14 @@ fn chart_rejects_invalid_values() {
     assert_fails(&mut render(&"a".repeat(44), "{}"), "longer than 52 characters");
 }
 
+/// An explicit `access.strict` would keep the pods of a cluster of version 0.1.0 from starting.
+#[test]
+#[ignore = "needs Helm"]
+fn chart_makes_strict_rules_the_default_without_setting_them() {
+    let objects = run(program("helm").args(["template", "wukongim", &chart_dir(), "-f", &test_file("values.yaml")]));
+    assert!(objects.contains("access.strictByDefault: true\n") && !objects.contains("access.strict:"), "{objects}");
+}
+
 #[test]
 #[ignore = "needs Helm and a Kubernetes API server"]
 fn api_server_accepts_install_and_upgrade_with_all_options() {

@@ -187,7 +187,8 @@ fn plugin_can_call_server_api() {
 #[test]
 #[ignore = "needs Python 3"]
 fn plugin_receives_http_requests_without_server_secrets() {
-    let w = World::start(Options::default().env("WK_MANAGERTOKEN", "secret").env("FOR_PLUGINS", "1"), &[]);
+    let options = Options::default().env("WK_MANAGERTOKEN", "secret").env("AWS_SECRET_ACCESS_KEY", "secret");
+    let w = World::start(options.env("UNLISTED", "1").env("FOR_PLUGINS", "1").env("WK_PLUGIN_ENV", "FOR_PLUGINS"), &[]);
     w.install("a", probe_script("a", 0));
     let request =
         |method, path| w.api.request(method, path, &[("token", "secret"), ("x-two", "1"), ("x-two", "2")], "body");
@@ -208,7 +209,8 @@ fn plugin_receives_http_requests_without_server_secrets() {
     let received = [&[bearer][..], &[bearer, ("token", "secret")], &[own, ("token", "secret")]].map(authorization);
     assert_eq!(json!(received), json!([null, null, "Bearer own"]));
     let names = request("GET", "/plugins/a/seen").json()["environment"].to_string();
-    assert!(names.contains("FOR_PLUGINS") && !names.contains("\"WK_"), "{names}");
+    let passed = ["PATH", "FOR_PLUGINS", "WK_", "AWS_", "UNLISTED"].map(|name| names.contains(&format!("\"{name}")));
+    assert_eq!(passed, [true, true, false, false, false], "{names}");
     let (unknown, timed_out) = (request("GET", "/plugins/b/"), request("GET", "/plugins/a/hang"));
     assert_eq!((unknown.status, unknown.json()), (400, json!({"msg": "plugin not found", "status": 404})));
     assert_eq!((timed_out.status, timed_out.body.as_str()), (500, "context deadline exceeded"));

@@ -53,10 +53,12 @@ pub(crate) fn first_conflict(
     remote: &SharedSettings,
     is_same_revision: bool,
 ) -> Option<[String; 3]> {
-    let mut compared = local.iter().filter(|(key, _)| is_same_revision || FIXED_KEYS.contains(&key.as_str()));
-    compared.find_map(|(key, local_value)| {
+    let compared = local.iter().filter(|(key, _)| is_same_revision || FIXED_KEYS.contains(&key.as_str()));
+    let conflicts = compared.filter_map(|(key, local_value)| {
         Some([key, local_value, remote.get(key).filter(|other| *other != local_value)?].map(String::clone))
-    })
+    });
+    // The defaults of the access settings follow from other settings, such as `tokenAuthOn`, so name the cause first.
+    conflicts.min_by_key(|[key, ..]| key.starts_with("access."))
 }
 
 /// The information that a node sends to other nodes while it starts, and later to the members that it has no link to.

@@ -5,6 +5,7 @@ mod bootstrap;
 mod codec;
 mod commands;
 mod corrupt_blocks;
+mod defaults;
 mod generators;
 mod hooks;
 mod join;

@@ -71,6 +71,8 @@ pub struct PluginOptions {
     /// The path of the Unix socket. If it is set, plugins that the server did not start may connect too. If it is
     /// `None`, the server chooses a path.
     pub socket: Option<PathBuf>,
+    /// The names of the environment variables that plugins get in addition to the basic ones.
+    pub env: Vec<String>,
     /// Timeout for one call of a plugin's `Send` hook, which checks a message before the server accepts it.
     pub timeout: Duration,
     /// The plugin numbers of the required plugins. Messages are rejected while one of these plugins is not installed,

@@ -18,6 +18,10 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use wukong_util::sync::lock;
 
+/// The environment variables that every plugin gets. Any other one can contain a secret, such as the bucket's key or
+/// the password of a proxy.
+const BASIC_VARIABLES: [&str; 8] = ["PATH", "HOME", "TMPDIR", "TZ", "LANG", "LC_ALL", "SSL_CERT_FILE", "SSL_CERT_DIR"];
+
 /// A running plugin process. It leads its own process group, so that its child processes can be identified and are
 /// terminated with it.
 pub struct Process {
@@ -219,10 +223,8 @@ fn spawn(plugins: &Plugins, file: &str, socket: &Path) -> io::Result<(Child, Pid
         .stderr(output_writer)
         .process_group(0)
         .kill_on_drop(true);
-    // Do not pass the `WK_*` environment variables to the plugin, because they can contain the server's secrets.
-    for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"WK_")) {
-        command.env_remove(name);
-    }
+    let names = BASIC_VARIABLES.into_iter().chain(plugins.options.env.iter().map(String::as_str));
+    command.env_clear().envs(names.filter_map(|name| Some((name, std::env::var_os(name)?))));
     // This code runs on the plugin thread, which outlives all plugin processes.
     wukong_util::platform::kill_on_parent_exit(command.as_std_mut());
     let child = command.spawn()?;

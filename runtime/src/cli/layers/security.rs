@@ -168,7 +168,9 @@ mod tests {
         let is_allowed = |file| node_config(file, &[], &[]).access_rules.anonymous_visitors;
         assert!(!is_allowed("gateway.token_auth_on: true"));
         assert!(is_allowed("gateway.token_auth_on: true\naccess.anonymousVisitors: true"));
-        assert!(is_allowed("gateway.token_auth_on: false") && is_allowed("tokenAuthOn: true"));
+        assert!(is_allowed("gateway.token_auth_on: false"));
+        // Version 0.1.0 had this value too, so its data must not get another one.
+        assert_eq!(load(Some("gateway.token_auth_on: true"), &[], &[]).unwrap().0.anonymous_visitors, Some(false));
     }
 
     #[test]

@@ -272,6 +272,7 @@ impl<'a> BootstrapDriver<'a> {
     /// Passes a peer's `NodeInfo` to the state machine. If this node must join that peer's cluster, adds the members to
     /// its contacts.
     fn on_node_info(&mut self, info: &NodeInfo) -> Result<(), StartError> {
+        self.check_defaults(info)?;
         if self.bootstrap.on_node_info(self.clock.now().mono, info).map_err(to_start_error)? {
             self.persist()?;
         }
@@ -280,6 +281,16 @@ impl<'a> BootstrapDriver<'a> {
             self.contacts.extend(self.options.remote_addrs(topology, self.config.node_id).take(capacity));
         }
         Ok(())
+    }
+
+    /// Fails if `other` is a member of this node's cluster that shows that this node has chosen the wrong defaults.
+    fn check_defaults(&self, other: &NodeInfo) -> Result<(), StartError> {
+        let cluster = self.bootstrap.joinable_cluster(other).map(|(identity, _)| identity);
+        let is_member = cluster.is_some_and(|cluster| self.bootstrap.identity().is_none_or(|own| own == cluster));
+        match self.config.defaults.revised_by(other) {
+            Some(defaults) if is_member => Err(StartError::OtherDefaults(Box::new(defaults))),
+            _ => Ok(()),
+        }
     }
 
     /// Stores the membership of this node in a running cluster. After a crash before the last write, the next process
