@@ -11,6 +11,8 @@ services:
       WK_EXTERNAL_IP: ${EXTERNAL_IP:?set EXTERNAL_IP to the address at which clients reach this host}
       # Require a token from every client. Your backend registers tokens with POST /user/token.
       WK_TOKENAUTHON: "true"
+      # Treat users as untrusted (access.strict).
+      WK_ACCESS_STRICTBYDEFAULT: "true"
       # The secret that your backend must send to the HTTP API, as `Authorization: Bearer SECRET`.
       WK_MANAGERTOKEN: ${MANAGER_TOKEN:?set MANAGER_TOKEN, for example to the output of openssl rand -hex 32}
       # Attachments (docs/guide/files.md). Behind a TLS proxy, change the two public URLs before the first upload.
@@ -50,20 +52,34 @@ services:
   bucket:
     image: quay.io/minio/minio:RELEASE.2025-09-07T16-13-09Z
     restart: always
-    # The first start generates the secret key. MinIO treats each directory in its data directory as a bucket.
+    # The first start generates the server's key, which may use only the attachments. The root password is new at each
+    # start, and stays in this container. To use it, run: docker compose exec bucket mc admin info root
     entrypoint:
       - sh
       - -ec
       - |
+        rm -f /tmp/ready
         test -s /secret/key || cat /proc/sys/kernel/random/uuid >/secret/key
-        key=$$(cat /secret/key)
+        password=$$(cat /proc/sys/kernel/random/uuid)
+        # MinIO treats each directory in its data directory as a bucket.
         mkdir -p /data/chat
-        MINIO_ROOT_PASSWORD=$$key exec minio server /data
+        echo '{"Version": "2012-10-17", "Statement": [
+          {"Effect": "Allow", "Action": ["s3:ListBucket"], "Resource": ["arn:aws:s3:::chat"]},
+          {"Effect": "Allow", "Action": ["s3:GetObject", "s3:PutObject", "s3:DeleteObject"],
+           "Resource": ["arn:aws:s3:::chat/files/*"]}]}' >/tmp/policy.json
+        set_up() {
+          printf '%s\n' root "$$password" | mc alias set root http://127.0.0.1:9000 --api S3v4 &&
+            mc admin policy create root attachments /tmp/policy.json &&
+            printf '%s\n' wukongim "$$(cat /secret/key)" | mc admin user add root &&
+            mc admin policy attach root attachments --user wukongim
+        }
+        (until set_up; do sleep 1; kill -0 $$$$; done; touch /tmp/ready) &
+        MINIO_ROOT_USER=root MINIO_ROOT_PASSWORD=$$password exec minio server /data
     healthcheck:
-      test: test -s /secret/key
+      test: test -e /tmp/ready
       interval: 3s
+      start_period: 2m
     environment:
-      MINIO_ROOT_USER: wukongim
       MINIO_BROWSER: "off"
     volumes:
       - ./bucket:/data

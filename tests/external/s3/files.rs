@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use wukong_client::{Channel, Login, UserApi};
 use wukong_tests::support::{Api, Cluster, HttpResponse, Options, Server, TIMEOUT, jwt, wait_for, wait_until};
 
-const LINK_BASE: &str = "https://chat.test";
+pub const LINK_BASE: &str = "https://chat.test";
 pub const CONTENT: &str = "the bytes of a file";
 
 pub fn options(minio: &Minio) -> Options {
@@ -41,7 +41,7 @@ pub fn file_of(uid: &str, content_type: &str) -> Value {
 }
 
 /// Returns the link.
-fn upload(server: &Server, file: &Value) -> String {
+pub fn upload(server: &Server, file: &Value) -> String {
     let signed = post(server, "/file/upload", file);
     let headers = signed["headers"].as_object().unwrap().iter().map(|(name, v)| (name.as_str(), v.as_str().unwrap()));
     let response = fetch("PUT", signed["upload_url"].as_str().unwrap(), &Vec::from_iter(headers), CONTENT);

@@ -1,5 +1,6 @@
 //! Tests backup and restore with an S3 repository on a real MinIO server (docs/operations/backup.md).
 
+mod compose;
 mod files;
 mod messenger;
 mod minio;
