@@ -66,3 +66,4 @@ mod tls;
 mod unauthenticated;
 mod upgrade;
 mod vectors;
+mod zones;

@@ -206,7 +206,7 @@ pub struct NodeHealth {
     pub withdrawn: bool,
     /// Whether the node is shutting down.
     pub stopping: bool,
-    /// Whether the node has finished its startup and has been linked to a majority for some time.
+    /// Whether the node has finished its startup and has not been isolated for some time.
     pub stable: bool,
     /// The number of nodes with which the node exchanges reports in both directions, over links that stay open.
     pub links: u8,

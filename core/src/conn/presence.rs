@@ -61,8 +61,8 @@ pub(super) enum Registration {
 pub(super) struct OwnerPresence {
     /// Indexed by slot.
     by_slot: Vec<SlotConns>,
-    /// When this node lost its quorum. This means that the node cannot reach a majority of the counted nodes, or that
-    /// no slot has a known leader. `None` while the node has a quorum.
+    /// When this node lost its quorum. This means that the node is isolated (`Ctx::is_isolated`), or that no slot has
+    /// a known leader. `None` while the node has a quorum.
     no_quorum_since: Option<Instant>,
     /// `true` if the quorum has been lost for at least `PARTITION_TIMEOUT`.
     partitioned: bool,
@@ -299,7 +299,7 @@ impl Conns {
                 self.send_resync_page(ctx, slot, ConnId(0));
             }
         }
-        let has_quorum = ctx.members.is_majority(|r| r == ctx.replica() || ctx.linked_process(r.node).is_some());
+        let has_quorum = !ctx.is_isolated(|node| ctx.linked_process(node).is_some());
         if has_quorum
             && self.presence.by_slot.iter().any(|slot_conns| slot_conns.resync_target.leader != ShardAddr::NONE)
         {

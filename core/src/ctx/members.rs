@@ -2,8 +2,8 @@
 //!
 //! [`Members`] is derived from the topology once per version, so that no rule has to search the slots' placements.
 
-use super::limits;
-use crate::ids::PeerProcess;
+use super::{Ctx, limits};
+use crate::ids::{NodeId, PeerProcess};
 use crate::raft::config::Replica;
 use crate::status::MemberState;
 use crate::store::topology::{NodeState, RetireReason, Topology};
@@ -88,15 +88,19 @@ impl Members {
         &self.serving
     }
 
-    /// Returns whether `includes` accepts a majority of the counted nodes.
-    pub fn is_majority(&self, includes: impl Fn(Replica) -> bool) -> bool {
-        2 * self.counted.iter().filter(|store| includes(**store)).count() > self.counted.len()
-    }
-
     /// Returns a digest of the admitted stores, which are the only stores with which this shard can share a lease.
     /// Returns `None` while a retired store may still share one.
     pub fn lease_scope(&self, now: Instant) -> Option<u32> {
         (self.retired_leases_expire_at <= now).then_some(self.digest)
+    }
+}
+
+impl Ctx {
+    /// Returns whether this node is isolated ([`Topology::is_isolated`]) if it reaches the other nodes that `reaches`
+    /// accepts. A standalone node is never isolated.
+    pub fn is_isolated(&self, reaches: impl Fn(NodeId) -> bool) -> bool {
+        let Some(topology) = &self.config.topology else { return false };
+        topology.is_isolated(|store| store == self.replica() || reaches(store.node))
     }
 }
 

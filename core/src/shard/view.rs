@@ -16,14 +16,13 @@ pub struct ShardView<'a> {
 
 impl<'a> ShardView<'a> {
     /// Returns whether the shard has finished its startup and serves API calls. Returns `false` while the node is
-    /// partitioned from the majority, has withdrawn because it is impaired, or is not an active member of its cluster.
+    /// isolated, has withdrawn because it is impaired, or is not an active member of its cluster.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.is_connected() && !self.health().withdrawn && self.member_state() == MemberState::Active
     }
 
-    /// Returns whether the shard has finished its startup, and the node is not joining, retired or partitioned from the
-    /// majority.
+    /// Returns whether the shard has finished its startup, and the node is not joining, retired or isolated.
     pub(super) fn is_connected(&self) -> bool {
         let is_member = matches!(self.member_state(), MemberState::Active | MemberState::Leaving);
         self.shard.ready && !self.shard.conns.is_partitioned() && is_member

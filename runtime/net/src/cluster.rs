@@ -272,13 +272,29 @@ impl Cluster {
         self.peers.status().iter().filter(|peer| peer.up.is_none()).map(|peer| peer.node.0).collect()
     }
 
-    /// Returns an error message if this node and its linked nodes include no majority of the
-    /// [counted nodes](Topology::counted_nodes).
-    pub fn no_majority_error(&self) -> Option<String> {
-        let (topology, mut unlinked) = (self.topology(), self.unlinked_nodes());
-        let counted: Vec<u16> = topology.counted_nodes().map(|record| record.replica.node.0).collect();
-        unlinked.retain(|node| counted.contains(node));
-        (2 * unlinked.len() >= counted.len()).then(|| format!("no majority: the links to nodes {unlinked:?} are down"))
+    /// Returns a function that accepts the stores of this node and of the nodes that are linked now.
+    fn reaches(&self) -> impl Fn(Replica) -> bool + use<> {
+        let unlinked = self.unlinked_nodes();
+        move |store| !unlinked.contains(&store.node.0)
+    }
+
+    fn describe_missing_majority(&self) -> String {
+        format!("no majority: the links to nodes {:?} are down", self.unlinked_nodes())
+    }
+
+    /// Returns an error message if this node is [isolated](Topology::is_isolated).
+    pub fn isolation_error(&self) -> Option<String> {
+        self.topology().is_isolated(self.reaches()).then(|| self.describe_missing_majority())
+    }
+
+    /// Returns whether this node and its linked nodes include a quorum of every ordinary slot.
+    pub fn reaches_all_slots(&self) -> bool {
+        self.topology().reaches_all_slots(self.reaches())
+    }
+
+    /// Returns whether this node and its linked nodes are a [majority](Topology::reaches_majority).
+    fn reaches_majority(&self) -> bool {
+        self.topology().reaches_majority(self.reaches())
     }
 
     /// Returns the route to each slot's leader, indexed by slot, or `None` if the shard does not respond in time.
@@ -374,11 +390,11 @@ impl Cluster {
     ///
     /// The `running` flag makes this node's settings binding: a starting node exits if it receives an info with this
     /// flag and its own settings conflict. The flag is set only while this node and its linked nodes form a majority,
-    /// because an isolated node may have missed a change of the settings.
+    /// because any other node may have missed a change of the settings.
     pub async fn current_info(&self) -> NodeInfo {
         let stored = self.cluster_report().await.and_then(|report| report.stored);
         let (stored_revision, stored_level) = stored.map_or((0, 0), |state| (state.revision, state.level));
-        let (feature_level, running) = (self.info.feature_level.max(stored_level), self.no_majority_error().is_none());
+        let (feature_level, running) = (self.info.feature_level.max(stored_level), self.reaches_majority());
         let topology = Some(Topology::clone(&self.topology()));
         let links = self.peers.usable_links();
         let linked_stores = links.iter().map(|link| Replica { node: link.node, store: link.store }).collect();

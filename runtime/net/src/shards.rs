@@ -104,7 +104,7 @@ impl ShardApi for Shards {
         let not_ready = states().filter(|s| !s.ready).count();
         (not_ready > 0).then(|| {
             format!(
-                "{not_ready} of {} shards are still loading or cannot reach a majority of the nodes",
+                "{not_ready} of {} shards are still loading or cannot reach a majority of any slot",
                 self.states.len()
             )
         })

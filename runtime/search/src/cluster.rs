@@ -177,10 +177,10 @@ impl ClusterIndexes {
     }
 
     /// Returns `true` if the local index may be missing messages. That is the case if the local node reaches no
-    /// majority, or if the index has not caught up since one of the links was established.
+    /// quorum of a slot, or if the index has not caught up since one of the links was established.
     pub fn is_lagging(&self) -> bool {
         let (links, caught_up_links) = (self.cluster.links(), lock(&self.caught_up_links));
-        self.cluster.no_majority_error().is_some() || links.iter().any(|link| !caught_up_links.contains(link))
+        !self.cluster.reaches_all_slots() || links.iter().any(|link| !caught_up_links.contains(link))
     }
 
     /// Returns the backlog for the local index, summed over all connected nodes.

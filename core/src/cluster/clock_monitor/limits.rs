@@ -6,6 +6,9 @@ use core::time::Duration;
 
 /// Interval at which a node checks its clock and asks the other nodes for their time.
 pub const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Time for which a starting node waits for the clocks of a majority, before it estimates the time from fewer clocks.
+/// If a node is down, the links open only after [`STORE_CHECK_WAIT`].
+pub const CLOCK_MAJORITY_WAIT: Duration = STORE_CHECK_WAIT.saturating_add(CLOCK_CHECK_INTERVAL);
 /// Largest correction of the steady clock per [`CLOCK_CHECK_INTERVAL`], in milliseconds. It changes the speed by 1%.
 pub const CLOCK_SLEW_MS: u64 = 10;
 /// Longest round trip of a usable clock probe, in milliseconds. It bounds the error of the measured offset.

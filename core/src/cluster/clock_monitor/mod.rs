@@ -18,10 +18,10 @@ use crate::router::Router;
 use crate::store::keys::{self, NODE_SLOT, table};
 use crate::store::rows::{ClockRow, Counter, Downtime, RowFormat};
 use crate::store::{Family, Query, QueryResult};
-use crate::time::{Now, SteadyClock, WallTime};
+use crate::time::{Instant, Now, SteadyClock, WallTime};
 use alloc::vec::Vec;
 use peers::PeerClocks;
-use trust::{ClockTrust, Origin};
+use trust::{ClockTrust, Origin, Witnesses};
 
 /// A write of the [`ClockRow`] that is in flight.
 #[derive(Clone, Copy, Debug)]
@@ -59,6 +59,8 @@ pub struct ClockMonitor {
     /// `None` until the stored time is loaded.
     trust: Option<ClockTrust>,
     peers: PeerClocks,
+    /// The time until which this process waits for the clocks of a majority.
+    awaits_majority_until: Instant,
     /// The row as it was loaded or last written.
     row: ClockRow,
     /// The steady time of the last write in Unix milliseconds, or `None` if this process has not written the row.
@@ -95,6 +97,7 @@ impl ClockMonitor {
         Some(Self {
             trust: None,
             peers: PeerClocks::default(),
+            awaits_majority_until: ctx.now.mono + limits::CLOCK_MAJORITY_WAIT,
             row: ClockRow::default(),
             saved_at_ms: None,
             saving: None,
@@ -218,7 +221,12 @@ impl ClockMonitor {
         let system = ctx.system_now();
         let counted = ctx.members.counted();
         let (peers, nodes) = (self.peers.readings(system, counted), counted.len());
-        trust.decide(system, &peers, nodes, counted.contains(&ctx.replica()));
+        let is_counted = counted.contains(&ctx.replica());
+        // Slots that have a quorum must not wait for the clocks of nodes that are down.
+        let must_estimate = is_counted
+            && self.awaits_majority_until <= system.mono
+            && !ctx.is_isolated(|node| self.peers.has_reading(system, node));
+        trust.decide(system, Witnesses { peers: &peers, nodes, is_counted, must_estimate });
         let trust = *trust;
         let clock = NodeClock {
             status: trust.status,

@@ -39,6 +39,12 @@ impl PeerClocks {
         self.samples.retain(|node, _| nodes.iter().any(|store| store.node == *node));
     }
 
+    /// Returns whether the clocks of `node` were measured recently.
+    pub fn has_reading(&self, system: Now, node: NodeId) -> bool {
+        let is_recent = |at_ms: u64| system.mono.millis().saturating_sub(at_ms) <= limits::CLOCK_SAMPLE_LIFETIME_MS;
+        self.samples.get(&node).is_some_and(|(at_ms, _)| is_recent(*at_ms))
+    }
+
     /// Returns the current time of each of `nodes` that was measured recently.
     pub fn readings(&self, system: Now, nodes: &[Replica]) -> Vec<ClockReading> {
         let advance = |(at_ms, reading): &(u64, ClockReading)| {

@@ -46,18 +46,37 @@ pub(super) struct ClockTrust {
     pub measured_since_ms: Option<u64>,
 }
 
+/// The clocks that a decision is based on.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Witnesses<'a> {
+    /// The current readings of the other counted nodes.
+    pub peers: &'a [ClockReading],
+    /// The number of counted nodes.
+    pub nodes: usize,
+    /// Whether this node is one of the counted nodes.
+    pub is_counted: bool,
+    /// Whether this node needs a time now, even if it knows too few clocks for a majority.
+    pub must_estimate: bool,
+}
+
+impl Witnesses<'_> {
+    const fn majority(self) -> usize {
+        self.nodes / 2 + 1
+    }
+}
+
 /// Returns `a - b`.
 const fn difference(a: u64, b: u64) -> i64 {
     (a as i64).wrapping_sub(b as i64)
 }
 
 impl ClockTrust {
-    /// Decides from the system clock and the current readings of the other counted nodes. `nodes` is the number of
-    /// counted nodes, and `is_counted` is `true` if this node is one of them.
-    pub fn decide(&mut self, system: Now, peers: &[ClockReading], nodes: usize, is_counted: bool) {
+    /// Decides from the system clock and the clocks of the other nodes.
+    pub fn decide(&mut self, system: Now, witnesses: Witnesses<'_>) {
+        let peers = witnesses.peers;
         let has_stored_time = matches!(self.origin, Origin::Stored | Origin::Unchecked);
         let stored_ms = self.steady.at(system.mono);
-        self.update_clocks(system, peers, nodes, is_counted);
+        self.update_clocks(system, witnesses);
         // The time that another node has measured is not downtime.
         let end_ms = peers.iter().filter_map(|peer| peer.measured_since_ms).fold(self.steady.at(system.mono), u64::min);
         if has_stored_time {
@@ -70,11 +89,12 @@ impl ClockTrust {
         peers.iter().for_each(|peer| self.downtime.merge(peer.downtime));
     }
 
-    fn update_clocks(&mut self, system: Now, peers: &[ClockReading], nodes: usize, is_counted: bool) {
-        let (own_ms, majority, is_cluster) = (system.wall.0, nodes / 2 + 1, nodes > 1 || !is_counted);
+    fn update_clocks(&mut self, system: Now, witnesses: Witnesses<'_>) {
+        let Witnesses { peers, nodes, is_counted, .. } = witnesses;
+        let (own_ms, is_cluster) = (system.wall.0, nodes > 1 || !is_counted);
         let times = system_times(is_counted.then_some(own_ms), peers);
-        let Some(reference_ms) = majority_time(own_ms, &times, majority) else {
-            return self.decide_without_majority(system, peers, &times, majority, is_counted);
+        let Some(reference_ms) = majority_time(own_ms, &times, witnesses.majority()) else {
+            return self.decide_without_majority(system, witnesses, &times);
         };
         if is_cluster {
             self.set_wall(system.mono, reference_ms);
@@ -149,6 +169,15 @@ impl ClockTrust {
         }
     }
 
+    /// Moves the steady clock forward to the latest one of the other nodes, but not beyond `wall_ms`. Without a
+    /// majority, the nodes stamp and expire messages by their steady clocks, so these must agree.
+    fn follow_stored_times(&mut self, mono: Instant, wall_ms: u64, peers: &[ClockReading]) {
+        let stored_times = peers.iter().filter(|peer| peer.is_set).map(|peer| peer.steady_ms.min(wall_ms));
+        if let Some(time_ms) = stored_times.filter(|ms| *ms > self.steady.at(mono)).max() {
+            self.steady = SteadyClock::new(mono, time_ms);
+        }
+    }
+
     /// Moves the steady clock from the stored time to the reference time, if the downtime is within the limit.
     /// Otherwise the steady clock continues from the stored time.
     fn start_steady(&mut self, mono: Instant, reference_ms: u64, is_cluster: bool) {
@@ -179,21 +208,15 @@ impl ClockTrust {
 
     /// Keeps the last confirmed time, or takes that of another node. If there is none, estimates the time. `times` are
     /// the known system clocks of the counted nodes in ascending order.
-    fn decide_without_majority(
-        &mut self,
-        system: Now,
-        peers: &[ClockReading],
-        times: &[u64],
-        majority: usize,
-        is_counted: bool,
-    ) {
+    fn decide_without_majority(&mut self, system: Now, witnesses: Witnesses<'_>, times: &[u64]) {
+        let Witnesses { peers, is_counted, must_estimate, .. } = witnesses;
         let [earliest_ms, latest_ms] = [times.first(), times.last()].map(|ms| ms.copied().unwrap_or(system.wall.0));
         let mono = system.mono;
         if self.origin != Origin::Confirmed {
             if let Some(peer) = peers.iter().find(|peer| peer.is_confirmed) {
                 self.accept(mono, peer.steady_ms);
                 self.set_wall(mono, peer.wall_ms);
-            } else if times.len() >= majority || peers.iter().any(|peer| peer.is_set) {
+            } else if must_estimate || times.len() >= witnesses.majority() || peers.iter().any(|peer| peer.is_set) {
                 // A timestamp that is too early could get a message deleted, so never choose a clock that is behind the
                 // stored time. Without a usable stored time, choose the latest clock.
                 let stored_ms = self.steady.at(mono);
@@ -206,7 +229,9 @@ impl ClockTrust {
                 let source = peers.iter().filter(|peer| !is_counted && peer.is_set).max_by_key(|peer| peer.steady_ms);
                 let (wall_ms, steady_ms) = source.map_or(estimate, |peer| (peer.wall_ms, peer.steady_ms));
                 self.set_wall(mono, wall_ms);
-                if !has_stored_time {
+                if has_stored_time {
+                    self.follow_stored_times(mono, wall_ms, peers);
+                } else {
                     (self.steady, self.origin) = (SteadyClock::new(mono, steady_ms), Origin::Nothing);
                 }
             } else if self.status.state == ClockState::Starting {

@@ -35,7 +35,7 @@ pub const PROBE_TICKS: u32 = 12;
 pub const PROBE_BYTES: usize = 16 * KIB;
 /// Minimum encoded size in bytes of the health of one node in a report.
 pub const NODE_HEALTH_BYTES_MIN: usize = 7;
-/// Ticks for which a node must have been ready and linked to a majority to count as stable (10 s).
+/// Ticks for which a node must have been ready and not isolated to count as stable (10 s).
 pub const STABLE_TICKS: u32 = 20;
 /// Ticks without an impairment after which a node is healthy again (5 s). The value doubles with each relapse.
 pub const RECOVERY_TICKS_MIN: u32 = 10;

@@ -6,8 +6,8 @@
 //! - It *yields* a slot if a majority of the slot's voters is fitter. It then transfers the slot's leadership and does
 //!   not campaign. It still votes and replicates. This includes the cluster slot.
 //! - It *withdraws* if a majority of the nodes that serve clients is fitter. It is then not ready, and closes its
-//!   client connections while an impairment is active. An impaired node without links to a majority withdraws too,
-//!   because it can serve nothing.
+//!   client connections while an impairment is active. An impaired node that is isolated withdraws too, because it
+//!   can serve nothing.
 //!
 //! Any shard may stall, so no shard decides for the others. The shards of a node send each other their [`Condition`] as
 //! a heartbeat, and each shard applies the rule to the union. The *reporter*, which is the first shard that is not
@@ -55,7 +55,7 @@ pub struct HealthMonitor {
     reads: HangDetector,
     /// Consecutive ticks at which this node was the weaker end of a cut link.
     link_down_ticks: u32,
-    /// Consecutive ticks at which this shard had finished its startup and the node was linked to a majority. The
+    /// Consecutive ticks at which this shard had finished its startup and the node was not isolated. The
     /// count does not reach `STABLE_TICKS` while the node is the weaker end of a cut link.
     connected_ticks: u32,
     /// Whether the process is shutting down.
@@ -146,7 +146,7 @@ impl HealthMonitor {
             count_ticks(leaderless_ticks, !has_leader(ctx, slots, *slot));
         }
         let (own, members) = (self.published_health(ctx), ctx.members.serving());
-        count_ticks(&mut self.connected_ticks, has_started && is_linked_to_majority(ctx, &self.peers));
+        count_ticks(&mut self.connected_ticks, has_started && !is_isolated(ctx, &self.peers));
         count_ticks(&mut self.link_down_ticks, self.peers.is_weaker_end_of_cut_link(&own, members));
         if self.link_down_ticks > 0 && !own.stable {
             // The weaker end of a cut link must not become stable. That could reverse the ranking of the two ends, and
@@ -276,7 +276,7 @@ impl HealthMonitor {
             self.yielded = yielded.map(|slot| (slot, previous.get(&slot).copied().unwrap_or(0))).collect();
         }
         let withdrawn = self.peers.has_fitter_majority(&own, ctx.members.serving(), admitted)
-            || (own.condition.fitness() == Fitness::Impaired && !is_linked_to_majority(ctx, &self.peers));
+            || (own.condition.fitness() == Fitness::Impaired && is_isolated(ctx, &self.peers));
         let status = HealthStatus { condition: own.condition, withdrawn };
         let full = self.peers.iter().filter(|report| report.own.condition.active.contains(Impairment::DiskSpaceLow));
         ctx.nodes_without_space = full.map(|report| report.own.node).collect();
@@ -319,9 +319,9 @@ impl HealthMonitor {
     }
 }
 
-/// Returns whether this node and the nodes to which it is linked include a majority of the counted nodes.
-fn is_linked_to_majority(ctx: &Ctx, peers: &PeerReports) -> bool {
-    ctx.members.is_majority(|store| store == ctx.replica() || peers.is_linked(ctx.config.node, store.node))
+/// Returns whether this node is isolated, if only the links count on which reports arrive in both directions.
+fn is_isolated(ctx: &Ctx, peers: &PeerReports) -> bool {
+    ctx.is_isolated(|node| peers.is_linked(ctx.config.node, node))
 }
 
 /// Returns whether this shard knows a leader of `slot`. The cluster slot has no route.

@@ -80,8 +80,9 @@ pub struct NodeInfo {
     /// The nodes that the bootstrap node has discovered, including itself, in ascending order of node id. Empty on
     /// other nodes and once the cluster identity exists.
     pub discovered: Vec<Member>,
-    /// Whether the sender's shards are running and the sender is connected to a majority of the nodes. If this is
-    /// `true`, a member that restarts with settings that conflict with the sender's must exit.
+    /// Whether the sender's shards are running and the sender is connected to a majority
+    /// ([`Topology::reaches_majority`]). If this is `true`, a member that restarts with settings that conflict with
+    /// the sender's must exit.
     pub running: bool,
     /// The latest topology that the sender has stored. `None` unless `state` is `Bootstrapped`.
     pub topology: Option<Topology>,

@@ -48,6 +48,7 @@ mod subscriptions;
 mod transfer;
 mod unreliable_links;
 mod updates;
+mod zones;
 
 use crate::support::{Disk, Node, SECOND, START_WALL_MS, config};
 use std::collections::BTreeSet;

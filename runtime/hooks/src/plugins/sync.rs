@@ -97,7 +97,7 @@ impl Plugins {
     /// Applies `change` to the committed shared state, and caches the result. The caller sends the configuration of
     /// `own_key` to its plugin.
     async fn commit(self: &Arc<Self>, own_key: Option<&EntryKey>, change: &Change) -> Result<()> {
-        if let Some(error) = self.context.cluster.as_ref().and_then(|cluster| cluster.no_majority_error()) {
+        if let Some(error) = self.context.cluster.as_ref().and_then(|cluster| cluster.isolation_error()) {
             return Err(PluginError::NotChanged(error));
         }
         let group = SettingGroup { core: &self.context.core, name: GROUP.into() };

@@ -70,9 +70,11 @@ impl Cluster {
         };
         let response = timeout(time_limit, attempts).await;
         response.map_err(|_| {
-            let remedy = match self.no_majority_error() {
-                Some(error) => format!("This node has {error}. Start those nodes, or use --http with another node."),
-                None => "Run `wukongim cluster status`, and restart or repair the nodes that are not ready.".to_owned(),
+            let remedy = if self.reaches_majority() {
+                "Run `wukongim cluster status`, and restart or repair the nodes that are not ready.".to_owned()
+            } else {
+                let error = self.describe_missing_majority();
+                format!("This node has {error}. Start those nodes, or use --http with another node.")
             };
             RpcError::new(format!(
                 "the cluster did not confirm the change within {time_limit:?} ({cause}). Repeating it is safe. {remedy}"

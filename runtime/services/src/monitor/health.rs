@@ -7,10 +7,12 @@ use super::limits::SLOW_P99_MS;
 use super::sample::{Sample, quantile};
 use super::{Monitor, NodeMetrics};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use utoipa::ToSchema;
 use wukong_api::clock::ClockState;
 use wukong_api::limits::CLOCK_OFFSET_MAX_MS;
 use wukong_api::status::MemberState;
+use wukong_api::store::topology::Topology;
 use wukong_proto::ReasonCode;
 use wukong_util::clock;
 
@@ -22,7 +24,7 @@ const JWKS_REMEDY: &str = "Check its log and the identity provider.";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum HealthCode {
-    /// The node is starting, is shutting down, has withdrawn, or cannot reach a majority of the cluster.
+    /// The node is starting, is shutting down, has withdrawn, or is isolated from the cluster.
     NotServing,
     /// Free disk space is below `storage.reserve`, so the node rejects messages.
     DiskFull,
@@ -240,8 +242,8 @@ fn run_checks(
         .collect()
 }
 
-/// Whether a node or cluster accepts messages: `ok` without problems, `degraded` if a majority of the nodes accepts
-/// messages, and `down` otherwise.
+/// Whether a node or cluster accepts messages: `ok` without problems, `degraded` if a majority of the nodes or of
+/// every slot's replicas accepts messages, and `down` otherwise.
 #[derive(Clone, Copy, Debug, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 enum HealthState {
@@ -262,18 +264,21 @@ pub(super) struct Health {
 }
 
 impl Health {
-    /// Combines the problems of `node_count` nodes. The state is `down` unless a majority of the nodes accepts
-    /// messages. A node counts as not accepting messages if it is not serving, has a full disk or is unreachable.
+    /// Combines the problems of `nodes`. `topology` is `None` on a standalone node.
+    ///
+    /// A node counts as not accepting messages if it is not serving, has a full disk or is unreachable.
     #[must_use]
-    pub fn new(node_count: usize, mut problems: Vec<HealthProblem>) -> Self {
+    pub fn new(nodes: &BTreeSet<u64>, topology: Option<&Topology>, mut problems: Vec<HealthProblem>) -> Self {
         problems.sort_by_key(|problem| (problem.code, problem.node_id));
         let outages = problems.iter().filter(|problem| problem.code <= HealthCode::NodeUnreachable);
-        let nodes_down = outages.map(|problem| problem.node_id).collect::<std::collections::BTreeSet<_>>().len();
+        let accepting = nodes - &outages.map(|problem| problem.node_id).collect();
+        let has_quorums =
+            topology.is_some_and(|t| t.reaches_all_slots(|store| accepting.contains(&store.node.0.into())));
         let HealthProblem { code, message, .. } =
             problems.first().cloned().unwrap_or_else(|| HealthProblem::new(HealthCode::Ok, 0, 0));
         let state = match code {
             HealthCode::Ok => HealthState::Ok,
-            _ if 2 * nodes_down < node_count => HealthState::Degraded,
+            _ if has_quorums || 2 * accepting.len() > nodes.len() => HealthState::Degraded,
             _ => HealthState::Down,
         };
         Self { state, code, message, problems }
@@ -284,6 +289,8 @@ impl Health {
 mod tests {
     use super::*;
     use wukong_api::histograms::BOUNDS_US;
+    use wukong_api::ids::{NodeId, StoreId};
+    use wukong_api::store::rows::Replica;
 
     /// Applies `change` to a healthy node, and returns the code and the count of each problem.
     fn problems(change: impl FnOnce(&mut NodeMetrics, &mut DiskStatus, &mut Sample)) -> Vec<(HealthCode, u64)> {
@@ -331,7 +338,7 @@ mod tests {
     #[test]
     fn cluster_is_down_only_without_a_majority() {
         let health = |codes: [(HealthCode, u64); 2]| {
-            Health::new(3, codes.iter().map(|&(code, node)| HealthProblem::new(code, node, 0)).collect())
+            Health::new(&[1, 2, 3].into(), None, codes.map(|(code, node)| HealthProblem::new(code, node, 0)).into())
         };
         let one_down = health([(HealthCode::Slow, 1), (HealthCode::NodeUnreachable, 2)]);
         assert!(matches!((one_down.state, one_down.code), (HealthState::Degraded, HealthCode::NodeUnreachable)));
@@ -339,5 +346,17 @@ mod tests {
         assert!(matches!(same_node.state, HealthState::Degraded));
         let two_down = health([(HealthCode::DiskFull, 1), (HealthCode::NodeUnreachable, 2)]);
         assert!(matches!(two_down.state, HealthState::Down));
+    }
+
+    #[test]
+    fn half_of_the_nodes_are_enough_if_every_slot_has_a_quorum() {
+        // Nodes 1 to 3 vote in the only slot.
+        let members = [1, 2, 3, 4].map(|id| (Replica { node: NodeId(id), store: StoreId(id.into()) }, String::new()));
+        let topology = Topology::bootstrap(&members, 1, 3);
+        let state = |down: [u64; 2]| {
+            let problems = down.map(|node| HealthProblem::new(HealthCode::NodeUnreachable, node, 0));
+            Health::new(&[1, 2, 3, 4].into(), Some(&topology), problems.into()).state
+        };
+        assert!(matches!([[1, 4], [1, 2]].map(state), [HealthState::Degraded, HealthState::Down]));
     }
 }

@@ -7,6 +7,7 @@ use super::{StatsReport, TimeRange, TimelineResult, TimelineRow, trace_id, unix_
 use serde::Serialize;
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
+use wukong_api::store::topology::Topology;
 
 /// The result of a query for each node, by node ID.
 type NodeResults<T, E> = BTreeMap<u64, Result<T, E>>;
@@ -37,9 +38,10 @@ struct NodeStats {
 }
 
 impl StatsResponse {
-    /// Combines the reports of the nodes. A node whose result is an error is reported as unreachable.
+    /// Combines the reports of the nodes. A node whose result is an error is reported as unreachable. `topology` is
+    /// `None` on a standalone node.
     #[must_use]
-    pub fn new<E>(results: &NodeResults<StatsReport, E>) -> Self {
+    pub fn new<E>(results: &NodeResults<StatsReport, E>, topology: Option<&Topology>) -> Self {
         let problems = results.iter().flat_map(|(node, result)| match result {
             Ok(report) => report.problems.clone(),
             Err(_) => vec![HealthProblem::new(HealthCode::NodeUnreachable, *node, 0)],
@@ -51,7 +53,7 @@ impl StatsResponse {
         Self {
             at_ms: unix_time().as_millis() as u64,
             window_seconds: recent.iter().map(|sample| sample.duration_ms.div_ceil(1_000)).max().unwrap_or(0),
-            health: Health::new(results.len(), problems.collect()),
+            health: Health::new(&results.keys().copied().collect(), topology, problems.collect()),
             metrics: summarize(&recent),
             refusals: summarize_refusals(recent),
             refusals_since_start: summarize_refusals(results.values().flatten().flat_map(|report| &report.since_start)),

@@ -298,9 +298,8 @@ fn connect_error_message(args: &Args, error: &ConnectError) -> String {
         }
         ConnectError::Protocol(_) => "\nIs this the TCP port of a WuKongIM server (5100 by default)?".to_owned(),
         ConnectError::ClosedWithoutResponse | ConnectError::TimedOut => format!(
-            "\nCheck whether the server is ready: curl http://{}/readyz\nA node that cannot reach a majority of its \
-             cluster accepts no logins; \
-             try another node with --addr.",
+            "\nCheck whether the server is ready: curl http://{}/readyz\nA node that is isolated from its cluster \
+             accepts no logins; try another node with --addr.",
             args.http
         ),
         _ => String::new(),

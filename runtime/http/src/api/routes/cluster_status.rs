@@ -209,7 +209,7 @@ async fn get_cluster_status(api: ApiState) -> HandlerResult<ClusterStatus> {
     let mut warnings = Vec::from_iter(placement_warnings.chain(missing_peers_warnings(&nodes)));
     warnings.extend(settings_warnings(&api, report.as_ref()));
     let serving = nodes.iter().filter(|node| node.is_serving()).map(|node| node.id).collect();
-    let replication = Replication::new(slots, serving, report.as_ref());
+    let replication = Replication::new(slots, serving, report.as_ref(), api.core.feature_level());
     let nodes = Vec::from_iter(nodes.into_iter().map(|node| node_status(node, &leaders, &replication)));
     let are_nodes_ready = nodes.iter().all(|node| node.state == "ready");
     let slots_under_replicated = replication.under_replicated_slots();

@@ -21,7 +21,7 @@ pub(super) async fn check_readiness(api: &Api) -> Result<Vec<(&'static str, Stri
     }
     // The shards of a node that has failed the store check never become ready, which is not a separate problem.
     let shards_reason = || api.core.not_ready_reason().filter(|_| !health.has_failed_store_check());
-    let outage = api.cluster.as_ref().and_then(|cluster| cluster.no_majority_error()).or_else(shards_reason);
+    let outage = api.cluster.as_ref().and_then(|cluster| cluster.isolation_error()).or_else(shards_reason);
     if health.withdrawn || health.has_failed_store_check() || outage.is_some() {
         return Err(Vec::from_iter(health.problem().into_iter().chain(outage)).join("; "));
     }

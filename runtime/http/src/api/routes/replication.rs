@@ -3,6 +3,7 @@
 
 use wukong_api::ids::NodeId;
 use wukong_api::status::{ClusterReport, SlotReport, SyncProgress};
+use wukong_api::store::levels::FIRST_LEVEL;
 use wukong_types::cluster::NodeReplication;
 use wukong_util::limits::SLOTS;
 
@@ -12,8 +13,9 @@ pub(super) struct Replication {
     reports: Vec<SlotReport>,
     /// The nodes that are ready, and the leaving ones that would be.
     serving: Vec<NodeId>,
-    /// The nodes of which a node must reach a majority to be ready.
-    counted: Vec<NodeId>,
+    /// The nodes of which a node of version 0.1.0 must reach a majority to be ready. `None` if the feature level
+    /// excludes that version.
+    counted: Option<Vec<NodeId>>,
     /// The voters of the cluster slot.
     cluster_voters: Vec<NodeId>,
 }
@@ -37,10 +39,16 @@ fn spare_members(members: &[NodeId], is_usable: impl Fn(NodeId) -> bool) -> Opti
 }
 
 impl Replication {
-    /// Combines the `reports` of the slot leaders with the `serving` nodes. `cluster` is `None` on a standalone node.
-    pub fn new(mut reports: Vec<SlotReport>, serving: Vec<NodeId>, cluster: Option<&ClusterReport>) -> Self {
+    /// Combines the `reports` of the slot leaders with the `serving` nodes. `cluster` is `None` on a standalone node,
+    /// and `level` is the active feature level.
+    pub fn new(
+        mut reports: Vec<SlotReport>,
+        serving: Vec<NodeId>,
+        cluster: Option<&ClusterReport>,
+        level: u16,
+    ) -> Self {
         let Some(ClusterReport { topology, voters, .. }) = cluster else {
-            return Self { reports, counted: serving.clone(), cluster_voters: serving.clone(), serving };
+            return Self { reports, counted: None, cluster_voters: serving.clone(), serving };
         };
         // A report names only nodes. A retired store must not count as in sync because its node has a new store.
         for report in &mut reports {
@@ -49,7 +57,8 @@ impl Replication {
             let retired = stores.filter(|store| !topology.admits(**store));
             report.out_of_sync.extend(retired.map(|store| SyncProgress::new(store.node)));
         }
-        let counted = topology.counted_nodes().map(|record| record.replica.node).collect();
+        let counted =
+            (level == FIRST_LEVEL).then(|| topology.counted_nodes().map(|record| record.replica.node).collect());
         Self { reports, serving, counted, cluster_voters: voters.clone() }
     }
 
@@ -59,17 +68,13 @@ impl Replication {
         usize::from(SLOTS).saturating_sub(self.reports.iter().filter(is_complete).count())
     }
 
-    /// Returns how many nodes may fail before a reported slot has no majority of serving, in-sync voters, or the
-    /// cluster has no majority of serving nodes.
+    /// Returns how many nodes may fail before a reported slot has no majority of serving, in-sync voters.
     pub fn spare_nodes(&self) -> usize {
-        let is_serving = |node: NodeId| self.serving.contains(&node);
-        let mut spare = spare_members(&self.counted, is_serving);
-        for report in &self.reports {
-            for voters in voter_groups(report) {
-                spare = spare.min(spare_members(voters, |node| is_serving(node) && !is_out_of_sync(report, node)));
-            }
-        }
-        spare.unwrap_or(0)
+        let spares = self.reports.iter().flat_map(|report| {
+            let is_usable = move |node: NodeId| self.serving.contains(&node) && !is_out_of_sync(report, node);
+            voter_groups(report).map(move |voters| spare_members(voters, is_usable).unwrap_or(0))
+        });
+        spares.min().unwrap_or(0)
     }
 
     /// Returns the replication state of `node`.
@@ -90,8 +95,8 @@ impl Replication {
     /// Returns the reason why `node` must not be stopped now, or `None` if it can be stopped.
     fn stop_blocker(&self, node: NodeId) -> Option<String> {
         let remains = |other: NodeId| other != node && self.serving.contains(&other);
-        if spare_members(&self.counted, remains).is_none() {
-            let (ready, total) = (self.counted.iter().filter(|other| remains(**other)).count(), self.counted.len());
+        if let Some(counted) = self.counted.as_ref().filter(|counted| spare_members(counted, remains).is_none()) {
+            let (ready, total) = (counted.iter().filter(|other| remains(**other)).count(), counted.len());
             return Some(format!("only {ready} of {total} nodes would be ready, which is not a majority"));
         }
         let unknown = usize::from(SLOTS).saturating_sub(self.reports.len());
@@ -116,11 +121,12 @@ mod tests {
     use super::super::cluster_progress::tests::new_cluster;
     use super::*;
     use wukong_api::ids::StoreId;
+    use wukong_api::store::levels::FEATURE_LEVEL;
 
     /// Returns the state of a cluster in which all nodes of the topology are serving.
     fn replication_of((report, slots): (ClusterReport, Vec<SlotReport>)) -> Replication {
         let serving = report.topology.nodes.iter().map(|record| record.replica.node).collect();
-        Replication::new(slots, serving, Some(&report))
+        Replication::new(slots, serving, Some(&report), FEATURE_LEVEL)
     }
 
     fn healthy_cluster() -> Replication {
@@ -183,6 +189,17 @@ mod tests {
         let cluster = replication_of((report, slots));
         assert_eq!([1, 2].map(|node| cluster.of_node(NodeId(node)).can_stop), [false, true]);
         assert_eq!(cluster.spare_nodes(), 0);
+    }
+
+    #[test]
+    fn both_nodes_of_a_zone_can_stop_unless_old_nodes_may_need_a_majority() {
+        for (level, expected) in [(FIRST_LEVEL, false), (FEATURE_LEVEL, true)] {
+            // Nodes 1 and 4 share a zone, so no slot has both. Node 4 is down.
+            let (report, mut slots) = new_cluster(4, 3);
+            slots.iter_mut().for_each(|slot| slot.voters = [1 + 3 * (slot.slot.0 % 2), 2, 3].map(NodeId).into());
+            let cluster = Replication::new(slots, [1, 2, 3].map(NodeId).into(), Some(&report), level);
+            assert_eq!(can_stop(&cluster), [expected, false, false]);
+        }
     }
 
     #[test]

@@ -68,7 +68,9 @@ struct StatsQuery {
 /// Returns a health summary, and the rates, latencies and rejections of the last 30 seconds.
 #[utoipa::path(get, path = "/stats")]
 async fn get_stats(api: ApiState, Query(query): Query<StatsQuery>) -> HandlerResult<StatsResponse> {
-    Ok(Json::new(&StatsResponse::new(&query_nodes(&api, query.node_id, ApiRpc::Stats, local_report(&api)).await?)))
+    let reports = query_nodes(&api, query.node_id, ApiRpc::Stats, local_report(&api)).await?;
+    let topology = api.cluster.as_ref().map(|cluster| cluster.topology());
+    Ok(Json::new(&StatsResponse::new(&reports, topology.as_deref())))
 }
 
 /// Returns this node's contribution to `/stats/history`.
