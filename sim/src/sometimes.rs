@@ -609,6 +609,8 @@ const REQUIRED_IN_CLUSTERS: &[&str] = &[
     "quorums checked",
     "impairment checked",
     "unreliable link checked",
+    "all quorums kept without a majority",
+    "quorums on both sides of a split",
     "corruption found",
     "copies from earlier epochs checked",
 ];

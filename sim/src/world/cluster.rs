@@ -217,9 +217,9 @@ impl<M: SimStateMachine> World<M> {
             return;
         }
         for n in 0..node_count {
-            let (process, counted) = (&self.nodes[n].process, self.counted_by(n));
+            let process = &self.nodes[n].process;
             let reached = |s: &SimShard<M>| s.linked_peers.iter().map(|peer| peer.0).collect::<NodeSet>().with(n);
-            let in_minority = process.shards.iter().all(|sim_shard| !counted.has_majority_in(reached(sim_shard)));
+            let in_minority = process.shards.iter().all(|sim_shard| self.is_isolated_with(n, reached(sim_shard)));
             let states = self.history.cluster.nodes.entry(n as u8).or_default();
             states.offline.set(self.now, !process.up || process.stopping);
             states.unready.set(self.now, process.shards.iter().any(|sim_shard| !sim_shard.ready));
@@ -244,14 +244,11 @@ impl<M: SimStateMachine> World<M> {
     }
 
     /// Returns `true` in any of these cases:
-    /// - No majority of the counted nodes is running.
     /// - No quorum of some slot is running.
     /// - Two running nodes are not linked.
     fn is_partitioned(&self) -> bool {
         let up: NodeSet = (0..self.nodes.len()).filter(|n| self.is_up(*n)).collect();
-        !self.membership.counted.has_majority_in(up)
-            || !self.has_all_quorums(up)
-            || !up.iter().all(|a| up.iter().all(|b| self.is_linked(a, b)))
+        !self.has_all_quorums(up) || !up.iter().all(|a| up.iter().all(|b| self.is_linked(a, b)))
     }
 
     /// Returns `true` in any of these cases:

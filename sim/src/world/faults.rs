@@ -57,6 +57,9 @@ impl<M: SimStateMachine> World<M> {
             FaultKind::RemoveFeed => return self.set_feed_removed(!is_end),
             _ => {}
         }
+        if matches!(fault.fields.node, Target::Zone(_)) {
+            return self.on_zone_fault(index as usize, &fault, is_end);
+        }
         if !is_end {
             self.history.faults.push((fault.kind, self.now, self.now + fault.fields.duration.0));
         }
@@ -148,10 +151,11 @@ impl<M: SimStateMachine> World<M> {
     }
 
     /// Returns the nodes that a fault affects. Called when the fault starts, because the leader may change later.
-    fn resolve_fault_targets(&mut self, f: &FaultFields) -> Vec<usize> {
+    pub(super) fn resolve_fault_targets(&mut self, f: &FaultFields) -> Vec<usize> {
         match f.node {
             Target::Node(n) => vec![usize::from(n) % self.nodes.len()],
             Target::All => (0..self.nodes.len()).collect(),
+            Target::Zone(zone) => (0..self.nodes.len()).filter(|n| self.zone(*n) == Some(zone)).collect(),
             Target::Leader => {
                 let slot = SlotId(f.slot);
                 vec![self.pick_slot_leader(slot).unwrap_or(usize::from(f.slot) % self.nodes.len())]
@@ -203,7 +207,7 @@ impl<M: SimStateMachine> World<M> {
     }
 
     /// Starts or ends a fault of the process, disk or clock of node `n`. Ignores all other kinds of faults.
-    fn apply_node_fault(&mut self, n: usize, kind: FaultKind, f: &FaultFields, is_end: bool) {
+    pub(super) fn apply_node_fault(&mut self, n: usize, kind: FaultKind, f: &FaultFields, is_end: bool) {
         let until = self.now + f.duration.0;
         match kind {
             FaultKind::LowSpace => {

@@ -54,6 +54,7 @@ pub mod tap_recv;
 mod triggers;
 mod turns;
 mod upgrade;
+mod zones;
 
 use crate::hash::TraceHash;
 use crate::heap::EventHeap;

@@ -129,7 +129,7 @@ impl<M: SimStateMachine> World<M> {
     fn add_cluster_config(&self, n: usize, config: &mut ShardConfig) {
         let node = &self.scenario.node;
         config.topology = Some(self.cached_topology(n).clone());
-        (config.peer_addr, config.zone) = (peer_addr(n), self.zone(n));
+        (config.peer_addr, config.zone) = (peer_addr(n), String::from_iter(self.zone(n)));
         config.cluster = CLUSTER_ID;
         config.state = self.initial_cluster_state();
         config.levels = self.feature_levels(n);

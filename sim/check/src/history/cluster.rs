@@ -59,6 +59,17 @@ impl FaultSite {
     }
 }
 
+/// A period in which all nodes of a zone were down or cut off. Times are in nanoseconds.
+#[derive(Clone, Copy, Debug)]
+pub struct ZoneOutage {
+    /// The start of the period.
+    pub from: u64,
+    /// The planned end of the period.
+    pub to: u64,
+    /// The members in the other zones.
+    pub remaining: NodeSet,
+}
+
 /// The intervals in which one node of a cluster was in each state.
 #[derive(Clone, Debug, Default)]
 pub struct NodeStates {
@@ -70,14 +81,14 @@ pub struct NodeStates {
     pub recovering: Intervals,
     /// The inputs of a shard waited for at least [`OVERLOAD_THRESHOLD`](super::OVERLOAD_THRESHOLD).
     pub overloaded: Intervals,
-    /// All shards knew that the node was not linked to a majority.
+    /// All shards knew that the node was linked neither to a majority nor to a quorum of any ordinary slot.
     pub minority: Intervals,
 }
 
 /// The cluster-specific records of a run. A standalone node has only `forwards` and `not_accepted`.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterHistory {
-    /// Intervals in which two running nodes had no link, or in which the cluster or a slot had no running majority.
+    /// Intervals in which two running nodes had no link, or in which a slot had no running majority.
     pub partitioned: Intervals,
     /// Intervals in which a process was starting or stopping, a node had not yet noticed the exit of a peer, or a slot
     /// did not have exactly one leader.
@@ -95,6 +106,8 @@ pub struct ClusterHistory {
     pub changing: Intervals,
     /// The site of each fault, by index in `History::faults`. A fault without a site touches all nodes and links.
     pub fault_sites: BTreeMap<usize, FaultSite>,
+    /// The outages of whole zones.
+    pub zone_outages: Vec<ZoneOutage>,
     /// Per slot, the instants at which its leader sent a chunk of a snapshot.
     pub snapshot_chunks: BTreeMap<u16, Intervals>,
     /// Times at which a node abandoned the transfer of a slot's leadership, as `(time, node)`.

@@ -177,6 +177,13 @@ impl ComponentFaults {
         }
     }
 
+    /// Returns the periods in which one of `nodes`, or a link between two of them, was faulty.
+    pub fn among(&self, nodes: NodeSet) -> Intervals {
+        let has = |node: &u8| nodes.contains(usize::from(*node));
+        let links = self.links.iter().filter(|((a, b), _)| has(a) && has(b)).map(|(_, faults)| faults);
+        nodes.iter().map(|node| &self.nodes[node]).chain(links).collect()
+    }
+
     /// Returns the periods in which every quorum of `slot` had a faulty node or link. If `leader` is given, only the
     /// quorums that include that node count.
     pub fn without_quorum(&self, h: &History, slot: u16, leader: Option<u8>) -> Intervals {
@@ -197,12 +204,7 @@ impl ComponentFaults {
         let is_minimal = |nodes: NodeSet| nodes.iter().all(|n| !is_quorum(nodes.except(NodeSet::default().with(n))));
         let hosts = sets.iter().fold(required, |hosts, set| hosts | *set);
         let quorums = hosts.subsets().filter(|nodes| is_quorum(*nodes) && is_minimal(*nodes));
-        quorums.fold(Intervals::from_iter([(from, to)]), |without, quorum| {
-            let has = |node: &u8| quorum.contains(usize::from(*node));
-            let nodes = quorum.iter().map(|node| &self.nodes[node]);
-            let links = self.links.iter().filter(|((a, b), _)| has(a) && has(b)).map(|(_, faults)| faults);
-            without.intersection(&nodes.chain(links).collect())
-        })
+        quorums.fold(Intervals::from_iter([(from, to)]), |without, quorum| without.intersection(&self.among(quorum)))
     }
 }
 

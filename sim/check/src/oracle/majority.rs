@@ -1,8 +1,8 @@
 //! Checks two invariants of a cluster:
 //!
-//! - MINORITY: a node that cannot reach a majority closes its client connections, so that the clients reconnect to
-//!   another node.
-//! - MAJORITY: nodes that form a majority become ready and elect a leader for every slot.
+//! - MINORITY: a node that reaches neither a majority nor a quorum of any ordinary slot closes its client connections,
+//!   so that the clients reconnect to another node.
+//! - MAJORITY: nodes that include a quorum of every slot become ready and elect a leader for every slot.
 
 use super::{Cases, Logs, conn_lifetimes, is_open_at, violation};
 use crate::clock::SEC;

@@ -80,6 +80,7 @@ mod stream_events;
 mod system_uids;
 mod unique_ids;
 mod write_failure;
+mod zone_loss;
 
 pub use hooks::interceptors::InterceptorCalls;
 pub use registry::{ALL, Cases, Oracle};

@@ -200,6 +200,7 @@ pub const ALL: &[Oracle] = &[
     liveness("majority", majority::check_majority_elects_leaders, 20, 5).with_nodes(2),
     liveness("failover", failover::check, 50, 10).with_nodes(2),
     liveness("fault_isolation", fault_isolation::check, 1, 1).with_nodes(3),
+    liveness("zone_loss", zone_loss::check, 20, 3).with_nodes(3),
 ];
 
 #[cfg(test)]

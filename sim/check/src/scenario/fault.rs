@@ -215,16 +215,21 @@ pub enum Target {
     All,
     /// The node that leads the slot `slot` when the fault starts.
     Leader,
+    /// The nodes of the zone with this letter, written `zone-a`. An `isolate` fault keeps the links between them.
+    Zone(char),
 }
 
 impl Value for Target {
     fn parse(word: &str) -> Result<Self> {
+        if let Some(zone) = word.strip_prefix("zone-").and_then(|letter| letter.parse().ok()) {
+            return Ok(Self::Zone(zone));
+        }
         match word {
             "all" => Ok(Self::All),
             "leader" => Ok(Self::Leader),
             _ => u8::parse(word)
                 .map(Self::Node)
-                .map_err(|_| anyhow!("invalid node `{word}`; expected a node index, `all` or `leader`")),
+                .map_err(|_| anyhow!("invalid node `{word}`; expected a node index, `all`, `leader` or `zone-a`")),
         }
     }
 
@@ -233,6 +238,7 @@ impl Value for Target {
             Self::Node(n) => n.show(),
             Self::All => "all".into(),
             Self::Leader => "leader".into(),
+            Self::Zone(zone) => format!("zone-{zone}"),
         }
     }
 }
@@ -340,7 +346,7 @@ lines! {
         role: Role = Role::Actor,
         /// With `on`, the node at the other end of the link. It replaces `to`.
         to_role: Role = Role::Peer,
-        /// The affected nodes: a zero-based node index, `all` or `leader`.
+        /// The affected nodes: a zero-based node index, `all`, `leader`, or a zone such as `zone-a`.
         node: Target = Target::Node(0),
         /// The slot whose leader is affected if `node=leader`, or the slot of a `transfer`.
         slot: u16 = 0,

@@ -22,12 +22,13 @@ pub mod phase;
 pub mod registers;
 pub mod retention;
 pub mod script;
+pub mod zones;
 
 use crate::clock::{MS, SEC, US};
 use crate::rng::Rng;
 use anyhow::{Result, anyhow};
 use change::Change;
-use fault::Fault;
+use fault::{Fault, FaultKind};
 use line::{Line, lines};
 use script::{DeviceLine, ScriptStep};
 use std::fmt::Write as _;
@@ -83,8 +84,8 @@ lines! {
         initial: u8 = 0,
         /// The replication factor at the bootstrap: 1, 3 or 5.
         replicas: u8 = 3,
-        /// Number of zones, to which the node IDs are assigned in turn. 0 means that the nodes have no zones.
-        zones: u8 = 0,
+        /// The zone of each node ID, such as `abca`. By default, the nodes have no zones.
+        zones: zones::Zones = zones::Zones::default(),
         /// Number of shards per node, from 1 to 16.
         shards: u8 = 1,
         /// Number of slots. Must be above 0.
@@ -570,6 +571,15 @@ impl Scenario {
         if self.node.slots == 0 {
             return Err(anyhow!("node: slots must be above 0"));
         }
+        for fault in &self.faults {
+            let fault::Target::Zone(zone) = fault.fields.node else { continue };
+            if !matches!(fault.kind, FaultKind::Crash | FaultKind::Shutdown | FaultKind::Isolate) {
+                return Err(anyhow!("`{}`: only crash, shutdown and isolate apply to a zone", fault.line()));
+            }
+            if !self.node.zones.0.contains(zone) {
+                return Err(anyhow!("`{}`: no node is in that zone; add it to `node zones=`", fault.line()));
+            }
+        }
         let populations = self.groups.iter().map(|g| g.population).chain(self.backends.iter().map(|b| b.population));
         if let Some(index) = populations.into_iter().find(|index| *index as usize >= self.populations.len()) {
             return Err(anyhow!("no population has index {index}; add a `population` line"));
@@ -665,6 +675,8 @@ mod tests {
             ("wukong-scenario 1\nchat think=1s room_type=2", "room_type must be"),
             ("wukong-scenario 1\npopulation kind=herd", "herd"),
             ("wukong-scenario 1\nnode nodes=3 initial=4", "cannot bootstrap"),
+            ("wukong-scenario 1\nnode nodes=3 zones=3", "expected letters"),
+            ("wukong-scenario 1\nnode nodes=3 zones=ab\nfault crash node=zone-c", "no node is in that zone"),
             ("wukong-scenario 1\nchange pause", "several nodes"),
             ("wukong-scenario 1\nnode nodes=3\nchange join node=2 count=2", "below 3"),
             ("wukong-scenario 1\nnode nodes=3\nchange repair failure=lost", "that failure"),

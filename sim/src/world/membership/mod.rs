@@ -49,9 +49,12 @@ fn hosts_of(replicas: &[Replica]) -> NodeSet {
     replicas.iter().map(|replica| host_of(replica.store)).collect()
 }
 
-/// Returns the hosts of the counted nodes of `topology`.
-fn counted_hosts(topology: &Topology) -> NodeSet {
-    topology.counted_nodes().map(|record| host_of(record.replica.store)).collect()
+/// Returns the sets of hosts of which any majority keeps a node from being isolated: the counted nodes, and the old and
+/// new voters of each ordinary slot.
+fn sufficient_sets(topology: &Topology) -> Vec<NodeSet> {
+    let counted = topology.counted_nodes().map(|record| host_of(record.replica.store)).collect();
+    let slots = topology.slots.iter().take(topology.cluster_slot().0.into());
+    slots.flat_map(|slot| [hosts_of(&slot.target.voters), hosts_of(&slot.moving_from)]).chain([counted]).collect()
 }
 
 /// Returns the state of the node whose record has the store `replica`, or `None` if there is no such node.
@@ -70,8 +73,6 @@ pub(super) struct Membership {
     versions: BTreeMap<u64, Arc<Topology>>,
     /// The hosts whose stores the newest topology admits.
     pub members: NodeSet,
-    /// The members of which a majority matters in the newest topology.
-    pub counted: NodeSet,
     /// The configurations of each slot. The last one is that of the cluster slot, if the run has one.
     slots: Vec<SlotConfigs>,
     operator: ChangeOperator,
@@ -97,7 +98,6 @@ impl Membership {
             stores: (0..usize::from(node.nodes)).map(|n| Store::new(replica(n), stage(n), &topology)).collect(),
             versions: BTreeMap::new(),
             members: (0..initial).collect(),
-            counted: (0..initial).collect(),
             slots: slots.map(|slot| SlotConfigs::new(&topology.initial_target(slot))).collect(),
             newest: topology,
             operator: ChangeOperator::default(),
@@ -153,7 +153,7 @@ impl<M: SimStateMachine> World<M> {
         for n in membership.members.except(members).iter() {
             membership.stores[n].retired_at = Some(now);
         }
-        (membership.members, membership.counted) = (members, counted_hosts(topology));
+        membership.members = members;
         let previous = std::mem::replace(&mut membership.newest, Arc::clone(topology));
         self.count_topology_changes(&previous, topology);
         self.check_changes_were_requested();

@@ -217,7 +217,7 @@ impl<M: SimStateMachine> World<M> {
         for link in self.node_links.iter_mut().filter(|link| link.endpoints.contains(&n)) {
             link.session = self.now;
         }
-        let (replica, addr, zone) = (self.node_replica(n), super::peer_addr(n), self.zone(n));
+        let (replica, addr, zone) = (self.node_replica(n), super::peer_addr(n), String::from_iter(self.zone(n)));
         self.add_request(ClusterChange::Join { replica, addr, zone }, u64::MAX);
     }
 }

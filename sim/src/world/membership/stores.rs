@@ -5,9 +5,9 @@
 //! topology gets the newer one, as from a node RPC. A process exits soon after it has learned that its store is
 //! retired.
 
-use super::{TICK, counted_hosts, host_of, state_of};
+use super::{TICK, host_of, state_of, sufficient_sets};
 use crate::state_machine::SimStateMachine;
-use crate::world::cluster::{FIRST_NODE_ID, node_index};
+use crate::world::cluster::node_index;
 use crate::world::triggers::PhaseSite;
 use crate::world::{Event, Phase, World};
 use std::sync::Arc;
@@ -46,8 +46,8 @@ pub(super) struct Store {
     pub cached: Arc<Topology>,
     /// The newest topology of shard 0 of the current or most recent process.
     known: Arc<Topology>,
-    /// The counted nodes of `known`.
-    counted: NodeSet,
+    /// The result of [`sufficient_sets`] for `known`.
+    sufficient_sets: Vec<NodeSet>,
     /// The first incarnation of the store. `u64::MAX` until the store is admitted.
     pub incarnation_min: u64,
     /// The failure because of which the operator retires the store. It remains set afterwards.
@@ -72,7 +72,7 @@ impl Store {
             stage,
             cached: Arc::clone(topology),
             known: Arc::clone(topology),
-            counted: counted_hosts(topology),
+            sufficient_sets: sufficient_sets(topology),
             incarnation_min: if stage == StoreStage::Started { 0 } else { u64::MAX },
             failure: Failure::None,
             is_isolated: false,
@@ -101,20 +101,14 @@ impl<M: SimStateMachine> World<M> {
         self.membership.stores[n].replica
     }
 
-    /// Returns the zone of node `n`, which depends on its node ID. Empty if the scenario has no zones.
-    pub(in crate::world) fn zone(&self, n: usize) -> String {
-        let number = (self.node_replica(n).node.0 - FIRST_NODE_ID).checked_rem(u16::from(self.scenario.node.zones));
-        number.map(|number| format!("z{number}")).unwrap_or_default()
-    }
-
     /// Returns the topology with which the next process of node `n` starts.
     pub(in crate::world) fn cached_topology(&self, n: usize) -> &Topology {
         &self.membership.stores[n].cached
     }
 
-    /// Returns the nodes of which node `n` must reach a majority, according to its own topology.
-    pub(in crate::world) fn counted_by(&self, n: usize) -> NodeSet {
-        self.membership.stores[n].counted
+    /// Returns whether node `n` is isolated if it reaches the nodes `reached`, according to its own topology.
+    pub(in crate::world) fn is_isolated_with(&self, n: usize, reached: NodeSet) -> bool {
+        !self.membership.stores[n].sufficient_sets.iter().any(|set| set.has_majority_in(reached))
     }
 
     /// Returns whether node `n` reports that it accepts clients. Its topology may be stale.
@@ -187,7 +181,7 @@ impl<M: SimStateMachine> World<M> {
             store.exit_at = Some(self.now + if rng.chance(300) { rng.below(4 * SEC) } else { 0 });
             self.coverage.hit("retirement learned");
         }
-        (store.counted, store.known) = (counted_hosts(&topology), topology);
+        (store.sufficient_sets, store.known) = (sufficient_sets(&topology), topology);
     }
 
     /// Handles `Output::Topology` of node `n`.

@@ -6,6 +6,7 @@ use crate::scenario::change::{Change, ChangeFields, ChangeKind as C, Failure};
 use crate::scenario::fault::FaultKind as K;
 use crate::scenario::line::Nanos;
 use crate::scenario::phase::{ProtocolPhase as P, Role};
+use crate::scenario::zones::Zones;
 
 /// No further procedure is added once this many hosts are in use.
 const HOSTS_MAX: u8 = 7;
@@ -23,9 +24,10 @@ pub(super) fn changes(g: &mut Generator) {
         return;
     }
     let initial = g.pick(&[1, g.s.node.nodes, g.s.node.nodes, g.s.node.nodes, 4, 4]);
-    let (factor, zones, shards) = (g.pick(&[1, 3, 3, 3, 3, 3]), g.pick(&[0, 0, 3]), g.pick(&[1, g.s.node.shards]));
+    let (factor, zones, shards) =
+        (g.pick(&[1, 3, 3, 3, 3, 3]), g.pick(&["", "", "abc"]), g.pick(&[1, g.s.node.shards]));
     let node = &mut g.s.node;
-    (node.nodes, node.initial, node.replicas, node.zones) = (initial, initial, factor, zones);
+    (node.nodes, node.initial, node.replicas, node.zones) = (initial, initial, factor, Zones(zones.to_owned()));
     (node.shards, node.slots) = (shards, node.slots.min(3));
     let mut plan = Plan { g, members: (0..initial).collect(), removed: Vec::new(), factor };
     plan.grow_to(3);

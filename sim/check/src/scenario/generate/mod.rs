@@ -15,6 +15,7 @@ mod settings;
 mod stored_data;
 mod users;
 mod workloads;
+mod zones;
 
 use super::fault::{CrashSurvival, Fault, FaultFields, FaultKind, RowKind, Target};
 use super::line::Nanos;
@@ -52,6 +53,8 @@ const DRAWS: &[Draw] = &[
     ("transfers", 0, 20, |g| faults::add_exclusive(g, faults::transfers)),
     ("failovers", 0, 35, |g| faults::add_exclusive(g, faults::failovers)),
     ("unreliable links", 0, 50, |g| faults::add_exclusive(g, links::unreliable_links)),
+    ("zone outage", 0, 40, |g| faults::add_exclusive(g, zones::zone_outage)),
+    ("zone split", 0, 20, |g| faults::add_exclusive(g, zones::zone_split)),
     ("changes", 0, 300, changes::changes),
     ("faults", 880, 940, faults::faults),
     ("registers", 330, 500, workloads::registers),
@@ -71,17 +74,22 @@ const RARE_SHARE_MAX: u32 = 100;
 /// The time by which the slots have leaders and messages.
 const WARM_UP: u64 = 4_000;
 
-/// Generates the scenario of `seed`, in which the shards get at least `events` inputs. A cluster whose members change
-/// may have another size than `nodes`.
+/// Generates the scenario of `seed`, in which the shards get at least `events` inputs. A cluster whose members change,
+/// or that has zones, may have another size than `nodes`.
 #[must_use]
 pub fn generate(nodes: u8, seed: u64, events: u64) -> Scenario {
     generate_from(DRAWS, nodes, seed, events)
 }
 
-/// Like [`generate`], but the members never change, as `sim-runtime` requires.
+/// Like [`generate`], but the members and their replicas never change, as `sim-runtime` requires.
 #[must_use]
 pub fn generate_fixed(nodes: u8, seed: u64, events: u64) -> Scenario {
-    generate_from(DRAWS.iter().filter(|(name, ..)| *name != "changes"), nodes, seed, events)
+    generate_from(
+        DRAWS.iter().filter(|(name, ..)| *name != "changes" && !name.starts_with("zone ")),
+        nodes,
+        seed,
+        events,
+    )
 }
 
 fn generate_from<'a>(draws: impl IntoIterator<Item = &'a Draw>, nodes: u8, seed: u64, events: u64) -> Scenario {
