@@ -354,7 +354,7 @@ fn pass_without_rules_sends_no_request_per_channel() {
     let requests = || server.metric("leader_requests_total");
     let before = requests();
     assert_eq!(run_pass(&api)["channels"], 300);
-    // Each of the 64 slots needs one request for the default rules and one for its page of channels.
+    // Each of the 64 slots needs one request for its page of channels. Each batch of up to 8 reads the default rules.
     let count = requests() - before;
-    assert!((128..200).contains(&count), "{count} requests");
+    assert!((72..200).contains(&count), "{count} requests");
 }

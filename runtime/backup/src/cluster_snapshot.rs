@@ -9,11 +9,11 @@ use crate::snapshots::{BackupRpc, BackupSnapshots, SnapshotRequest};
 use crate::{Error, Result, limits, random_name};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
-use tokio::task::JoinSet;
 use wukong_api::ids::{NodeId, SlotId};
 use wukong_api::store::rows::Replica;
 use wukong_api::store::topology::{SlotTarget, Topology};
 use wukong_net::cluster::Cluster;
+use wukong_net::concurrent;
 use wukong_net::rpc::Base64Bytes;
 use wukong_storage::{PLUGINS_FILE, file};
 use wukong_util::clock::wall_ms;
@@ -164,14 +164,12 @@ async fn broadcast(
     peers: &[NodeId],
     request: SnapshotRequest,
 ) -> Result<Vec<Vec<u8>>> {
-    let mut tasks = JoinSet::new();
-    for (&node, cluster) in peers.iter().filter_map(|node| Some((node, cluster?.clone()))) {
-        let rpc = BackupRpc::Backup(request.clone());
-        tasks.spawn(async move {
-            let response = cluster.call::<Base64Bytes>(node, &rpc).await.map_err(|e| Error::Unavailable(e.msg))?;
-            response.decode().ok_or_else(|| Error::Version(Base64Bytes::DECODE_ERROR.to_owned()))
-        });
-    }
-    let own = snapshots.handle(request).await?;
-    [Ok(own)].into_iter().chain(tasks.join_all().await).collect()
+    let Some(cluster) = cluster else { return Ok(vec![snapshots.handle(request).await?]) };
+    let rpc = &BackupRpc::Backup(request.clone());
+    let calls = concurrent::map(peers.to_vec(), concurrent::ALL, |node: NodeId| async move {
+        let response = cluster.call::<Base64Bytes>(node, rpc).await.map_err(|e| Error::Unavailable(e.msg))?;
+        response.decode().ok_or_else(|| Error::Version(Base64Bytes::DECODE_ERROR.to_owned()))
+    });
+    let (others, own) = tokio::join!(calls, snapshots.handle(request));
+    [own].into_iter().chain(others).collect()
 }

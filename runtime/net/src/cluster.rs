@@ -19,6 +19,7 @@ pub use changes::JoinResponse;
 pub use formats::visit_formats;
 pub use members::AddrOverrides;
 
+use crate::concurrent;
 use crate::inbox::{Control, Inbox};
 use crate::peers::{IncomingRpcs, Peers, RPC_TIMEOUT, RpcTransport};
 use crate::rpc::{self, Rpc, RpcClass, RpcError};
@@ -353,12 +354,11 @@ impl Cluster {
         self: &Arc<Self>,
         request: impl Rpc,
     ) -> BTreeMap<NodeId, Result<T, RpcError>> {
-        let (request, mut tasks) = (Arc::new(request), JoinSet::new());
-        for PeerProcess { node, .. } in self.links() {
-            let (cluster, request) = (self.clone(), request.clone());
-            tasks.spawn(async move { (node, cluster.call(node, &*request).await) });
-        }
-        tasks.join_all().await.into_iter().collect()
+        let request = &request;
+        let calls = concurrent::map(self.links(), concurrent::ALL, |link: PeerProcess| async move {
+            (link.node, self.call::<T>(link.node, request).await)
+        });
+        calls.await.into_iter().collect()
     }
 
     /// Returns the client addresses of another node, or `None` if the node is not linked or does not respond.

@@ -7,6 +7,7 @@
 //! - [`tls`]: TLS for all ports, and certificate reloading.
 //! - [`inbox`]: the queue through which other threads reach a shard. [`shards`] makes API calls through it.
 //! - [`rpc`] and [`cluster`]: node RPC, which sends requests to the processes of other nodes.
+//! - [`concurrent`]: requests to many slots, channels or nodes, with bounded concurrency.
 //!
 //! The simulator runs this crate under `--cfg madsim`, without TLS and node RPC.
 
@@ -16,6 +17,7 @@ extern crate madsim_tokio as tokio;
 
 #[cfg(not(madsim))]
 pub mod cluster;
+pub mod concurrent;
 #[cfg(not(madsim))]
 pub mod formats;
 #[cfg(not(madsim))]

@@ -25,6 +25,7 @@ use wukong_api::store::rows::Replica;
 use wukong_api::store::topology::{NodeRecord, NodeState, Topology};
 use wukong_hooks::{ConfigSource, Hub};
 use wukong_net::cluster::Cluster;
+use wukong_net::concurrent;
 use wukong_net::rpc::{Base64Bytes, Rpc, RpcClass};
 use wukong_util::sync::lock;
 
@@ -162,13 +163,11 @@ impl ClusterIndexes {
         if older.iter().any(|node| self.cluster.link(*node).is_none()) {
             return SenderState::Unreachable;
         }
-        for node in older {
-            let backlog = self.call::<Backlog>(node, SearchRpc::IndexBacklog(self.local_store())).await;
-            if !backlog.is_ok_and(|backlog| !backlog.has_node_without_search) {
-                return SenderState::Pending;
-            }
+        let query = |node| self.call::<Backlog>(node, SearchRpc::IndexBacklog(self.local_store()));
+        match concurrent::try_map(older, concurrent::ALL, query).await {
+            Ok(backlogs) if backlogs.iter().all(|backlog| !backlog.has_node_without_search) => SenderState::Confirmed,
+            _ => SenderState::Pending,
         }
-        SenderState::Confirmed
     }
 
     /// Sends a request to another node and returns its response.

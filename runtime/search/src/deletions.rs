@@ -16,6 +16,7 @@ use wukong_api::api::retention::{LogState, ReadLogStates};
 use wukong_api::ids::{ChannelKey, SlotId, kind, slot_of};
 use wukong_api::limits::LOG_STATES_MAX;
 use wukong_api::store::retention::SeqSet;
+use wukong_net::concurrent;
 use wukong_proto::Text;
 use wukong_util::sync::lock;
 
@@ -213,8 +214,12 @@ impl Search {
         let entries = run_steps(|from| self.purge_step(subject.clone(), from)).await?;
         let mut residue = Residue { entries, unchecked_nodes: Vec::new() };
         let Some(indexes) = &self.cluster_indexes else { return Ok(residue) };
-        for node in indexes.other_nodes() {
-            match run_steps(|from| indexes.call(node, SearchRpc::IndexPurge(subject.clone(), from))).await {
+        let subject = &subject;
+        let purges = concurrent::map(indexes.other_nodes(), concurrent::ALL, |node| async move {
+            (node, run_steps(|from| indexes.call(node, SearchRpc::IndexPurge(subject.clone(), from))).await)
+        });
+        for (node, result) in purges.await {
+            match result {
                 Ok(entries) => residue.entries += entries,
                 Err(error) => {
                     tracing::warn!(node = node.0, %error, "failed to check a node's search index for erased messages");

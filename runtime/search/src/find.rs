@@ -18,6 +18,7 @@ use wukong_api::ids::kind;
 use wukong_api::store::Record;
 use wukong_api::store::access::Action;
 use wukong_api::store::events::MessageEvents;
+use wukong_net::concurrent::{self, StreamExt};
 use wukong_util::sync::lock;
 
 /// The result of [`Search::find`]: the locations of the matching messages. The query counts against the limit of
@@ -101,20 +102,13 @@ impl Search {
     /// Returns the user's floor in those of `channels` that can have one. `u64::MAX` means that the user may not read.
     async fn floors(&self, query: &Query, mut channels: Vec<ChannelKey>) -> Result<BTreeMap<ChannelKey, u64>, Error> {
         channels.retain(|channel| !kind::names(channel, &query.uid));
-        let mut floors = BTreeMap::new();
-        for chunk in channels.chunks(limits::CONCURRENT_CORE_CALLS_MAX) {
-            let authorize =
-                |channel| self.call_core(Authorize { locator: locate(query, channel), action: Action::Read });
-            let in_flight: Vec<_> = chunk.iter().map(authorize).collect();
-            for (channel, response) in chunk.iter().zip(in_flight) {
-                let floor = match response.await {
-                    Err(Error::Core(Refusal::Invalid(_))) => u64::MAX,
-                    other => other?.0,
-                };
-                floors.insert(channel.clone(), floor);
+        let floors = concurrent::try_map(channels, limits::CONCURRENT_CORE_CALLS_MAX, |channel| async move {
+            match self.call_core(Authorize { locator: locate(query, &channel), action: Action::Read }).await {
+                Err(Error::Core(Refusal::Invalid(_))) => Ok((channel, u64::MAX)),
+                other => other.map(|floor| (channel, floor.0)),
             }
-        }
-        Ok(floors)
+        });
+        Ok(floors.await?.into_iter().collect())
     }
 
     /// Runs [`scan::run`] on a query thread, for at most [`limits::QUERY_TIMEOUT`].
@@ -176,16 +170,20 @@ impl Search {
         messages.sort_by_cached_key(|(_, record)| matches.page.iter().position(|m| m.message_id == record.message_id));
         messages.dedup_by_key(|(_, record)| record.message_id);
         let (mut events, mut bytes) = (Events::new(), 0);
-        for (channel, record) in &messages {
-            let lanes = self.read_lanes(channel, record).await?;
+        let mut reads =
+            concurrent::stream(&messages, limits::CONCURRENT_LANE_READS_MAX, |(channel, record)| async move {
+                self.read_lanes(channel, record).await.map(|lanes| (record.message_id, lanes))
+            });
+        while let Some((message_id, lanes)) = reads.next().await.transpose()? {
             let Some(last_seq) = lanes.last().map(|lane| lane.seq) else { continue };
             let message_events = MessageEvents { last_seq, lanes, ..MessageEvents::default() };
             bytes += message_events.bytes();
             if bytes > limits::PAGE_BYTES_MAX {
                 break;
             }
-            events.insert(record.message_id, Box::new(message_events));
+            events.insert(message_id, Box::new(message_events));
         }
+        drop(reads);
         let is_truncated = matches.is_truncated || bytes > limits::PAGE_BYTES_MAX;
         Ok(Hits { total: matches.total - matches.page.len() + messages.len(), messages, events, is_truncated })
     }

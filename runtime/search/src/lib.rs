@@ -48,6 +48,7 @@ use wukong_api::config::limits::HOOK_BACKOFF_MAX;
 use wukong_api::ids::{ChannelKey, Receiver};
 use wukong_hooks::{ConfigSource, Hub, default_name};
 use wukong_net::cluster::Cluster;
+use wukong_net::concurrent;
 use wukong_net::shards::{ShardApi, Shards};
 use wukong_storage::Storage;
 
@@ -175,13 +176,6 @@ impl Search {
 
     /// Sends requests to the shards with bounded concurrency, and returns the responses in request order.
     async fn call_core_batch<R: RequestSpec>(&self, requests: Vec<R>) -> Result<Vec<R::Response>, Error> {
-        let mut responses = Vec::new();
-        for chunk in requests.chunks(limits::CONCURRENT_CORE_CALLS_MAX) {
-            let in_flight: Vec<_> = chunk.iter().map(|request| self.call_core(request.clone())).collect();
-            for response in in_flight {
-                responses.push(response.await?);
-            }
-        }
-        Ok(responses)
+        concurrent::try_map(requests, limits::CONCURRENT_CORE_CALLS_MAX, |request| self.call_core(request)).await
     }
 }

@@ -80,6 +80,12 @@ pub const PAGINATION_DEPTH_MAX: usize = 10_000;
 
 /// Maximum number of in-flight requests to the shards for one query or for the rebuild.
 pub const CONCURRENT_CORE_CALLS_MAX: usize = 32;
+/// Maximum number of messages whose lanes one query reads concurrently. The lanes of a message can have 512 KiB.
+pub const CONCURRENT_LANE_READS_MAX: usize = 8;
+/// Maximum number of slots whose channels a rebuild lists concurrently.
+pub const REBUILD_SLOTS_MAX: usize = 16;
+/// Number of channels from which a step of a rebuild includes no further slot.
+pub const REBUILD_STEP_CHANNELS: usize = 512;
 /// Interval at which a node checks whether it is ready and whether its index has caught up.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The index counts as caught up when its backlog (the messages not yet delivered to it) is empty, or has been smaller

@@ -18,6 +18,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use wukong_api::api::hooks::{ListChannels, ReadHookState, ReplayChannel};
 use wukong_api::ids::{ChannelKey, Receiver, ShardId, SlotId};
+use wukong_net::concurrent::{self, StreamExt};
 use wukong_types::search::Status;
 use wukong_util::sync::lock;
 
@@ -204,23 +205,90 @@ impl Search {
         }
     }
 
-    /// Lists the next page of channels, if any remain, and asks the shards to replay their messages. Returns the new
-    /// progress.
+    /// Lists the next channels, if any remain, and asks the shards to replay their messages. Returns the new progress.
     async fn replay_next_channels(&self, mut progress: RebuildProgress) -> Result<RebuildProgress, Error> {
-        while progress.slot < self.core.slots {
-            let after = progress.after.take().map(|(id, kind)| ChannelKey { id: id.into(), kind });
-            let request = ListChannels { slot: SlotId(progress.slot), after };
-            let channels = self.call_core(request).await?;
-            if let Some(last) = channels.last() {
-                progress.after = Some((last.id.to_string(), last.kind));
-                for to in self.replay_receivers(&progress) {
-                    let replay = |channel| ReplayChannel { to, channel };
-                    self.call_core_batch(channels.iter().cloned().map(replay).collect()).await?;
-                }
-                break;
-            }
-            progress.slot += 1;
+        let channels = list_next_channels(&mut progress, self.core.slots, |request| self.call_core(request)).await?;
+        let mut replays = Vec::new();
+        for to in self.replay_receivers(&progress) {
+            replays.extend(channels.iter().map(|channel| ReplayChannel { to, channel: channel.clone() }));
         }
+        self.call_core_batch(replays).await?;
         Ok(progress)
+    }
+}
+
+/// Returns the channels for one step of a rebuild, and advances `progress` past them. They are those of several small
+/// slots, or a part of a large one. An error is returned only if it prevents all progress.
+async fn list_next_channels<F: Future<Output = Result<Vec<ChannelKey>, Error>> + Send>(
+    progress: &mut RebuildProgress,
+    slots: u16,
+    list: impl Fn(ListChannels) -> F + Sync,
+) -> Result<Vec<ChannelKey>, Error> {
+    let (first_slot, list) = (progress.slot, &list);
+    let mut after = progress.after.take().map(|(id, kind)| ChannelKey { id: id.into(), kind });
+    // The step may not get past a slot that an earlier step has not finished.
+    let end = if after.is_some() { first_slot + 1 } else { slots };
+    let mut listings = concurrent::stream(first_slot..end, limits::REBUILD_SLOTS_MAX, |slot| {
+        let (slot, after) = (SlotId(slot), after.take());
+        async move {
+            let mut page = list(ListChannels { slot, after }).await?;
+            let Some(last) = page.last().cloned() else { return Ok((page, true)) };
+            // Only an empty page shows that the slot has no more channels.
+            let next_page = list(ListChannels { slot, after: Some(last) }).await?;
+            let is_complete = next_page.is_empty();
+            page.extend(next_page);
+            Ok((page, is_complete))
+        }
+    });
+    let mut channels = Vec::new();
+    while channels.len() < limits::REBUILD_STEP_CHANNELS
+        && let Some(listing) = listings.next().await
+    {
+        let (page, is_complete) = match listing {
+            Ok(listing) => listing,
+            Err(error) if progress.slot == first_slot => return Err(error),
+            Err(_) => break,
+        };
+        channels.extend(page);
+        if !is_complete {
+            progress.after = channels.last().map(|last| (last.id.to_string(), last.kind));
+            break;
+        }
+        progress.slot += 1;
+    }
+    Ok(channels)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::future::{pending, ready};
+    use std::pin::pin;
+    use std::sync::atomic::AtomicUsize;
+    use std::task::{Context, Waker};
+
+    #[test]
+    fn rebuild_lists_several_slots_concurrently() {
+        let (requests, mut progress) = (AtomicUsize::new(0), RebuildProgress::default());
+        let step = pin!(list_next_channels(&mut progress, 64, |_| {
+            requests.fetch_add(1, Ordering::Relaxed);
+            pending()
+        }));
+        assert!(step.poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        assert_eq!(requests.load(Ordering::Relaxed), limits::REBUILD_SLOTS_MAX);
+    }
+
+    #[tokio::test]
+    async fn rebuild_lists_each_channel_once_and_stops_before_a_failing_slot() {
+        let channels = |slot: u16| (0..slot % 9).map(move |n| ChannelKey { id: format!("{slot}-{n}").into(), kind: 2 });
+        let list = |ListChannels { slot, after }| {
+            let page = channels(slot.0).filter(|channel| Some(channel) > after.as_ref()).take(3).collect();
+            ready(if slot.0 == 40 { Err(Error::Timeout) } else { Ok(page) })
+        };
+        let (mut progress, mut listed) = (RebuildProgress::default(), Vec::new());
+        while let Ok(page) = list_next_channels(&mut progress, 64, list).await {
+            listed.extend(page);
+        }
+        assert_eq!((progress.slot, listed), (40, (0..40).flat_map(channels).collect()));
     }
 }

@@ -4,6 +4,7 @@ use super::objects::object_name;
 use super::writer::WriteLock;
 use super::{BACKUPS_DIR, COPIES_DIR, OBJECTS_DIR, RECHECK_PREFIX, STATE_DIR};
 use super::{Catalog, Manifest, Repository, backup_number};
+use crate::workers::for_each_slot;
 use crate::{Error, Result};
 use std::collections::HashSet;
 use std::num::NonZeroUsize;
@@ -57,11 +58,12 @@ impl Repository {
         let mut referenced = HashSet::new();
         for name in names {
             let manifest = self.read_manifest(name)?;
-            let mut catalogs = Vec::new();
-            for catalog in manifest.slots.iter().filter(|catalog| !referenced.contains(&catalog.name)) {
-                catalogs.push(self.get_value::<Catalog>(catalog)?);
-            }
-            for object in catalogs.iter().flat_map(Catalog::objects).chain(manifest.objects()) {
+            let catalogs = for_each_slot("read catalogs", |slot| {
+                let catalog =
+                    manifest.slots.get(usize::from(slot.0)).filter(|catalog| !referenced.contains(&catalog.name));
+                catalog.map(|catalog| self.get_value::<Catalog>(catalog)).transpose()
+            })?;
+            for object in catalogs.iter().flatten().flat_map(Catalog::objects).chain(manifest.objects()) {
                 if self.files_of(OBJECTS_DIR, object)?.is_empty() && self.files_of(COPIES_DIR, object)?.is_empty() {
                     return Err(Error::Corrupt(format!(
                         "backup {name} is missing {OBJECTS_DIR}/{}. Run `wukongim verify --backup {name}`",

@@ -8,7 +8,6 @@ use super::limits::{
 use super::service::{PushService, SendError};
 use super::{Notifier, gorush};
 use crate::{CallFuture, HookCaller};
-use futures_util::future::join_all;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::OwnedSemaphorePermit;
@@ -21,6 +20,7 @@ use wukong_api::api::notifications::{
 use wukong_api::error::{Refusal, StoreFault};
 use wukong_api::ids::SlotId;
 use wukong_api::limits::HOOK_BATCH;
+use wukong_net::concurrent::{self, StreamExt};
 use wukong_net::shards::refusal_text;
 use wukong_util::limits::SLOTS;
 use wukong_util::sync::lock;
@@ -51,14 +51,16 @@ impl Notifier {
 
     async fn queue_items(&self, items: &[HookItem]) -> Result<(), Refusal> {
         let (groups, mut recipients) = (ChannelMessages::from_items(items), Recipients::default());
-        for groups in groups.chunks(FEED_REQUESTS_MAX) {
-            let reads = Vec::from_iter(groups.iter().map(|group| self.read_members(group)));
-            let lists = join_all(reads).await;
-            for (group, members) in groups.iter().zip(lists) {
-                recipients.insert(group, &members?);
-                if recipients.count() >= FEED_RECIPIENTS_MAX {
-                    self.queue_recipients(std::mem::take(&mut recipients)).await?;
-                }
+        let mut lists =
+            concurrent::stream(
+                &groups,
+                FEED_REQUESTS_MAX,
+                |group| async move { (self.read_members(group).await, group) },
+            );
+        while let Some((members, group)) = lists.next().await {
+            recipients.insert(group, &members?);
+            if recipients.count() >= FEED_RECIPIENTS_MAX {
+                self.queue_recipients(std::mem::take(&mut recipients)).await?;
             }
         }
         self.queue_recipients(recipients).await
@@ -71,8 +73,8 @@ impl Notifier {
 
     async fn queue_recipients(&self, recipients: Recipients) -> Result<(), Refusal> {
         let requests = recipients.into_requests(SLOTS, self.delay_ms());
-        let calls = Vec::from_iter(requests.into_iter().map(|request| self.core.request(request, TIMEOUT)));
-        join_all(calls).await.into_iter().collect()
+        let results = concurrent::map(requests, SLOTS.into(), |request| self.core.request(request, TIMEOUT)).await;
+        results.into_iter().collect()
     }
 
     /// Starts the due attempts of `slot` whenever this node leads it.
@@ -138,8 +140,7 @@ impl Notifier {
             prepared = self.core.request(request, TIMEOUT).await?;
         }
         let PreparedNotification { devices, mut attempt } = prepared;
-        let sends = Vec::from_iter(devices.iter().map(|device| self.send(entry, device, &details)));
-        let results = join_all(sends).await;
+        let results = concurrent::map(&devices, devices.len(), |device| self.send(entry, device, &details)).await;
         for (device, result) in devices.iter().zip(results) {
             match result {
                 Some(Ok(()) | Err(SendError::Rejected(_))) => attempt.completed.push(device.registration.target.id()),

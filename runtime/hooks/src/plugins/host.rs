@@ -18,6 +18,7 @@ use wukong_api::error::Refusal;
 use wukong_api::ids::{ChannelKey, SlotId, channel, slot_of};
 use wukong_api::limits::{CALL_TIMEOUT, SYNC_MESSAGES_DEFAULT, SYNC_MESSAGES_MAX};
 use wukong_api::store::topology::SlotPlacement;
+use wukong_net::concurrent;
 use wukong_proto::{Flags, ReasonCode};
 use wukong_util::limits::SLOTS;
 
@@ -199,8 +200,9 @@ impl HostApi {
     async fn cluster_config(&self) -> Result<ClusterConfig> {
         let (context, mut nodes) = (&self.plugins.context, Vec::new());
         if let Some(cluster) = &context.cluster {
-            for node in cluster.nodes() {
-                let addr = cluster.api_addr(node).await.map(|addr| format!("{}://{addr}", context.scheme));
+            let lookup = |node| async move { (node, cluster.api_addr(node).await) };
+            for (node, addr) in concurrent::map(cluster.nodes(), concurrent::ALL, lookup).await {
+                let addr = addr.map(|addr| format!("{}://{addr}", context.scheme));
                 nodes.push(Node {
                     id: node.0.into(),
                     online: addr.is_some(),

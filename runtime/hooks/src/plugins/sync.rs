@@ -6,10 +6,10 @@ use super::records::PluginRecords;
 use super::shared::{EntryKey, EntryValues, SharedState};
 use super::{PluginRpc, Plugins, limits};
 use std::sync::Arc;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use wukong_api::error::Refusal;
 use wukong_api::ids::NodeId;
+use wukong_net::concurrent;
 use wukong_net::setting_group::{ATTEMPTS_MAX, RETRY_BACKOFF, SettingGroup};
 use wukong_net::shards::refusal_text;
 use wukong_util::sync::lock;
@@ -69,15 +69,11 @@ impl Plugins {
     /// needs no slot leader.
     pub async fn catch_up(self: &Arc<Self>, running_nodes: Vec<NodeId>) {
         let Some(cluster) = &self.context.cluster else { return };
-        let mut calls = JoinSet::new();
-        for node in running_nodes {
-            let cluster = cluster.clone();
-            calls.spawn(async move {
-                timeout(limits::CACHE_FETCH_TIMEOUT, cluster.call::<SharedState>(node, &PluginRpc::PluginCache)).await
-            });
-        }
+        let calls = concurrent::map(running_nodes, concurrent::ALL, |node| {
+            timeout(limits::CACHE_FETCH_TIMEOUT, cluster.call::<SharedState>(node, &PluginRpc::PluginCache))
+        });
         // A failed call must not prevent the start. The first refresh reads the changes too.
-        let caches = calls.join_all().await.into_iter().flatten().flatten();
+        let caches = calls.await.into_iter().flatten().flatten();
         let mut cached_version = self.cached_version.lock().await;
         *cached_version = None;
         let shared = caches.fold(self.cached_state(), |shared, cache| shared.or_newer(&cache));

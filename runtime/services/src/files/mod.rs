@@ -6,6 +6,7 @@ mod bucket;
 pub use bucket::{BucketSetupError, FileBucket};
 
 use crate::metrics::Metric;
+use crate::pacing::{BATCH_COST_MAX, Pacer, Throttle};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -16,6 +17,7 @@ use wukong_api::api::{CheckFile, CreateFile, FileState, FileTimeouts, RemoveFile
 use wukong_api::error::{ErrorCode, Refusal};
 use wukong_api::ids::SlotId;
 use wukong_api::limits::CALL_TIMEOUT;
+use wukong_net::concurrent;
 use wukong_net::shards::{ShardApi, refusal_text};
 use wukong_proto::Text;
 use wukong_util::limits::SLOTS;
@@ -26,8 +28,10 @@ const PROBE_TTL: Duration = Duration::from_secs(1);
 const FIRST_SWEEP_DELAY_MAX: Duration = Duration::from_secs(60);
 /// Maximum number of pages of a log that one sweep searches for one file. The next sweep continues.
 const SEARCH_PAGES_MAX: usize = 10_000;
-/// A sweep pauses for this multiple of the duration of each shard call, so that it leaves the shards to the users.
-const PAUSE_FACTOR: u32 = 3;
+/// Maximum number of slots that a sweep works on at a time, and therefore of its connections to the bucket.
+const SWEEP_SLOTS_MAX: usize = 4;
+/// The cost of a shard call of a sweep. Each call may read a page of a log.
+const CALL_COST: u64 = BATCH_COST_MAX / SWEEP_SLOTS_MAX as u64;
 
 /// The operator's settings for attachments.
 #[derive(Clone, Debug)]
@@ -144,31 +148,33 @@ impl Files {
         let _ = self.check_bucket().await;
         sleep(self.options.sweep_interval.min(FIRST_SWEEP_DELAY_MAX)).await;
         loop {
-            let mut last_error = None;
-            for slot in 0..SLOTS {
-                last_error = self.sweep_slot(SlotId(slot)).await.err().or(last_error);
-            }
-            if let Some(error) = last_error {
+            if let Err(error) = self.sweep().await {
                 tracing::warn!(%error, "some unused attachments were not deleted; the next sweep will retry them");
             }
             sleep(self.options.sweep_interval).await;
         }
     }
 
-    async fn call_and_pause<R: RequestSpec>(&self, request: R) -> Result<R::Response, String> {
-        let started = Instant::now();
-        let response = self.core.request(request, CALL_TIMEOUT).await.map_err(refusal_text)?;
-        sleep(started.elapsed() * PAUSE_FACTOR).await;
-        Ok(response)
+    /// Continues after a slot that fails, and returns the error of the lowest such slot.
+    async fn sweep(&self) -> Result<(), String> {
+        let throttle = Throttle::new();
+        let pacer = Pacer::new(&throttle);
+        let results = concurrent::map(0..SLOTS, SWEEP_SLOTS_MAX, |slot| self.sweep_slot(&pacer, SlotId(slot))).await;
+        results.into_iter().collect()
+    }
+
+    async fn call<R: RequestSpec>(&self, pacer: &Pacer<'_>, request: R) -> Result<R::Response, String> {
+        let _batch = pacer.admit(CALL_COST).await;
+        self.core.request(request, CALL_TIMEOUT).await.map_err(refusal_text)
     }
 
     /// Continues after a file that fails, and returns the last error.
-    async fn sweep_slot(&self, slot: SlotId) -> Result<(), String> {
+    async fn sweep_slot(&self, pacer: &Pacer<'_>, slot: SlotId) -> Result<(), String> {
         let (mut after, mut result) = (None, Ok(()));
-        while self.core.not_ready_reason().is_none() && self.call_and_pause(ReadLocalStatus { slot }).await?.is_leader {
-            let page = self.call_and_pause(ScanFiles { slot, after }).await?;
+        while self.core.not_ready_reason().is_none() && self.call(pacer, ReadLocalStatus { slot }).await?.is_leader {
+            let page = self.call(pacer, ScanFiles { slot, after }).await?;
             for id in page.ids {
-                result = self.sweep_file(id).await.and(result);
+                result = self.sweep_file(pacer, id).await.and(result);
             }
             after = page.next;
             if after.is_none() {
@@ -178,18 +184,38 @@ impl Files {
         result
     }
 
-    async fn sweep_file(&self, id: Text) -> Result<(), String> {
+    async fn sweep_file(&self, pacer: &Pacer<'_>, id: Text) -> Result<(), String> {
         for _ in 0..SEARCH_PAGES_MAX {
-            match self.call_and_pause(CheckFile { id: id.clone(), sweep: Some(self.options.timeouts) }).await? {
+            match self.call(pacer, CheckFile { id: id.clone(), sweep: Some(self.options.timeouts) }).await? {
                 FileState::Scanning => {}
                 FileState::Deletable { is_final } => {
                     self.options.bucket.delete(&id).await.inspect_err(|_| self.count(Operation::BucketFailure))?;
                     self.count(Operation::Delete);
-                    return if is_final { self.call_and_pause(RemoveFile { id }).await } else { Ok(()) };
+                    return if is_final { self.call(pacer, RemoveFile { id }).await } else { Ok(()) };
                 }
                 FileState::Available { .. } | FileState::Unlinked | FileState::Gone => break,
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fake_shards::FakeShards;
+
+    #[tokio::test]
+    async fn sweep_works_on_several_slots_concurrently() {
+        let options = FileOptions {
+            bucket: FileBucket::unreachable(),
+            link_base: String::new(),
+            size_max: 1,
+            daily_quota: 1,
+            timeouts: FileTimeouts { upload_ms: 1, unused_ms: 1 },
+            sweep_interval: Duration::ZERO,
+        };
+        let shards = FakeShards::new(|_| None);
+        shards.assert_stalls_with(2..=SWEEP_SLOTS_MAX, Files::new(shards.clone(), options).sweep()).await;
     }
 }

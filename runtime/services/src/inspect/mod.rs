@@ -25,6 +25,7 @@ use wukong_api::ids::SlotId;
 use wukong_api::status::SlotReport;
 use wukong_api::store::rows::RowFormat;
 use wukong_api::store::{Family, Snapshot};
+use wukong_net::concurrent;
 use wukong_net::inbox::{Control, Inbox};
 use wukong_storage::Storage;
 
@@ -91,9 +92,9 @@ impl Inspector {
     /// # Errors
     /// Returns [`Refusal::Busy`] if a shard does not respond in time.
     pub async fn slot_reports(&self) -> Result<Vec<SlotReport>, Refusal> {
+        let query = |inbox: &Arc<Inbox>| timeout(limits::WAIT_TIMEOUT, inbox.query(Control::SlotReports));
         let mut all_reports = Vec::new();
-        for inbox in &self.inboxes {
-            let response = timeout(limits::WAIT_TIMEOUT, inbox.query(Control::SlotReports)).await;
+        for response in concurrent::map(&self.inboxes, concurrent::ALL, query).await {
             all_reports.extend(response.ok().and_then(Result::ok).ok_or(Refusal::Busy)?);
         }
         Ok(all_reports)

@@ -37,6 +37,7 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use wukong_hooks::Hub;
 use wukong_hooks::webhook::{self, Address};
+use wukong_net::concurrent;
 use wukong_net::inbox::Inbox;
 use wukong_storage::Storage;
 use wukong_util::clock::Clock;
@@ -277,10 +278,8 @@ impl Monitor {
     /// # Errors
     /// Fails if the timeline is disabled, a shard does not respond, or too many queries are waiting.
     pub async fn query_timeline(self: &Arc<Self>, query: TimelineQuery) -> Result<TimelineResult, MonitorError> {
-        let mut snapshots = Vec::new();
-        for shard in 0..self.timelines.inboxes.len() {
-            snapshots.push(self.timelines.request_snapshot(shard, 0).await?);
-        }
+        let request = |shard| self.timelines.request_snapshot(shard, 0);
+        let snapshots = concurrent::try_map(0..self.timelines.inboxes.len(), concurrent::ALL, request).await?;
         self.run_query(move |monitor| monitor.timelines.find(&snapshots, &query)).await
     }
 

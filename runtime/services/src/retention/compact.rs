@@ -12,6 +12,7 @@ use tokio::time::sleep;
 use wukong_api::api::retention::{ReadAppliedIndex, TruncateLog};
 use wukong_api::error::Refusal;
 use wukong_api::ids::SlotId;
+use wukong_net::concurrent;
 use wukong_net::shards::refusal_text;
 use wukong_storage::CompactionSummary;
 
@@ -50,23 +51,17 @@ impl Retention {
     }
 
     /// Removes from this node's slot logs all entries that the leaders had applied when this function was called.
-    /// Returns the first slot that fails, with its error.
+    /// A slot that fails does not affect the others. Returns the lowest such slot, with its error.
     async fn truncate_slot_logs(&self) -> Result<(), (SlotId, Refusal)> {
-        let mut targets = Vec::new();
-        for slot in (0..self.slots).map(SlotId) {
-            targets
-                .push((slot, self.call_with_retries(ReadAppliedIndex { slot }).await.map_err(|error| (slot, error))?));
-        }
-        // Give the other replicas time to receive these entries. Otherwise they would need a snapshot.
-        sleep(limits::RETRY_DELAY).await;
-        for (slot, up_to) in targets {
-            self.truncate_slot_log(slot, up_to).await.map_err(|error| (slot, error))?;
-        }
-        Ok(())
+        let results = concurrent::map(self.slot_ids(), limits::SLOTS_MAX, |slot| self.truncate_slot_log(slot)).await;
+        self.slot_ids().zip(results).try_for_each(|(slot, result)| result.map_err(|error| (slot, error)))
     }
 
-    /// Waits until this node has applied the entries of `slot` up to `up_to`, and removes them from its log.
-    async fn truncate_slot_log(&self, slot: SlotId, up_to: u64) -> Result<(), Refusal> {
+    /// Waits until this node has applied the entries that the leader of `slot` has, and removes them from its log.
+    async fn truncate_slot_log(&self, slot: SlotId) -> Result<(), Refusal> {
+        let up_to = self.call_with_retries(ReadAppliedIndex { slot }).await?;
+        // Give the other replicas time to receive these entries. Otherwise they would need a snapshot.
+        sleep(limits::RETRY_DELAY).await;
         for _ in 0..limits::TRUNCATE_ATTEMPTS_MAX {
             if self.call_with_retries(TruncateLog { slot, up_to }).await? {
                 return Ok(());

@@ -3,10 +3,7 @@
 //! A dry run takes the same steps, but counts the data instead of deleting it. A dry run after an erasure therefore
 //! shows whether the erasure has left anything behind, for each kind of data in [`EraseStats`].
 
-use super::Retention;
-use super::limits::CONCURRENT_TABLE_SCANS_MAX;
-use super::scans::sum_scans;
-use futures_util::{StreamExt, stream};
+use super::{Retention, limits};
 use serde::Serialize;
 use wukong_api::api::retention::{
     Deletion, EraseRows, ErasedRows, FindUserLists, RowSubject, Selection, SetRule, UserLists,
@@ -17,6 +14,7 @@ use wukong_api::ids::{ChannelKey, SlotId, channel, kind};
 use wukong_api::store::keys::table;
 use wukong_api::store::lists::ListKind;
 use wukong_api::tables::owners::Tally;
+use wukong_net::concurrent;
 use wukong_proto::Text;
 use wukong_search::{Residue, Subject};
 
@@ -100,10 +98,9 @@ impl Retention {
     async fn erase_rows(&self, subjects: &[RowSubject], dry_run: bool) -> Result<[u64; 4], Refusal> {
         let mut totals = [0_u64; 4];
         for stage in scan_stages(subjects, self.slots, dry_run) {
-            let scans: Vec<_> = stage.into_iter().map(|scan| self.erase_table(scan)).collect();
-            let mut scans = stream::iter(scans).buffered(CONCURRENT_TABLE_SCANS_MAX);
-            while let Some(counts) = scans.next().await {
-                totals.iter_mut().zip(counts?).for_each(|(total, count)| *total += count);
+            let scans = concurrent::try_map(stage, limits::CONCURRENT_TABLE_SCANS_MAX, |scan| self.erase_table(scan));
+            for counts in scans.await? {
+                totals.iter_mut().zip(counts).for_each(|(total, count)| *total += count);
             }
         }
         Ok(totals)
@@ -111,16 +108,21 @@ impl Retention {
 
     /// Runs all pages of one scan.
     async fn erase_table(&self, mut scan: EraseRows) -> Result<[u64; 4], Refusal> {
-        let _permit = self.table_scan_permits.acquire().await.map_err(|_| Refusal::Busy)?;
         let mut totals = [0_u64; 4];
         loop {
-            let ErasedRows { counts, next } = self.call_with_retries(scan.clone()).await?;
+            let ErasedRows { counts, next } = self.call_with_permit(scan.clone()).await?;
             totals.iter_mut().zip(counts).for_each(|(total, count)| *total += u64::from(count));
             if next.is_none() {
                 return Ok(totals);
             }
             scan.after = next;
         }
+    }
+
+    /// Sends a request within the limit that all erasures share.
+    async fn call_with_permit<R: RequestSpec>(&self, request: R) -> Result<R::Response, Refusal> {
+        let _permit = self.table_scan_permits.acquire().await.map_err(|_| Refusal::Busy)?;
+        self.call_with_retries(request).await
     }
 
     /// Executes a request that changes data. Does nothing in a dry run.
@@ -169,8 +171,9 @@ impl Retention {
             ..EraseStats::default()
         };
         // The user leaves the member lists before the messages are deleted, so that no new ones can follow.
-        let removals: Vec<_> = (0..self.slots).map(|slot| self.remove_from_lists(SlotId(slot), uid, dry_run)).collect();
-        stats.list_entries += sum_scans(removals).await?;
+        let remove = |slot| self.remove_from_lists(slot, uid, dry_run);
+        stats.list_entries +=
+            concurrent::try_map(self.slot_ids(), limits::SLOTS_MAX, remove).await?.iter().sum::<u64>();
         stats.messages = self.erase_user_messages(uid, dry_run).await?;
         Ok(stats)
     }
@@ -181,11 +184,13 @@ impl Retention {
         let (mut count, mut after) = (0, None);
         loop {
             let UserLists { lists, next } =
-                self.call_with_retries(FindUserLists { slot, uid: uid.clone(), after }).await?;
-            for (channel, list) in lists {
-                let change = ListChange::Remove(vec![uid.clone()]);
-                self.apply_change(ChangeList { channel, list, change }, dry_run).await?;
-                count += 1;
+                self.call_with_permit(FindUserLists { slot, uid: uid.clone(), after }).await?;
+            count += lists.len() as u64;
+            if !dry_run {
+                let remove = |(channel, list)| {
+                    self.call_with_permit(ChangeList { channel, list, change: ListChange::Remove(vec![uid.clone()]) })
+                };
+                concurrent::try_map(lists, limits::ERASE_LISTS_MAX, remove).await?;
             }
             after = next;
             if after.is_none() {
@@ -212,22 +217,29 @@ fn scan_stages(subjects: &[RowSubject], slots: u16, dry_run: bool) -> [Vec<Erase
 
 #[cfg(test)]
 mod tests {
-    use super::super::limits::NODE_TABLE_SCANS_MAX;
-    use super::super::tests::StalledShards;
+    use super::super::tests::retention;
     use super::*;
-    use futures_util::FutureExt;
-    use std::sync::{Arc, Weak};
+    use crate::fake_shards::FakeShards;
+    use wukong_api::api::ApiRequest;
 
     #[tokio::test]
     async fn concurrent_erasures_leave_room_in_the_call_queue() {
-        let (shards, subjects) = (Arc::new(StalledShards::default()), [RowSubject::User("u".into())]);
-        let retention = Retention::new(shards.clone(), 64, 1, Weak::new(), None);
-        let mut erasures = Vec::from_iter((0..8).map(|_| Box::pin(retention.erase_rows(&subjects, true))));
-        for _ in 0..CONCURRENT_TABLE_SCANS_MAX {
-            assert!(erasures.iter_mut().all(|erasure| erasure.as_mut().now_or_never().is_none()));
-            tokio::task::yield_now().await;
-        }
-        assert_eq!(shards.0.lock().unwrap().len(), NODE_TABLE_SCANS_MAX);
+        let (shards, subjects) = (FakeShards::new(|_| None), [RowSubject::User("u".into())]);
+        let retention = retention(&shards, 64);
+        let erasures = concurrent::map(0..8, 8, |_| retention.erase_rows(&subjects, true));
+        shards.assert_stalls_with(limits::NODE_TABLE_SCANS_MAX..=limits::NODE_TABLE_SCANS_MAX, erasures).await;
+    }
+
+    #[tokio::test]
+    async fn user_leaves_several_lists_of_a_slot_concurrently() {
+        let shards = FakeShards::new(|request| {
+            let lists = vec![(ChannelKey { id: "team".into(), kind: 2 }, ListKind::Members); 10];
+            matches!(request, ApiRequest::FindUserLists(_)).then(|| UserLists { lists, next: None }.into())
+        });
+        let (retention, uid) = (retention(&shards, 64), "u".into());
+        shards
+            .assert_stalls_with(2..=limits::ERASE_LISTS_MAX, retention.remove_from_lists(SlotId(0), &uid, false))
+            .await;
     }
 
     #[test]

@@ -8,36 +8,29 @@
 //! This module persists no state. A deletion that a crash interrupts must be repeated from the beginning. Messages that
 //! were deleted before the crash stay deleted.
 
-mod batches;
 mod compact;
 mod erase;
 mod limits;
-mod scans;
+mod pass;
 #[cfg(test)]
 mod tests;
-mod throttle;
 mod user_messages;
 
 pub use compact::CompactionReport;
 pub use erase::EraseReport;
 
-use batches::full_batch_len;
-use futures_util::future::join_all;
+use crate::pacing::Throttle;
 use serde::Serialize;
-use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
-use throttle::Throttle;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 use wukong_api::api::RequestSpec;
-use wukong_api::api::retention::{
-    Deletion, DeletionStage, HookRowPosition, ReadLocalStatus, ReadRules, ScanHookRows, ScanRetention, Selection,
-    default_rule,
-};
+use wukong_api::api::retention::{Deletion, DeletionStage, ReadLocalStatus, ReadRules};
 use wukong_api::error::Refusal;
-use wukong_api::ids::{ChannelKey, SlotId};
+use wukong_api::ids::SlotId;
 use wukong_api::store::retention::RetentionRule;
+use wukong_net::concurrent;
 use wukong_net::shards::{ShardApi, refusal_text};
 use wukong_proto::{ReasonCode, Text};
 use wukong_search::Search;
@@ -97,6 +90,16 @@ impl PassStats {
     }
 }
 
+/// Returns the cost of the next step of a deletion in a batch. In most channels, a step reads only a few rows.
+fn step_cost(Deletion { progress, .. }: &Deletion) -> u64 {
+    let messages = match progress.stage {
+        DeletionStage::Scan => progress.to.saturating_sub(progress.from.saturating_sub(1)),
+        DeletionStage::Measure { seq, .. } => seq.saturating_sub(progress.cutoff_seq),
+        _ => 0,
+    };
+    messages.saturating_add(limits::STEP_METADATA_ROWS)
+}
+
 /// Runs retention passes, deletions and erasures on one node, by sending API requests to the shards.
 pub struct Retention {
     core: Arc<dyn ShardApi>,
@@ -137,6 +140,10 @@ impl Retention {
             pass_lock,
             last_pass,
         })
+    }
+
+    fn slot_ids(&self) -> impl Iterator<Item = SlotId> + use<> {
+        (0..self.slots).map(SlotId)
     }
 
     /// Runs `work` in a separate task, so that it completes even if the HTTP client disconnects. Waits first if
@@ -193,12 +200,9 @@ impl Retention {
 
     /// Returns the number of channel logs on this node that may still contain rows of deleted messages.
     pub async fn count_unpruned(&self) -> Result<u64, Refusal> {
-        let mut total = 0;
         // The first `shards` slots are all on different shards, so this queries each shard once.
-        for slot in 0..u16::from(self.shards) {
-            total += self.local_status(SlotId(slot)).await?.1;
-        }
-        Ok(total)
+        let statuses = concurrent::try_map(0..self.shards, concurrent::ALL, |n| self.local_status(SlotId(n.into())));
+        Ok(statuses.await?.into_iter().map(|(_, unpruned)| unpruned).sum())
     }
 
     /// Returns the result of the last recorded pass, or `None` if there was none since startup.
@@ -223,11 +227,8 @@ impl Retention {
     /// leads. A dry run only counts the messages.
     pub async fn run_pass(&self, all_slots: bool, dry_run: bool) -> PassStats {
         let _guard = self.pass_lock.lock().await;
-        let (started, mut stats) = (Instant::now(), PassStats { dry_run, ..PassStats::default() });
-        for slot in (0..self.slots).map(SlotId) {
-            let result = self.enforce_slot(slot, all_slots, &mut stats).await;
-            stats.record_result(|| format!("slot {slot}"), result);
-        }
+        let started = Instant::now();
+        let mut stats = self.enforce_slots(all_slots, dry_run).await;
         if dry_run {
             return PassStats { took_ms: started.elapsed().as_millis() as u64, ..stats };
         }
@@ -257,91 +258,6 @@ impl Retention {
             tracing::info!(deleted, blocked_by_hooks, "retention pass finished");
         }
         lock(&self.last_pass).insert(stats).clone()
-    }
-
-    /// Scans the channels of `slot` page by page, and enforces retention in those that may have messages to delete.
-    async fn enforce_slot(&self, slot: SlotId, all_slots: bool, stats: &mut PassStats) -> Result<(), Refusal> {
-        let mut after = None;
-        while all_slots || self.local_status(slot).await?.0 {
-            let started = Instant::now();
-            let rules = self.read_rules(Text::EMPTY).await?;
-            let page = self.call_with_retries(ScanRetention { slot, defaults: rules.clone(), after }).await?;
-            self.throttle.pause_after(started).await;
-            stats.channels += page.scanned;
-            self.enforce_channels(slot, page.channels, rules, stats).await?;
-            after = page.next;
-            if after.is_none() {
-                break;
-            }
-        }
-        Ok(())
-    }
-
-    /// Enforces retention in `channels`, whose steps run in batches. `rules` holds the default rules, which apply if a
-    /// channel has no rule of its own.
-    async fn enforce_channels(
-        &self,
-        slot: SlotId,
-        channels: Vec<ChannelKey>,
-        mut rules: Vec<(u8, RetentionRule)>,
-        stats: &mut PassStats,
-    ) -> Result<(), Refusal> {
-        let (mut pending, mut needing_hook_rows) = (VecDeque::new(), Vec::new());
-        for channel in channels {
-            let deletion = Deletion::new(channel, Selection::Rule(RetentionRule::default()));
-            pending.push_back(Deletion { dry_run: stats.dry_run, ..deletion });
-        }
-        while !pending.is_empty() {
-            let len = full_batch_len(&pending).unwrap_or(pending.len()).min(limits::PASS_STEPS_MAX);
-            let (started, mut steps) = (Instant::now(), Vec::from_iter(pending.drain(..len)));
-            for step in &mut steps {
-                step.selection = Selection::Rule(default_rule(&rules, step.channel.kind));
-            }
-            let calls: Vec<_> = steps.iter().map(|step| self.call_with_retries(step.clone())).collect();
-            let (results, mut has_timed_out) = (join_all(calls).await, false);
-            for (step, result) in steps.iter().zip(results).rev() {
-                match result {
-                    Ok(next) => {
-                        stats.record_step(step, &next);
-                        if matches!(next.progress.stage, DeletionStage::HookTasks(_)) {
-                            needing_hook_rows.push(next);
-                        } else if !next.is_done() {
-                            pending.push_front(next);
-                        }
-                    }
-                    Err(Refusal::Timeout) => has_timed_out = true,
-                    Err(error) => stats.record_result(|| format!("channel {}", step.channel.id), Err(error)),
-                }
-            }
-            if has_timed_out {
-                // Skip the rest of the slot, because each of its other channels would also time out.
-                return Err(Refusal::Timeout);
-            }
-            self.throttle.pause_after(started).await;
-            if pending.is_empty() && !needing_hook_rows.is_empty() {
-                match self.check_hook_rows(slot, std::mem::take(&mut needing_hook_rows)).await {
-                    Ok(deletions) => pending.extend(deletions),
-                    Err(Refusal::Timeout) => return Err(Refusal::Timeout),
-                    Err(error) => stats.record_result(|| format!("slot {slot}"), Err(error)),
-                }
-            }
-            // Reload the rules, so that removing a rule stops the deletions after the current batch.
-            rules = self.read_rules(Text::EMPTY).await?;
-        }
-        Ok(())
-    }
-
-    /// Runs [`DeletionStage::HookTasks`] for all `deletions` with one scan, which is long while a receiver is down.
-    async fn check_hook_rows(&self, slot: SlotId, mut deletions: Vec<Deletion>) -> Result<Vec<Deletion>, Refusal> {
-        let mut next = Some(HookRowPosition::default());
-        while let Some(position) = next {
-            let started = Instant::now();
-            let page = self.call_with_retries(ScanHookRows { slot, position }).await?;
-            deletions.iter_mut().for_each(|deletion| deletion.record_hook_rows(&page));
-            next = page.next;
-            self.throttle.pause_after(started).await;
-        }
-        Ok(deletions)
     }
 
     /// Removes deleted messages from this node's search index. If `compact` is `true`, also rewrites the index file, so

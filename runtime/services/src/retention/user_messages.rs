@@ -1,55 +1,48 @@
 //! Erases the messages of a user in all channels.
 
-use super::batches::full_batch_len;
 use super::erase::ALL_MESSAGES;
-use super::{Retention, limits};
-use futures_util::future::try_join_all;
-use std::collections::VecDeque;
-use tokio::time::Instant;
+use super::{Retention, limits, step_cost};
+use crate::pacing::Pacer;
 use wukong_api::api::hooks::ListChannels;
 use wukong_api::api::retention::{Deletion, Selection};
 use wukong_api::error::Refusal;
 use wukong_api::ids::{ChannelKey, SlotId, channel, channel_type, kind};
+use wukong_net::concurrent;
 use wukong_proto::Text;
 
 impl Retention {
     /// Returns the number of messages that were erased, or would be erased in a dry run.
     pub(super) async fn erase_user_messages(&self, uid: &Text, dry_run: bool) -> Result<u64, Refusal> {
-        let mut listings: Vec<_> =
-            (0..self.slots).map(|slot| ListChannels { slot: SlotId(slot), after: None }).collect();
-        let (mut pending, mut count) = (VecDeque::new(), 0);
-        while !(listings.is_empty() && pending.is_empty()) {
-            let full_batch = full_batch_len(&pending);
-            if full_batch.is_none() && !listings.is_empty() {
-                let channels = self.next_channels(&mut listings).await?;
-                pending.extend(channels.into_iter().map(|channel| user_deletion(channel, uid, dry_run)));
-                continue;
-            }
-            let (started, len) = (Instant::now(), full_batch.unwrap_or(pending.len()));
-            let steps: Vec<_> = pending.drain(..len).map(|step| self.call_with_retries(step)).collect();
-            for deletion in try_join_all(steps).await? {
-                if deletion.is_done() {
-                    count += deletion.count;
-                } else {
-                    pending.push_front(deletion);
-                }
-            }
-            if full_batch.is_some() {
-                self.throttle.pause_after(started).await;
-            }
-        }
-        Ok(count)
+        let pacer = Pacer::new(&self.throttle);
+        let erase = |slot| self.erase_slot_messages(&pacer, slot, uid, dry_run);
+        Ok(concurrent::try_map(self.slot_ids(), limits::SLOTS_MAX, erase).await?.iter().sum())
     }
 
-    /// Runs some of `listings` and returns their channels. Adds the requests for the following pages.
-    async fn next_channels(&self, listings: &mut Vec<ListChannels>) -> Result<Vec<ChannelKey>, Refusal> {
-        let requests = listings.split_off(listings.len().saturating_sub(limits::CONCURRENT_SCANS_MAX));
-        let calls: Vec<_> = requests.iter().map(|request| self.call_with_retries(request.clone())).collect();
-        let pages = try_join_all(calls).await?;
-        for (ListChannels { slot, .. }, page) in requests.into_iter().zip(&pages) {
-            listings.extend(page.last().map(|last| ListChannels { slot, after: Some(last.clone()) }));
+    async fn erase_slot_messages(
+        &self,
+        pacer: &Pacer<'_>,
+        slot: SlotId,
+        uid: &Text,
+        dry_run: bool,
+    ) -> Result<u64, Refusal> {
+        let (mut count, mut after) = (0, None);
+        loop {
+            let batch = pacer.admit(limits::ERASE_LISTING_COST).await;
+            let channels = self.call_with_retries(ListChannels { slot, after }).await?;
+            drop(batch);
+            let Some(last) = channels.last() else { return Ok(count) };
+            after = Some(last.clone());
+            let erase = |channel| self.run_paced_deletion(pacer, user_deletion(channel, uid, dry_run));
+            count += concurrent::try_map(channels, limits::ERASE_CHANNELS_MAX, erase).await?.iter().sum::<u64>();
         }
-        Ok(pages.concat())
+    }
+
+    async fn run_paced_deletion(&self, pacer: &Pacer<'_>, mut deletion: Deletion) -> Result<u64, Refusal> {
+        while !deletion.is_done() {
+            let _batch = pacer.admit(step_cost(&deletion)).await;
+            deletion = self.call_with_retries(deletion).await?;
+        }
+        Ok(deletion.count)
     }
 }
 

@@ -7,9 +7,10 @@ use super::prelude::*;
 use super::users::token_request;
 use crate::api::body_budget::BODY_BYTES_MAX;
 use crate::api::metrics::shard_totals;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use wukong_api::api::{ChangeList, ListChange, RequestSpec, SetChannel};
 use wukong_api::store::lists::ListKind;
+use wukong_net::concurrent;
 use wukong_types::channels::ChannelSettings;
 use wukong_types::cluster::ClientAddresses;
 use wukong_types::users::SetTokenRequest;
@@ -141,18 +142,7 @@ impl BatchId {
 /// Executes the requests, at most `IN_FLIGHT_MAX` at a time. Stops at the first error and returns it. Requests that
 /// were already submitted may still take effect.
 async fn call_all(api: &Api, requests: Vec<impl RequestSpec<Response = ()>>) -> Result<(), HttpError> {
-    let mut in_flight = VecDeque::new();
-    let mut requests = requests.into_iter().peekable();
-    while requests.peek().is_some() || !in_flight.is_empty() {
-        if in_flight.len() < IN_FLIGHT_MAX
-            && let Some(request) = requests.next()
-        {
-            in_flight.push_back(api.core.request(request, super::SHARD_TIMEOUT));
-            continue;
-        }
-        let Some(oldest) = in_flight.pop_front() else { break };
-        oldest.await?;
-    }
+    concurrent::try_map(requests, IN_FLIGHT_MAX, |request| api.core.request(request, super::SHARD_TIMEOUT)).await?;
     Ok(())
 }
 

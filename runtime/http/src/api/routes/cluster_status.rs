@@ -6,13 +6,12 @@ use super::cluster_progress::change_progress;
 use super::inspect::collect_slot_reports;
 use super::prelude::*;
 use super::replication::Replication;
-use std::sync::Arc;
-use tokio::task::JoinSet;
 use wukong_api::error::Refusal;
 use wukong_api::ids::NodeId;
 use wukong_api::status::{ClusterReport, MemberState, SlotReport};
 use wukong_api::store::topology::{ChangeError, NodeRecord, NodeState};
 use wukong_net::cluster::{ClusterRpc, ProcessInfo};
+use wukong_net::concurrent;
 use wukong_types::cluster::{
     ChangeProgress, ClusterMember, ClusterSlot, ClusterStatus, NodeDetails, NodeStatus, SlotLeader, StoredClusterState,
 };
@@ -57,21 +56,16 @@ pub(super) struct ClusterSnapshot {
 
 impl ClusterSnapshot {
     /// Queries all linked nodes. Needs no quorum, and fails only if a local shard does not respond.
-    pub async fn collect(api: &Arc<Api>) -> Result<Self, Refusal> {
+    pub async fn collect(api: &Api) -> Result<Self, Refusal> {
         let Some(cluster) = &api.cluster else {
             let node = NodeSnapshot { id: NodeId(api.node_id as u16), record: None, info: Ok(process_info(api).await) };
             return Ok(Self { report: None, nodes: vec![node], slots: collect_slot_reports(api).await });
         };
-        let (report, mut tasks) = (cluster.cluster_report().await.ok_or(Refusal::Busy)?, JoinSet::new());
-        for record in report.topology.nodes.iter().cloned() {
-            let api = api.clone();
-            tasks.spawn(async move {
-                let info = query_node(&api, &record).await;
-                NodeSnapshot { id: record.replica.node, record: Some(record), info }
-            });
-        }
-        let slots = collect_slot_reports(api).await;
-        let mut nodes = tasks.join_all().await;
+        let report = cluster.cluster_report().await.ok_or(Refusal::Busy)?;
+        let nodes = concurrent::map(&report.topology.nodes, concurrent::ALL, |record| async move {
+            NodeSnapshot { id: record.replica.node, record: Some(record.clone()), info: query_node(api, record).await }
+        });
+        let (mut nodes, slots) = tokio::join!(nodes, collect_slot_reports(api));
         nodes.sort_by_key(|node| node.id);
         Ok(Self { report: Some(report), nodes, slots })
     }

@@ -2,13 +2,12 @@
 //! retrying. It is kept until an operator retries or drops it.
 
 use super::prelude::*;
-use std::sync::Arc;
-use tokio::task::JoinSet;
 use wukong_api::api::RequestSpec;
 use wukong_api::api::hooks::{DeadLetterItems, DropDeadLetter, ListDeadLetters, ReadDeadLetter, RetryDeadLetter};
 use wukong_api::error::Refusal;
 use wukong_api::ids::{DeadLetterId, SlotId};
 use wukong_api::store::hooks::{DeadLetter, DeadLetterCause, TaskSubject};
+use wukong_net::concurrent::{self, StreamExt};
 use wukong_types::hooks::{
     DeadLetterCount, DeadLetterDetails, DeadLetterSelection, DeadLetterSubject, DeadLetterSummary,
 };
@@ -20,6 +19,8 @@ const PAGE_SIZE_DEFAULT: usize = 100;
 const PAGE_SIZE_MAX: usize = 1_000;
 /// The maximum number of pages of dead letters that one retry or drop request with `"all": true` processes.
 const BULK_PAGES_MAX: usize = 100;
+/// The maximum number of slots that one request reads concurrently. Each can return 512 KiB at a time.
+const CONCURRENT_SLOTS_MAX: usize = 16;
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Hooks":
@@ -53,24 +54,48 @@ struct DeadLetterPage<T> {
     next: Option<DeadLetterId>,
 }
 
-/// Reads up to `limit` dead letters that follow `after`, slot by slot. Dead letters can be large, so the page holds
-/// only the value that `map` returns for each of them.
-async fn read_page<T>(
+/// Reads up to `limit` dead letters that follow `after`. Dead letters can be large, so the page holds only the value
+/// that `map` returns for each of them. Fails only if the page needs a slot that is unavailable.
+async fn read_page<T: Send>(
     api: &Api,
+    after: Option<DeadLetterId>,
+    limit: usize,
+    map: impl Fn(DeadLetterId, &DeadLetter) -> T + Sync,
+) -> Result<DeadLetterPage<T>, HttpError> {
+    let (first_slot, slot_count) = (after.map_or(0, |id| id.slot.0), api.hooks.slot_count);
+    // The slot of the cursor often fills the page, so it is read before the others.
+    let mut entries = match after {
+        Some(id) => read_slot(api, id.slot, after, limit, &map).await?,
+        None => Vec::new(),
+    };
+    let (other_slots, missing) = (first_slot + u16::from(after.is_some())..slot_count, limit - entries.len());
+    let read = |slot| read_slot(api, SlotId(slot), None, missing, &map);
+    let mut reads = concurrent::stream(other_slots, CONCURRENT_SLOTS_MAX, read);
+    while entries.len() < limit
+        && let Some(slot_entries) = reads.next().await
+    {
+        entries.extend(slot_entries?.into_iter().take(limit - entries.len()));
+    }
+    let next = entries.last().filter(|_| entries.len() == limit).map(|(id, _)| *id);
+    Ok(DeadLetterPage { dead_letters: entries.into_iter().map(|(_, value)| value).collect(), next })
+}
+
+/// Like [`read_page`], for one slot.
+async fn read_slot<T>(
+    api: &Api,
+    slot: SlotId,
     mut after: Option<DeadLetterId>,
     limit: usize,
-    map: impl Fn(DeadLetterId, &DeadLetter) -> T,
-) -> Result<DeadLetterPage<T>, HttpError> {
-    let (mut slot, mut dead_letters) = (after.map_or(0, |id| id.slot.0), Vec::new());
-    while slot < api.hooks.slot_count && dead_letters.len() < limit {
-        let mut entries = call_shard(api, ListDeadLetters { slot: SlotId(slot), after }).await?;
-        entries.truncate(limit - dead_letters.len());
-        after = entries.last().map(|(id, _)| *id);
-        // An empty response means that this slot has no more dead letters.
-        slot += u16::from(entries.is_empty());
-        dead_letters.extend(entries.iter().map(|(id, dead_letter)| map(*id, dead_letter)));
+    map: &impl Fn(DeadLetterId, &DeadLetter) -> T,
+) -> Result<Vec<(DeadLetterId, T)>, Refusal> {
+    let mut entries = Vec::new();
+    while entries.len() < limit {
+        let page = call_shard(api, ListDeadLetters { slot, after }).await?;
+        let Some((last, _)) = page.last() else { break };
+        after = Some(*last);
+        entries.extend(page.iter().take(limit - entries.len()).map(|(id, dead_letter)| (*id, map(*id, dead_letter))));
     }
-    Ok(DeadLetterPage { dead_letters, next: after })
+    Ok(entries)
 }
 
 fn summarize(api: &Api, id: DeadLetterId, dead_letter: &DeadLetter) -> DeadLetterSummary {
@@ -158,7 +183,7 @@ async fn drop_dead_letters(api: ApiState, body: StrictBody<DeadLetterSelection>)
 }
 
 async fn retry_or_drop<R: RequestSpec>(
-    api: &Arc<Api>,
+    api: &Api,
     selection: DeadLetterSelection,
     make_request: fn(DeadLetterId) -> R,
 ) -> HandlerResult<DeadLetterCount> {
@@ -174,7 +199,7 @@ async fn retry_or_drop<R: RequestSpec>(
 ///
 /// Returns the number of dead letters processed and the cursor to continue from, if any.
 async fn retry_or_drop_all<R: RequestSpec>(
-    api: &Arc<Api>,
+    api: &Api,
     mut after: Option<DeadLetterId>,
     make_request: fn(DeadLetterId) -> R,
 ) -> Result<(usize, Option<DeadLetterId>), HttpError> {
@@ -182,12 +207,9 @@ async fn retry_or_drop_all<R: RequestSpec>(
     for _ in 0..BULK_PAGES_MAX {
         let page = read_page(api, after, PAGE_SIZE_DEFAULT, |id, _| id).await?;
         // Run the calls concurrently, so that they share a disk sync.
-        let mut tasks = JoinSet::new();
-        for id in page.dead_letters {
-            let api = api.clone();
-            tasks.spawn(async move { call_shard(&api, make_request(id)).await });
-        }
-        for response in tasks.join_all().await {
+        for response in
+            concurrent::map(page.dead_letters, PAGE_SIZE_DEFAULT, |id| call_shard(api, make_request(id))).await
+        {
             match response {
                 Ok(_) => count += 1,
                 // Another request has already retried or dropped this dead letter.

@@ -13,6 +13,7 @@ use std::time::Duration;
 use wukong_api::api::hooks::{FeedState, HookItem, HookState, InterceptorState, ReadHookState};
 use wukong_api::ids::{FeedKind, Receiver, ShardId};
 use wukong_hooks::Hub;
+use wukong_net::concurrent;
 use wukong_net::rpc::RpcError;
 use wukong_types::hooks::{FeedStatus, HookStatus, InterceptorStatus};
 
@@ -66,8 +67,10 @@ impl ReceiverStates {
     /// Sums the states of all shards of this node. Fails if a shard does not respond.
     pub async fn collect_local(api: &Api) -> Result<Self, HttpError> {
         let (mut sum, receiver_name) = (Self::default(), &api.hooks.receiver_name);
-        for shard in (0..api.hooks.shard_count).map(ShardId) {
-            let HookState { feeds, interceptors } = call_shard(api, ReadHookState { shard }).await?;
+        let read = |shard| call_shard(api, ReadHookState { shard: ShardId(shard) });
+        for HookState { feeds, interceptors } in
+            concurrent::try_map(0..api.hooks.shard_count, concurrent::ALL, read).await?
+        {
             sum.add(Self {
                 feeds: feeds.into_iter().map(|f| (receiver_name(f.feed.to), f)).collect(),
                 interceptors: interceptors.into_iter().map(|state| (receiver_name(state.receiver), state)).collect(),

@@ -14,6 +14,7 @@ use wukong_api::ids::access;
 use wukong_api::ids::channel::peer;
 use wukong_api::ids::{NodeId, SlotId, channel_type, slot_of};
 use wukong_api::status::SlotReport;
+use wukong_net::concurrent;
 use wukong_services::inspect::limits::{PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX, PARAM_BYTES_MAX};
 use wukong_services::inspect::{
     ChannelSummary, Device, EntityKey, InspectRequest, Inspector, ListMembership, ListPage, ListQuery, LocateResult,
@@ -58,15 +59,14 @@ async fn inspect<T: DeserializeOwned>(
         };
         readers.iter().for_each(|id| by_node.entry(*id).or_default().push(slot));
     }
-    let mut responses = Vec::new();
-    for (id, slots) in by_node {
-        let response = match remote_node(api, id)? {
+    let inspection = &inspection;
+    let responses = concurrent::try_map(by_node, concurrent::ALL, |(id, slots)| async move {
+        Ok::<_, HttpError>(match remote_node(api, id)? {
             Some((cluster, node)) => cluster.call(node, &ApiRpc::Inspect(slots, inspection.clone())).await?,
             None => inspector(api)?.handle(slots, inspection.clone()).await?,
-        };
-        responses.push(serde_json::from_value(response).map_err(HttpError::new)?);
-    }
-    Ok(responses)
+        })
+    });
+    responses.await?.into_iter().map(|response| serde_json::from_value(response).map_err(HttpError::new)).collect()
 }
 
 async fn inspect_all_slots<T: DeserializeOwned>(api: &Api, inspection: InspectRequest) -> Result<Vec<T>, HttpError> {

@@ -4,7 +4,6 @@ use super::channels::parse_history;
 use super::conversation_settings::settings_of;
 use super::prelude::*;
 use crate::api::client::ClientFeature;
-use futures_util::future::join_all;
 use std::collections::BTreeSet;
 use wukong_api::api::{
     BlockUsers, ChangeGroup, ChangeList, GroupOp, GroupPatch, ListChange, OnlineStatus, ProfilePatch, ProfileView,
@@ -15,6 +14,7 @@ use wukong_api::error::{ErrorCode, Refusal};
 use wukong_api::ids::channel::{check_uid, person_key};
 use wukong_api::ids::{ChannelKey, channel_type};
 use wukong_api::store::lists::{ChannelRecord, ListKind};
+use wukong_net::concurrent;
 use wukong_types::groups::{
     BlockRequest, BlockedUsersRequest, GroupInfo, OnlineUsersRequest, Profile, ProfileChange, ProfilesRequest,
     ProfilesResponse, SetProfileRequest, UidsResponse,
@@ -51,23 +51,16 @@ async fn read_views(api: &Api, viewer: &Text, keys: &[ChannelKey]) -> Result<Vec
     if !viewer.is_empty() {
         check_uid(viewer)?;
     }
-    let mut views = Vec::new();
-    for batch in keys.chunks(READS_MAX) {
-        let mut reads = Vec::new();
-        for channel in batch {
-            reads.push(call_shard(api, ReadProfile { viewer: viewer.clone(), channel: channel.clone() }));
-        }
-        for (result, channel) in join_all(reads).await.into_iter().zip(batch) {
-            match result {
-                Ok(view) => views.push((channel.clone(), view)),
-                Err(
-                    Refusal::Invalid(_) | Refusal::Coded(ErrorCode::ChannelNotAccessible | ErrorCode::ChannelNotFound),
-                ) => {}
-                Err(refusal) => return Err(refusal),
+    let views = concurrent::try_map(keys, READS_MAX, |channel| async move {
+        match call_shard(api, ReadProfile { viewer: viewer.clone(), channel: channel.clone() }).await {
+            Ok(view) => Ok(Some((channel.clone(), view))),
+            Err(Refusal::Invalid(_) | Refusal::Coded(ErrorCode::ChannelNotAccessible | ErrorCode::ChannelNotFound)) => {
+                Ok(None)
             }
+            Err(refusal) => Err(refusal),
         }
-    }
-    Ok(views)
+    });
+    Ok(views.await?.into_iter().flatten().collect())
 }
 
 /// Returns the users in `views` who are connected and whom the viewer may reach.

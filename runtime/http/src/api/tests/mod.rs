@@ -6,6 +6,7 @@
 mod bench;
 mod channels;
 mod cross_origin;
+mod dead_letters;
 mod fuzz;
 mod messages;
 mod node;
