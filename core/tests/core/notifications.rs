@@ -297,6 +297,32 @@ fn block_cancels_a_pending_notification() {
 }
 
 #[test]
+fn mentions_of_many_conversations_share_their_round_trips() {
+    let mut n = node();
+    let shard = n.shard_for_key("bob");
+    for number in 0..30 {
+        let group = n.uid_on_shard(1 - shard, &format!("g{number}-"));
+        change_members(&mut n, (&group, 2), ListChange::Add, &["ann", "bob"]);
+        send(&mut n, SendRequest { channel_id: group.into(), ..text("ann", MENTION) });
+    }
+    n.hold_shard_msgs = true;
+    assert_eq!(n.call_on_shard(shard, ListMentions { uid: "bob".into() }.into()), None);
+    let mut round_trips = 0;
+    while n.responses.is_empty() {
+        round_trips += 1;
+        assert!(round_trips <= 10, "the call must not wait for each conversation");
+        for (from, to) in [(shard, 1 - shard), (1 - shard, shard)] {
+            while n.feed_shard_msg(from, to) {}
+            n.run_until_idle();
+        }
+    }
+    n.hold_shard_msgs = false;
+    let response = n.responses.pop().unwrap();
+    let listed = n.request(ListMentions { uid: "bob".into() });
+    assert_eq!((listed.len(), ApiResponse::from(listed)), (30, response));
+}
+
+#[test]
 fn conversations_share_the_search_for_earlier_mentions() {
     let mut n = node();
     send(&mut n, text("ann", MENTION));

@@ -3,12 +3,10 @@
 //! No logout, mute, read, recall or removal from a group changes a pending notification. Each attempt reads their
 //! current state instead.
 
-use crate::api::notifications::{DeviceNotification, ListMentions, PrepareNotification, PreparedNotification};
+use crate::api::notifications::{DeviceNotification, PrepareNotification, PreparedNotification};
 use crate::api::{ConversationSettingsRow, NotifyLevel};
-use crate::call::conversations::grants_access;
 use crate::call::step::Step;
 use crate::call::unread::{newest_read, read_position};
-use crate::call::user_scan::user_scan;
 use crate::call::{CallEnv, Execute, StepResult, limits, respond, wait};
 use crate::error::Refusal;
 use crate::ids::{ChannelKey, kind};
@@ -29,19 +27,19 @@ use wukong_proto::mentions::Mentions;
 
 /// Some messages of a user's conversation.
 #[derive(Clone, Debug)]
-struct Candidates {
-    uid: Text,
-    channel: ChannelKey,
-    membership: Membership,
-    seqs: Vec<u64>,
+pub(super) struct Candidates {
+    pub uid: Text,
+    pub channel: ChannelKey,
+    pub membership: Membership,
+    pub seqs: Vec<u64>,
     /// The seq up to which no message can replace a missing one.
-    done_seq: u64,
+    pub done_seq: u64,
 }
 
 impl Candidates {
     /// Passes the messages to `next` that the user may see and has not read, newest first. A message that is recalled
     /// or gone is replaced by those before it.
-    fn read_unread(mut self, env: &mut CallEnv<'_>, next: impl Step<Vec<Record>>) -> StepResult {
+    pub fn read_unread(mut self, env: &mut CallEnv<'_>, next: impl Step<Vec<Record>>) -> StepResult {
         self.seqs.retain(|seq| *seq > self.membership.read_seq);
         let Some(from) = self.seqs.iter().copied().min() else { return next(env, Vec::new()) };
         let kind = newest_read(&self.membership, from, 1, 0);
@@ -83,7 +81,7 @@ fn find(
 
 /// Returns the first seq in `messages` that is the recorded mention or an earlier one. The senders' roles are unknown
 /// here, so an earlier mention of all members counts only if the backend has sent it.
-fn newest_mention(uid: &Text, recorded_seq: u64, messages: &[Record]) -> Option<u64> {
+pub(super) fn newest_mention(uid: &Text, recorded_seq: u64, messages: &[Record]) -> Option<u64> {
     messages.iter().filter(|message| message.seq <= recorded_seq).find_map(|message| {
         let Mentions { all, uids } = Mentions::parse(&message.payload);
         (message.seq == recorded_seq || uids.contains(uid) || (all && message.by_backend)).then_some(message.seq)
@@ -188,56 +186,5 @@ fn select_devices(
             }
         }
         respond(PreparedNotification { devices, attempt })
-    })
-}
-
-impl Execute for ListMentions {
-    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
-        scan_mentions(env, self.uid, None, Vec::new())
-    }
-}
-
-/// Adds the mentions after the key `after` to `found`, unless the user has marked them as read.
-fn scan_mentions(env: &mut CallEnv<'_>, uid: Text, after: Option<Bytes>, mut found: Vec<Candidates>) -> StepResult {
-    let slot = env.slot_of(&uid);
-    env.load(user_scan(env, table::NOTIFICATION_STATE, &uid, after.as_ref())?).then(move |env, page| {
-        let (mut states, next) = (page.parse(table::notification_state::Rows)?, page.next);
-        states.retain(|(_, state)| state.mentioned_seq > 0);
-        if states.is_empty() {
-            return continue_scan(env, uid, next, found);
-        }
-        let rows = Vec::from_iter(states.iter().map(|((_, channel), _)| table::membership::get(slot, &uid, channel)));
-        env.load(rows).while_leading(slot).then(move |env, rows| {
-            for (((uid, channel), state), row) in states.into_iter().zip(rows) {
-                let row = row.filter(|row| state.mentioned_seq > row.read_seq.max(row.deleted_to));
-                if let Some(membership) = row.filter(|row| grants_access(&uid, &channel, row)) {
-                    found.push(Candidates { uid, channel, membership, seqs: vec![state.mentioned_seq], done_seq: 0 });
-                }
-            }
-            continue_scan(env, uid, next, found)
-        })
-    })
-}
-
-fn continue_scan(env: &mut CallEnv<'_>, uid: Text, next: Option<Bytes>, mut found: Vec<Candidates>) -> StepResult {
-    if next.is_some() && found.len() < limits::LISTED_MENTIONS_MAX {
-        return scan_mentions(env, uid, next, found);
-    }
-    found.truncate(limits::LISTED_MENTIONS_MAX);
-    let share = limits::MENTIONS_FALLBACK_SCAN / found.len().max(1) as u64;
-    for mention in &mut found {
-        mention.done_seq = mention.seqs[0].saturating_sub(share + 1);
-    }
-    check_mentions(env, found, Vec::new())
-}
-
-/// Responds with `unread`, and with the mentions in `rest` that their channels confirm. Only groups have mentions, and
-/// their ids are the same in client form.
-fn check_mentions(env: &mut CallEnv<'_>, mut rest: Vec<Candidates>, mut unread: Vec<(ChannelKey, u64)>) -> StepResult {
-    let Some(mention) = rest.pop() else { return respond(unread) };
-    let (uid, channel, recorded_seq) = (mention.uid.clone(), mention.channel.clone(), mention.seqs[0]);
-    mention.read_unread(env, move |env, messages| {
-        unread.extend(newest_mention(&uid, recorded_seq, &messages).map(|seq| (channel, seq)));
-        check_mentions(env, rest, unread)
     })
 }
