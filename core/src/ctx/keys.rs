@@ -18,7 +18,7 @@ use crate::cluster::store_check::{StoreCheckLoad, StoreCheckPersist, StoreCheckT
 use crate::conn::{ConnCounters, ConnLoad, ConnPersist, ConnRun, ConnTimer};
 use crate::hook::{HookLoad, HookRun, HookTimer};
 use crate::pusher::{PusherCounters, PusherRun, PusherTimer};
-use crate::router::{RouterCounters, RouterRun, RouterTimer};
+use crate::router::{CreditRun, RouterCounters, RouterRun, RouterTimer};
 use crate::shard::{ShardCounters, ShardTimer, UpgradePersist};
 use crate::slot::{SlotCounters, SlotLoad, SlotPersist, SlotTimer};
 use crate::system::{SystemLoad, SystemTimer};
@@ -90,6 +90,7 @@ key_enum! {
         Channel(ChannelRun),
         Pusher(PusherRun),
         Router(RouterRun),
+        Credit(CreditRun),
         Hook(HookRun),
         User(UserRun),
     }

@@ -37,6 +37,7 @@ impl LoadWaiter {
 impl RunKey {
     const fn is_push_queue(self) -> bool {
         matches!(self, Self::Pusher(key) if key.is_push_queue())
+            || matches!(self, Self::Credit(key) if key.is_push_queue())
     }
 }
 

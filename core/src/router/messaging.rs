@@ -5,8 +5,8 @@
 //! work item consumes one credit. The target shard gives the credit back when it has finished the item. A large
 //! delivery consumes several credits (see [`Router::credit_cost`]).
 
-use super::Router;
 use super::limits;
+use super::{CreditRun, Router};
 use crate::clock::ClockMsg;
 use crate::config::ShardConfig;
 use crate::ctx::{Queue, RunKey};
@@ -36,10 +36,11 @@ pub(super) struct CreditWindow {
     to_return: u32,
     /// Credit of the unfinished work items that a remote shard sent over the current link.
     remote_in_flight: u32,
-    /// The state machines of this shard (such as connections and channels) that wait for credit.
+    /// The state machines of this shard (such as connections and channels) that wait for credit, oldest first. They
+    /// stay here until they run with credit, so their order does not depend on when the credit returns.
     waiting: VecDeque<RunKey>,
-    /// The state machine that was woken first when credit last became available, or `None` if none has waited yet.
-    first_woken: Option<RunKey>,
+    /// The number of this window's [`CreditRun`] keys in the run queue.
+    queued_runs: usize,
 }
 
 /// The credit windows of every reachable shard, indexed by work class.
@@ -115,7 +116,7 @@ impl Router {
         self.credit_balance(to, class) > -full_credit(&self.ctx.config, class)
     }
 
-    /// Schedules `key` to run when the local shard `to` gives back credit.
+    /// Schedules `key` to run when the local shard `to` has credit again, after the keys that already wait for it.
     pub fn wait_for_credit(&mut self, to: ShardAddr, class: WorkClass, key: impl Into<RunKey>) {
         self.ctx.counters.router.shard_msgs_credit_waits += 1;
         debug_assert!(self.ctx.is_local(to), "cannot wait for remote credit; reject the work instead");
@@ -275,19 +276,21 @@ impl Router {
         let Some(index) = self.credit_index(from) else { return };
         let window = &mut self.credit_windows[index].1[class as usize];
         window.credit += count as isize;
-        // A state machine that uses all new credit and has more work is the first to wait again.
-        if window.credit > 0 && !window.waiting.is_empty() {
-            if window.waiting.front() == window.first_woken.as_ref() {
-                window.waiting.rotate_left(1);
-            }
-            window.first_woken = window.waiting.front().copied();
-        }
-        for key in window.waiting.drain(..) {
-            self.ctx.run_queue.push_back(key);
+        while window.queued_runs < window.waiting.len() {
+            window.queued_runs += 1;
+            self.ctx.run_queue.push_back(CreditRun { shard: from.id(), class });
         }
         if class == WorkClass::Route && !self.ctx.is_local(from) {
             self.on_forward_credit(from);
         }
+    }
+
+    /// Removes the state machine that has waited longest for the credit of `key`. Returns `None` if there is none, or
+    /// if the credit is used up again. More credit will then return.
+    pub fn take_credit_waiter(&mut self, key: CreditRun) -> Option<RunKey> {
+        let window = self.credit_window(self.ctx.me().with_shard(key.shard), key.class)?;
+        window.queued_runs -= 1;
+        if window.credit > 0 { window.waiting.pop_front() } else { None }
     }
 
     /// Gives back the credit for work that this shard sent to itself. Returns `true` if the run queue then has a key

@@ -29,7 +29,7 @@ mod waiters;
 
 pub(crate) use counters::RouterCounters;
 pub(crate) use messaging::ack_unstored;
-pub use waiters::{RouterRun, RouterTimer};
+pub use waiters::{CreditRun, RouterRun, RouterTimer};
 
 use crate::config::TimerKind;
 use crate::ctx::Ctx;

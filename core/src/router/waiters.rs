@@ -2,7 +2,8 @@
 
 use super::Router;
 use crate::config::TimerKind;
-use crate::ids::ConnId;
+use crate::ids::{ConnId, ShardId};
+use crate::shard_msg::WorkClass;
 
 /// A timer of a routing protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,5 +49,19 @@ impl RouterRun {
         match self {
             Self::RetryMessageIds { window_id } => ctx.renew_message_ids(window_id, next_id),
         }
+    }
+}
+
+/// Runs the next state machine that waits for credit from a local shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CreditRun {
+    pub(super) shard: ShardId,
+    pub(super) class: WorkClass,
+}
+
+impl CreditRun {
+    /// Returns whether the waiter is a queue of deliveries.
+    pub const fn is_push_queue(self) -> bool {
+        matches!(self.class, WorkClass::Deliver)
     }
 }

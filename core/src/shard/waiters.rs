@@ -45,6 +45,7 @@ impl Shard {
             RunKey::Channel(key) => return key.dispatch(ctx, channels),
             RunKey::Pusher(key) => return key.dispatch(ctx, &mut self.pusher, slots, users),
             RunKey::Router(key) => return key.dispatch(ctx, |ctx, conn| conns.next_retry_id(ctx, conn)),
+            RunKey::Credit(key) => return ctx.take_credit_waiter(key).map_or(0, |waiter| self.run(waiter)),
             // These two subsystems may submit commands to slots.
             RunKey::Hook(key) => key.dispatch(ctx, &mut self.feeds, slots),
             RunKey::User(key) => key.dispatch(ctx, users, slots),

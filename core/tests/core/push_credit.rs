@@ -78,3 +78,47 @@ fn stalled_shard_gets_at_most_twice_its_credit() {
     n.run_until_idle();
     assert_eq!(n.take_frames(2).len(), shared.len() - CREDIT);
 }
+
+/// Shard 1 finishes one push in each turn of shard 0, on which `count` groups have a backlog. Returns how many
+/// different groups the first 100 pushes come from. The turn has its default size.
+fn groups_among_first_pushes(count: usize) -> usize {
+    let mut config = ShardConfig { shard_msg_credit: CREDIT, ..config(2) };
+    config.page_sizes.push = 1;
+    let mut n = Node::new(config);
+    n.log_in(1, 1, &n.uid_on_shard(1, "user"));
+    let first = create_group(&mut n, "first", &[1]);
+    let groups: Vec<_> = (0..count).map(|i| create_group(&mut n, &format!("g{i}-"), &[1])).collect();
+    n.hold_shard_msgs = true;
+    send(&mut n, &first, CREDIT);
+    groups.iter().for_each(|group| send(&mut n, group, 25));
+    n.take_frames(1);
+    let mut served = Vec::new();
+    while served.len() < 100 {
+        n.feed_shard_msg(0, 1);
+        while n.feed_shard_msg(1, 0) {}
+        assert!(n.run_once());
+        for frame in n.take_frames(1) {
+            match frame {
+                Frame::Recv(recv) if recv.channel_id != first.as_str() => served.push(recv.channel_id),
+                _ => {}
+            }
+        }
+    }
+    std::collections::BTreeSet::from_iter(served).len()
+}
+
+#[test]
+fn waiters_take_turns_when_they_fill_several_turns() {
+    assert_eq!(groups_among_first_pushes(1_024), 100);
+}
+
+#[test]
+fn waiters_take_turns_when_their_number_is_odd() {
+    assert_eq!(groups_among_first_pushes(1_001), 100);
+}
+
+#[test]
+fn waiters_take_turns_when_they_barely_exceed_a_turn() {
+    let turn = config(2).page_sizes.turn as usize;
+    assert_eq!([turn + 1, turn + 2].map(groups_among_first_pushes), [100; 2]);
+}
