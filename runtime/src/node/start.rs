@@ -300,7 +300,7 @@ pub(super) async fn start(
             accept_rollback,
             seq_skip: restore_info.new_channel_skip(),
             content_epoch: restore_history.epoch,
-            ..shard_caches::default_config(Resources::available(), config.shards)
+            ..shard_caches::default_config(Resources::available(), config.shards, config.storage.reserve_bytes)
         };
         let seed = Seed { keys: random_seed()?, jitter: random_seed()? };
         let header = Header { config: shard_config, boot, seed, started_at: clock.now() };

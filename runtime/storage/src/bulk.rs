@@ -98,6 +98,12 @@ impl BulkDb {
         dir::lock(dir)
     }
 
+    /// Returns whether the data directory `dir` has a database.
+    #[must_use]
+    pub fn exists(dir: &Path) -> bool {
+        dir.join(DB_DIR).exists()
+    }
+
     /// Opens the database in the data directory `dir` for writing. Creates the database if it does not exist.
     ///
     /// # Errors

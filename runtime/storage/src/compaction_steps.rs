@@ -9,7 +9,6 @@
 
 use crate::compaction_control::CompactFilesError;
 use crate::compactions::STEP_JOB_ID;
-use crate::family_options::FILE_BYTES;
 use crate::rocks::Rocks;
 use rocksdb::LiveFile;
 use std::collections::{BTreeMap, BTreeSet};
@@ -70,14 +69,12 @@ pub struct StepCompaction<'a> {
     seq: u64,
     /// The names of the files that hold one key each. In a group of them, range deletions cover all other keys.
     single_key_files: BTreeSet<String>,
-    /// The size of an output file.
-    pub file_bytes: u64,
 }
 
 impl<'a> StepCompaction<'a> {
     pub fn start(rocks: &'a Rocks, family: Family, free_bytes: &'a dyn Fn() -> u64) -> StepResult<Self> {
         let (old_files, single_key_files) = Default::default();
-        let mut steps = Self { rocks, family, free_bytes, old_files, seq: 0, single_key_files, file_bytes: FILE_BYTES };
+        let mut steps = Self { rocks, family, free_bytes, old_files, seq: 0, single_key_files };
         steps.pause_all()?;
         rocks.control_compactions(|control| (control.paused, control.blob_cutoff) = (vec![family], Some(0.0)))?;
         steps.old_files = rocks.sst_files(family).map(|file| file.name).collect();
@@ -94,7 +91,7 @@ impl<'a> StepCompaction<'a> {
         is_complete &= self.replace_blob_files()?;
         let files = self.files(LAST_LEVEL);
         for group in groups(&files).filter(|group| group.iter().any(|file| self.old_files.contains(&file.name))) {
-            is_complete &= self.run_step(group, LAST_LEVEL, self.file_bytes, size(group))?;
+            is_complete &= self.run_step(group, LAST_LEVEL, self.rocks.file_bytes, size(group))?;
         }
         if is_complete { Ok(()) } else { Err(CompactionError::Incomplete((self.free_bytes)())) }
     }
@@ -114,7 +111,7 @@ impl<'a> StepCompaction<'a> {
             }
             let limit = self.budget().min(STEP_BYTES_MAX);
             let count = (1..=files.len()).take_while(|count| size(&files[..*count]) <= limit).last().unwrap_or(1);
-            if !self.run_step(&files[..count], self.next_level(0) - 1, self.file_bytes, size(&files[..count]))? {
+            if !self.run_step(&files[..count], self.next_level(0) - 1, self.rocks.file_bytes, size(&files[..count]))? {
                 return Ok(false);
             }
         }
@@ -146,7 +143,7 @@ impl<'a> StepCompaction<'a> {
                 count += group.len();
             }
             let bytes = self.output_bytes_max(&files[..count], &lower);
-            if !self.run_step(&files[..count], target, self.file_bytes, bytes)? {
+            if !self.run_step(&files[..count], target, self.rocks.file_bytes, bytes)? {
                 skipped += self.split(first)?;
             }
         }
@@ -176,7 +173,7 @@ impl<'a> StepCompaction<'a> {
             Vec::from_iter(steps.files(level).into_iter().filter(|file| (start..=end).contains(&&file.start_key)))
         };
         // No part would fit without room for one file of the next level.
-        let is_useless = self.is_split_by_key(group) || self.budget() < self.file_bytes * 3 / 2;
+        let is_useless = self.is_split_by_key(group) || self.budget() < self.rocks.file_bytes * 3 / 2;
         let is_mostly_deletions = group.iter().all(|file| 2 * file.num_deletions > file.num_entries);
         let part_bytes = bytes / SPLIT_PARTS / if is_mostly_deletions { RANGE_DELETION_SIZE_FACTOR } else { 1 };
         if is_useless || !self.run_step(group, level, part_bytes, bytes)? {
@@ -191,7 +188,7 @@ impl<'a> StepCompaction<'a> {
         }
         // The group has only one block of keys, or range deletions, which do not count toward the size of a file.
         self.rocks.control_compactions(|control| control.splits_by_key = Some(self.family))?;
-        let is_split = self.run_step(&parts, level, 1, self.file_bytes)?;
+        let is_split = self.run_step(&parts, level, 1, self.rocks.file_bytes)?;
         self.rocks.control_compactions(|control| control.splits_by_key = None)?;
         if !is_split {
             return Ok(parts.len());
@@ -201,15 +198,15 @@ impl<'a> StepCompaction<'a> {
         Ok(0)
     }
 
-    /// Replaces blob files, oldest first, until none has deleted values. Returns `false` if some remain.
+    /// Replaces blob files, oldest first, until none is oversized or has garbage. Returns `false` if some remain.
     ///
     /// Any SST file may refer to a blob file, so each round rewrites the last level to free the blob files that fit.
     fn replace_blob_files(&self) -> StepResult<bool> {
         for _ in 0..BLOB_ROUNDS_MAX {
-            if self.rocks.property(self.family, "rocksdb.live-blob-file-garbage-size") == 0 {
+            if !self.has_blob_files_to_replace() {
                 return Ok(true);
             }
-            let (blobs, limit, mut bytes, mut last) = (self.blob_files(), self.budget() / 3, 0, 0);
+            let (blobs, limit, mut bytes, mut last) = (blob_files(self.rocks), self.budget() / 3, 0, 0);
             for (number, file_bytes) in &blobs {
                 if bytes > 0 && bytes + file_bytes > limit {
                     break;
@@ -220,11 +217,16 @@ impl<'a> StepCompaction<'a> {
             let is_moved = self.move_blobs(last, bytes);
             self.rocks.compactions.moving_blob_bytes.store(0, Ordering::Relaxed);
             self.rocks.control_compactions(|control| control.blob_cutoff = Some(0.0))?;
-            if !is_moved? || self.blob_files().keys().next() == blobs.keys().next() {
+            if !is_moved? || blob_files(self.rocks).keys().next() == blobs.keys().next() {
                 break;
             }
         }
-        Ok(self.rocks.property(self.family, "rocksdb.live-blob-file-garbage-size") == 0)
+        Ok(!self.has_blob_files_to_replace())
+    }
+
+    fn has_blob_files_to_replace(&self) -> bool {
+        self.rocks.property(self.family, "rocksdb.live-blob-file-garbage-size") > 0
+            || (self.family == Family::Log && has_oversized_blob_file(self.rocks))
     }
 
     /// Empties the blob files up to number `last`, which have `bytes`. Returns `false` if a step did not fit.
@@ -235,7 +237,7 @@ impl<'a> StepCompaction<'a> {
             return Ok(false);
         }
         for group in groups(&files) {
-            let blobs = self.blob_files();
+            let blobs = blob_files(self.rocks);
             let count = blobs.range(..=last).count();
             if count == 0 {
                 break;
@@ -243,19 +245,11 @@ impl<'a> StepCompaction<'a> {
             // RocksDB multiplies the cutoff by the number of blob files, and rounds down.
             let cutoff = ((count as f64 + 0.5) / blobs.len() as f64).min(1.0);
             self.rocks.control_compactions(|control| control.blob_cutoff = Some(cutoff))?;
-            if !self.run_step(group, LAST_LEVEL, self.file_bytes, size(group) + bytes)? {
+            if !self.run_step(group, LAST_LEVEL, self.rocks.file_bytes, size(group) + bytes)? {
                 return Ok(false);
             }
         }
         Ok(true)
-    }
-
-    /// Returns the size of each blob file, by file number.
-    fn blob_files(&self) -> BTreeMap<u64, u64> {
-        let parse = |file: fs::DirEntry| {
-            Some((file.file_name().to_str()?.strip_suffix(".blob")?.parse().ok()?, file.metadata().ok()?.len()))
-        };
-        fs::read_dir(self.rocks.db().path()).into_iter().flatten().flatten().filter_map(parse).collect()
     }
 
     /// Compacts `files` into `level`, which writes at most `bytes`. Returns `false` if that does not fit.
@@ -286,10 +280,8 @@ impl<'a> StepCompaction<'a> {
         result.map_err(|error| CompactionError::Rocks(error.to_string()))
     }
 
-    /// Returns the number of bytes that a step may write: half of the free space outside or inside the reserve.
     fn budget(&self) -> u64 {
-        let (free, reserve) = ((self.free_bytes)(), lock(&self.rocks.control).reserve);
-        free.saturating_sub(reserve).max(free.min(reserve)) / 2
+        step_budget((self.free_bytes)(), lock(&self.rocks.control).reserve)
     }
 
     /// Pauses the automatic compactions of all column families, and waits for the running ones.
@@ -327,6 +319,39 @@ impl Drop for StepCompaction<'_> {
             tracing::warn!(%error, "failed to resume automatic compactions; restart the server");
         }
     }
+}
+
+/// Returns the number of bytes that a step may write: half of the `free` space outside or inside the `reserve`.
+pub fn step_budget(free: u64, reserve: u64) -> u64 {
+    free.saturating_sub(reserve).max(free.min(reserve)) / 2
+}
+
+/// Returns whether a blob file or a file of the last level is *oversized*: so large that the steps which include it may
+/// not fit into the reserve. Such a file was restored from a backup, or written with a larger reserve.
+pub fn has_oversized_file(rocks: &Rocks) -> bool {
+    let has_oversized_sst_file = |family| {
+        // Leveled compaction writes files of up to twice the target size, and may move them to the last level.
+        let bytes_max = file_bytes_max(rocks) * if family == Family::Log { 1 } else { 2 };
+        rocks.sst_files(family).any(|file| file.level == LAST_LEVEL && file.size as u64 > bytes_max)
+    };
+    Family::ALL.into_iter().any(has_oversized_sst_file) || has_oversized_blob_file(rocks)
+}
+
+fn has_oversized_blob_file(rocks: &Rocks) -> bool {
+    blob_files(rocks).values().any(|bytes| *bytes > file_bytes_max(rocks))
+}
+
+/// Returns the size above which a file is oversized. A file exceeds its target by its last value, index and filter.
+const fn file_bytes_max(rocks: &Rocks) -> u64 {
+    rocks.file_bytes * 3 / 2
+}
+
+/// Returns the size of each blob file, by file number.
+fn blob_files(rocks: &Rocks) -> BTreeMap<u64, u64> {
+    let parse = |file: fs::DirEntry| {
+        Some((file.file_name().to_str()?.strip_suffix(".blob")?.parse().ok()?, file.metadata().ok()?.len()))
+    };
+    fs::read_dir(rocks.db().path()).into_iter().flatten().flatten().filter_map(parse).collect()
 }
 
 /// Returns the largest number of files in a group of `family`.

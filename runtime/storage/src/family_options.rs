@@ -2,6 +2,7 @@
 
 use crate::compaction_options::SIZE_AMPLIFICATION_PERCENT;
 use crate::options::StorageOptions;
+use crate::reserve::{file_bytes, reserve_units};
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompactionStyle, DBCompressionType,
     LruCacheOptions, Options, UniversalCompactOptions,
@@ -12,8 +13,6 @@ use wukong_api::store::Family;
 /// The part of `StorageOptions::write_buffer_bytes` that allows one [`flush_unit_bytes`] in each column family. These
 /// take 21 MiB together. The rest is for the writes during a flush.
 const BUDGET_PER_FLUSH_UNIT: usize = 32 * MIB;
-/// Maximum size of a flush, in multiples of [`flush_unit_bytes`].
-const FLUSH_UNITS_MAX: usize = 8;
 /// Size of a memtable's Bloom filter, relative to the memtable. This gives 8 bits to a row of 100 bytes.
 const MEMTABLE_BLOOM_RATIO: f64 = 0.01;
 /// Maximum number of range deletions in a memtable. The first read after a new one sorts all of them again, so the time
@@ -21,8 +20,6 @@ const MEMTABLE_BLOOM_RATIO: f64 = 0.01;
 const MEMTABLE_RANGE_DELETIONS_MAX: u32 = 2_048;
 /// Minimum size of a value that is stored in a blob file, where compaction does not have to rewrite it.
 const BLOB_BYTES_MIN: u64 = 4 * 1024;
-/// Size of the SST and blob files that a compaction writes. A compaction step needs room for a few of them.
-pub const FILE_BYTES: u64 = 64 * MIB as u64;
 
 /// Whether the Bloom filters of SST files are read and written. RocksDB cannot open a file with a corrupt filter
 /// partition unless they are off.
@@ -37,7 +34,9 @@ pub fn cf_descriptors(options: &StorageOptions, filters: Filters) -> [ColumnFami
     let cache = block_cache(options.block_cache_bytes);
     Family::ALL.map(|family| {
         let mut o = cf_options(family, &cache, filters);
-        set_memtable_sizes(&mut o, family, options.write_buffer_bytes);
+        set_memtable_sizes(&mut o, family, options);
+        o.set_target_file_size_base(file_bytes(options.reserve_bytes));
+        o.set_blob_file_size(file_bytes(options.reserve_bytes));
         ColumnFamilyDescriptor::new(family.name(), o)
     })
 }
@@ -54,10 +53,14 @@ pub const fn flush_unit_bytes(family: Family) -> usize {
     }
 }
 
-/// Makes the memtables of all column families fit into `budget` bytes. RocksDB's `db_write_buffer_size` alone does not,
+/// Makes the memtables of all column families fit into their budget. RocksDB's `db_write_buffer_size` alone does not,
 /// because it treats a full memtable that waits for others as if it were being flushed.
-fn set_memtable_sizes(o: &mut Options, family: Family, budget: usize) {
-    let units = budget.div_ceil(BUDGET_PER_FLUSH_UNIT).clamp(1, FLUSH_UNITS_MAX);
+///
+/// A flush must also fit into the disk space reserve, and so must the WAL, for which RocksDB preallocates the size of a
+/// memtable.
+fn set_memtable_sizes(o: &mut Options, family: Family, options: &StorageOptions) {
+    let units_max = reserve_units(options.reserve_bytes) as usize;
+    let units = options.write_buffer_bytes.div_ceil(BUDGET_PER_FLUSH_UNIT).clamp(1, units_max);
     // For `log` and `index`, this size applies only to the WAL recovery (see `Rocks::open`).
     o.set_write_buffer_size(units * flush_unit_bytes(family));
     let memtables_per_flush = if matches!(family, Family::Log | Family::Index) { units as i32 } else { 1 };
@@ -112,7 +115,7 @@ fn table_options(family: Family, cache: &Cache, filters: Filters) -> BlockBasedO
     o
 }
 
-/// Returns the options of `family`, except for the sizes of its memtables.
+/// Returns the options of `family`, except for the sizes of its memtables and files.
 pub fn cf_options(family: Family, cache: &Cache, filters: Filters) -> Options {
     let mut o = options_without_setters(family);
     // A memtable filter saves the skip list search for absent keys. `log` has none, because its lookups find a row.
@@ -120,7 +123,6 @@ pub fn cf_options(family: Family, cache: &Cache, filters: Filters) -> Options {
         o.set_memtable_whole_key_filtering(true);
         o.set_memtable_prefix_bloom_ratio(MEMTABLE_BLOOM_RATIO);
     }
-    o.set_target_file_size_base(FILE_BYTES);
     o.set_compression_type(DBCompressionType::Lz4);
     // Never stall writes on the number of L0 files, because compaction may be waiting for disk space.
     o.set_level_zero_slowdown_writes_trigger(i32::MAX);
@@ -141,7 +143,6 @@ pub fn cf_options(family: Family, cache: &Cache, filters: Filters) -> Options {
         o.set_ttl(0);
         o.set_periodic_compaction_seconds(0);
         o.set_enable_blob_files(true);
-        o.set_blob_file_size(FILE_BYTES);
         o.set_min_blob_size(BLOB_BYTES_MIN);
         o.set_blob_compression_type(DBCompressionType::Lz4);
         o.set_enable_blob_gc(true);

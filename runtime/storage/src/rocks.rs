@@ -9,6 +9,7 @@ use crate::listener::{self, OnCompactionError};
 use crate::options::StorageOptions;
 use crate::queue::ROUND_BYTES_MAX;
 use crate::rate_limiter::limit_compaction_reads;
+use crate::reserve;
 use crate::self_check::{file_limit, free_space};
 use crate::sst_file_manager::SstFileManager;
 use rocksdb::{ColumnFamily, DB, DBRecoveryMode, Options, Snapshot, WriteOptions};
@@ -36,6 +37,8 @@ pub struct Rocks {
     pub(crate) sst_file_manager: SstFileManager,
     pub(crate) compactions: Arc<RunningCompactions>,
     pub(crate) control: Mutex<CompactionControl>,
+    /// The size of the SST and blob files that a compaction writes.
+    pub(crate) file_bytes: u64,
 }
 
 /// Current values of RocksDB properties, exported as metrics.
@@ -102,6 +105,7 @@ impl Rocks {
             sst_file_manager,
             compactions,
             control: Mutex::default(),
+            file_bytes: reserve::file_bytes(options.reserve_bytes),
         };
         for family in [Family::Log, Family::Index] {
             // Shrink the memtables only after the database is open. Otherwise WAL recovery would flush many small SST
@@ -138,6 +142,7 @@ impl Rocks {
             sst_file_manager,
             compactions: Arc::default(),
             control: Mutex::default(),
+            file_bytes: reserve::file_bytes(options.reserve_bytes),
         })
     }
 

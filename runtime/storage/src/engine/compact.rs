@@ -8,7 +8,7 @@
 //! oldest one. Deletion markers are small, so they rarely reach that size. Without manual compaction, disk usage would
 //! grow even after 90% of the messages were deleted.
 
-use crate::compaction_steps::{CompactionError, StepCompaction, longest_group};
+use crate::compaction_steps::{CompactionError, StepCompaction, has_oversized_file, longest_group, step_budget};
 use crate::engine::Shared;
 use crate::rocks::Rocks;
 use crate::space;
@@ -47,6 +47,9 @@ const LEVEL_ZERO_FILES_MAX: u64 = 16;
 /// Level 0 is also compacted when the ratio of the free space to one of its files is in this range. Such a file cannot
 /// be split, so it must leave level 0 while a step can still hold it.
 const FREE_BYTES_PER_LARGE_FILE_BYTE: std::ops::Range<u64> = 2..8;
+/// A level 0 file of `log` is also compacted if it exceeds this many output files, however much space is free. It would
+/// not fit into a step if another program filled the disk.
+const LEVEL_ZERO_FILE_FACTOR_MAX: u64 = 3;
 /// A longer group of files (`compaction_steps.rs`) makes a compaction due, if a whole one does not fit on the disk. The
 /// rows of a slot that has returned after its deletion form one group, which must not outgrow the free space.
 const GROUP_FILES_MAX: usize = 2;
@@ -152,18 +155,24 @@ pub fn due_garbage(rocks: &Rocks, is_full: bool) -> Option<(u64, u64)> {
             || bytes >= DELETED_BYTES_MIN.max(file_bytes(rocks, Family::Log) / BYTES_PER_DELETED_BYTE_MAX)
     };
     let is_low_on_space = lock(&rocks.control).low_on_space;
-    (is_due || (is_low_on_space && longest_group(rocks, Family::Log) > GROUP_FILES_MAX)).then_some((deletions, bytes))
+    let needs_smaller_steps = || longest_group(rocks, Family::Log) > GROUP_FILES_MAX || has_oversized_file(rocks);
+    (is_due || (is_low_on_space && needs_smaller_steps())).then_some((deletions, bytes))
 }
 
-/// Compacts level 0 if it has many files or a large one, and RocksDB's own compactions may not fit on the disk.
+/// Compacts level 0 if it has a large file, or if it has many files and RocksDB's own compactions may not fit.
 pub fn merge_level_zero(rocks: &Rocks, free_bytes: &dyn Fn() -> u64) -> Result<(), CompactionError> {
     let (free, control) = (free_bytes(), lock(&rocks.control).clone());
-    let is_large = |bytes: usize| FREE_BYTES_PER_LARGE_FILE_BYTE.contains(&(free / bytes.max(1) as u64));
-    for family in Family::ALL.into_iter().filter(|family| control.low_on_space && !control.corrupt.contains(family)) {
-        if rocks.compactions.input_bytes() == 0
-            && (rocks.property(family, "rocksdb.num-files-at-level0") >= LEVEL_ZERO_FILES_MAX
-                || rocks.sst_files(family).any(|file| file.level == 0 && is_large(file.size)))
-        {
+    let large_for_free_space = |bytes: u64| FREE_BYTES_PER_LARGE_FILE_BYTE.contains(&(free / bytes.max(1)));
+    let large_for_reserve = LEVEL_ZERO_FILE_FACTOR_MAX * rocks.file_bytes..=step_budget(free, control.reserve);
+    for family in Family::ALL.into_iter().filter(|family| !control.corrupt.contains(family)) {
+        let file_count = rocks.property(family, "rocksdb.num-files-at-level0");
+        let sizes = || rocks.sst_files(family).filter(|file| file.level == 0).map(|file| file.size as u64);
+        let is_due = (control.low_on_space
+            && (file_count >= LEVEL_ZERO_FILES_MAX || sizes().any(large_for_free_space)))
+            || (family == Family::Log
+                && control.reserve > 0
+                && sizes().any(|bytes| large_for_reserve.contains(&bytes)));
+        if is_due && rocks.compactions.input_bytes() == 0 {
             StepCompaction::start(rocks, family, free_bytes)?.empty_level_zero()?;
         }
     }

@@ -24,12 +24,18 @@ struct FullDisk {
     _dir: ScratchDir,
 }
 
+fn set_file_bytes(rocks: &mut Rocks, bytes: u64) {
+    rocks.file_bytes = bytes;
+    rocks.db().set_options_cf(rocks.cf_handle(Family::Log), &[("blob_file_size", &bytes.to_string())]).unwrap();
+}
+
 impl FullDisk {
     /// Writes `DATA_BYTES` in 40 flushes, each of which spans all keys. No automatic compaction fits.
     fn new(family: Family, row_bytes: u64) -> Self {
         let (dir, mut rng, rows) = (ScratchDir::new(), Rng(1), DATA_BYTES / row_bytes);
         let options = StorageOptions { reserve_bytes: RESERVE_BYTES, ..StorageOptions::default() };
-        let rocks = Rocks::open(&dir, &options, Box::new(|_| false)).unwrap();
+        let mut rocks = Rocks::open(&dir, &options, Box::new(|_| false)).unwrap();
+        set_file_bytes(&mut rocks, FILE_BYTES);
         let mut disk =
             Self { rocks, family, rows, free_bytes: FREE_BYTES, expected: MemoryStore::default(), _dir: dir };
         for flush in 0..40 {
@@ -67,7 +73,6 @@ impl FullDisk {
             capacity - files.values().sum::<u64>()
         };
         let mut steps = StepCompaction::start(&self.rocks, self.family, &free_bytes)?;
-        steps.file_bytes = FILE_BYTES;
         let result = steps.compact_all();
         let used = capacity - free_bytes();
         let rows = self.rocks.db().iterator_cf(self.rocks.cf_handle(self.family), rocksdb::IteratorMode::Start);
@@ -148,7 +153,6 @@ fn blobs_that_earlier_steps_have_copied_do_not_count_as_used_space() {
         FREE_BYTES - growth
     };
     let mut steps = StepCompaction::start(&disk.rocks, Family::Log, &free_bytes).unwrap();
-    steps.file_bytes = FILE_BYTES;
     steps.compact_all().unwrap();
     assert!(growth_max.get() > FILE_BYTES / 2);
     assert_eq!(disk.rocks.compactions.step_bytes(), 0);
@@ -169,13 +173,41 @@ fn long_series_of_range_deletions_is_split() {
 
 #[test]
 fn large_file_leaves_level_zero_while_it_fits() {
-    let disk = FullDisk::new(Family::Log, 1_024);
+    let mut disk = FullDisk::new(Family::Log, 1_024);
+    disk.rocks.file_bytes = DATA_BYTES;
     let files = || Vec::from_iter(disk.rocks.sst_files(Family::Log));
     disk.rocks.control_compactions(|c| (c.paused, c.may_use_reserve) = (Family::ALL.to_vec(), true)).unwrap();
     disk.rocks.compact_files(Family::Log, &files(), 0, FILE_BYTES).unwrap();
     for (free, level) in [(10 * DATA_BYTES, 0), (6 * DATA_BYTES, 5)] {
         merge_level_zero(&disk.rocks, &|| free).unwrap();
         assert_eq!(files()[0].level, level);
+    }
+}
+
+#[test]
+fn file_that_is_too_large_for_the_reserve_leaves_level_zero_of_an_empty_disk() {
+    let disk = FullDisk::new(Family::Log, 1_024);
+    let files = || Vec::from_iter(disk.rocks.sst_files(Family::Log));
+    disk.rocks.control_compactions(|c| (c.paused, c.may_use_reserve) = (Family::ALL.to_vec(), true)).unwrap();
+    disk.rocks.compact_files(Family::Log, &files(), 0, FILE_BYTES).unwrap();
+    merge_level_zero(&disk.rocks, &|| 4 * RESERVE_BYTES).unwrap();
+    assert!(files().iter().all(|file| file.level > 0 && (file.size as u64) < 2 * FILE_BYTES));
+}
+
+#[test]
+fn files_that_were_written_with_a_larger_reserve_are_split_while_they_fit() {
+    for row_bytes in [1_024, 8_192] {
+        let mut disk = FullDisk::new(Family::Log, row_bytes);
+        let is_due = |disk: &FullDisk| due_garbage(&disk.rocks, false).is_some();
+        disk.free_bytes = 8 * DATA_BYTES;
+        disk.rocks.file_bytes = DATA_BYTES;
+        disk.compact().unwrap();
+        assert!(!is_due(&disk));
+        // Each flush has written a blob file of `FILE_BYTES`.
+        set_file_bytes(&mut disk.rocks, FILE_BYTES / 2);
+        assert!(is_due(&disk), "rows of {row_bytes} bytes");
+        disk.compact().unwrap();
+        assert!(!is_due(&disk) && disk.file_sizes().values().all(|bytes| *bytes < FILE_BYTES));
     }
 }
 
@@ -189,7 +221,6 @@ fn rows_in_a_deleted_range_make_a_compaction_due_while_they_fit() {
         (0..200u64).for_each(|n| batch.put(Family::Log, &n.to_be_bytes(), &row()));
     });
     let mut steps = StepCompaction::start(&disk.rocks, Family::Log, &|| DATA_BYTES).unwrap();
-    steps.file_bytes = FILE_BYTES;
     assert!(steps.empty_level_zero().unwrap());
     drop(steps);
     assert!(due_garbage(&disk.rocks, false).is_some());

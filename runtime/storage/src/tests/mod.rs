@@ -13,6 +13,7 @@ mod member;
 mod memtables;
 mod model;
 mod parallel;
+mod reserve;
 mod scrub;
 
 use crate::{DataDir, OpenError, ShardStore, Storage, StorageOptions};
