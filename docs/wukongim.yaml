@@ -319,7 +319,8 @@
 
 # ---- Storage and retention (docs/operations/retention.md) ----
 
-# Minimum free disk space. Below it, the server rejects messages and other writes. Reads still work. Default: 512MiB.
+# Minimum free disk space. Below it, the server rejects messages and other writes. Reads still work. The minimum is
+# 64MiB, and 0 disables the reserve. Below 512MiB, database files and flushes are smaller. Default: 512MiB.
 #storage.reserve: "512MiB"
 
 # Maximum amount of data that compactions read per second, at least 1MiB. 0 means no limit. A lower rate protects the
@@ -354,7 +355,7 @@
 # external.clientApiUrl.
 #files.linkBase: "https://im.example.com/api"
 
-# Maximum size of a file. Default: 25MiB.
+# Maximum size of a file. Default: 25MiB, or files.dailyQuota if that is less.
 #files.maxSize: "25MiB"
 
 # Maximum total size of the uploads of one user in 24 hours. Default: 500MiB.

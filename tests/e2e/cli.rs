@@ -226,7 +226,7 @@ fn server_starts_with_arguments_of_upstream_image() {
     std::fs::write(&file, "\u{feff}mode: \"release\"\r\nexternal:\r\n  ip: \"2001:db8::5\"\r\n")
         .expect("failed to write the file");
     let config = format!("--config={}", file.display());
-    let mut command = wukongim(&[&config, "--ignoreMissingConfig=true", "--storage-reserve=900TiB"]);
+    let mut command = wukongim(&[&config, "--ignoreMissingConfig=true"]);
     let ports = Ports::claim();
     server::configure(&mut command, dir.path(), &ports);
     command.env_remove("WK_EXTERNAL_IP").env("WK_READY_FILE", &ready);
@@ -242,7 +242,7 @@ fn server_starts_with_arguments_of_upstream_image() {
     assert_eq!(out.status.code(), Some(0), "{}", combined_output(&out));
     let (tcp, ws) = (ports.tcp.number(), ports.ws.number());
     let route_line = format!("GET /route: [2001:db8::5]:{tcp}, ws://[2001:db8::5]:{ws}\n");
-    assert_contains_all(&combined_output(&out), &[&route_line, "below the reserve of 921600.0 GiB"]);
+    assert_contains_all(&combined_output(&out), &[&route_line]);
 }
 
 #[test]

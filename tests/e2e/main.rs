@@ -27,6 +27,7 @@ mod cluster_changes;
 mod compat;
 mod confirmation;
 mod console;
+mod constraints;
 mod corruption;
 mod erasure;
 mod gaps;

@@ -1,4 +1,5 @@
-//! Converts the settings to a `NodeConfig`, and checks the rules that involve several settings.
+//! Converts the settings to a `NodeConfig`, and rejects incomplete and unsafe combinations. `constraints.rs` checks
+//! whether the values can work.
 
 use super::peers::MembershipArgs;
 use super::settings::Settings;

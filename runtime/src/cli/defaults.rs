@@ -1,6 +1,7 @@
 //! Lists the defaults that differ from those of an earlier version, and builds the configuration that keeps some of
 //! them. [`DefaultsChoice`] decides which.
 
+use super::constraints;
 use super::layers::{Layers, SettingsArgs};
 use super::run::RunArgs;
 use super::settings::Settings;
@@ -46,8 +47,9 @@ impl Configuration {
     /// Loads the configuration with the defaults of `choice`. `commit` is the git commit of this build.
     pub fn load(run: &RunArgs, choice: DefaultsChoice, commit: &'static str) -> Result<Self> {
         let args = run.settings.with_defaults(choice.kept().cloned().collect());
-        let (settings, layers) = args.load()?;
+        let (settings, mut layers) = args.load()?;
         let mut node = run.node_config(&settings)?;
+        layers.warnings.extend(constraints::check_at_start(&mut node)?);
         node.http_settings.commit = commit;
         let status = &mut node.http_settings.status;
         for default in choice.kept() {

@@ -1,9 +1,12 @@
 //! Converts the settings of attachments.
 
 use super::settings::Settings;
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use wukong_api::api::FileTimeouts;
 use wukong_services::files::{FileBucket, FileOptions};
+
+/// The default of `files.maxSize`, unless the daily quota is lower.
+pub(super) const FILE_BYTES_DEFAULT: u64 = 25 << 20;
 
 impl Settings {
     /// Returns `None` if attachments are disabled.
@@ -14,14 +17,10 @@ impl Settings {
             "files.bucket is set, so also set files.linkBase to the URL at which users reach the client API",
         )?;
         let (upload, unused) = (self.files_upload_timeout, self.files_unused_timeout);
-        ensure!(
-            (1..=86_400).contains(&upload.as_secs()) && unused >= 2 * upload,
-            "files.uploadTimeout is {upload:?}; use 1s to 24h, and at most half of files.unusedTimeout ({unused:?})"
-        );
         Ok(Some(FileOptions {
             bucket: FileBucket::from_environment(url, self.files_public_bucket.as_ref().unwrap_or(url))?,
             link_base,
-            size_max: self.files_max_size,
+            size_max: self.files_max_size.unwrap_or(FILE_BYTES_DEFAULT.min(self.files_daily_quota)),
             daily_quota: self.files_daily_quota,
             timeouts: FileTimeouts { upload_ms: upload.as_millis() as u64, unused_ms: unused.as_millis() as u64 },
             sweep_interval: self.files_sweep_interval,

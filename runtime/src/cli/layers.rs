@@ -111,7 +111,7 @@ pub struct Layers {
     figment: Figment,
     /// The configuration file that was read, if any.
     pub file: Option<PathBuf>,
-    /// Warnings about known keys that have no effect in this server.
+    /// Warnings about known keys that have no effect in this server, and about values that cannot work.
     pub warnings: Vec<String>,
     /// Warnings about unknown keys and variables, which are probably typos. Each starts with the unknown name.
     pub unknown: Vec<String>,

@@ -11,6 +11,7 @@ mod cluster;
 mod completions;
 mod config;
 mod config_file;
+mod constraints;
 mod defaults;
 mod files;
 mod formats;

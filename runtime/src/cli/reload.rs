@@ -1,6 +1,7 @@
 //! Reloads the configuration on SIGHUP. Certificates and the reloadable settings take effect immediately. If any other
 //! setting has changed, a warning says that it needs a restart.
 
+use super::constraints;
 use super::formats::log_filter;
 use super::layers::{Layers, SettingsArgs};
 use super::settings::SPECS;
@@ -81,7 +82,8 @@ impl Reloader {
     fn reload(&mut self) -> Result<String> {
         let (settings, layers) = self.args.load()?;
         self.check_likely_mistakes(&layers)?;
-        let config = settings.node_config()?;
+        let mut config = settings.node_config()?;
+        constraints::check_at_reload(&mut config, &self.startup.warnings)?;
         let filter = log_filter(settings.log_spec())?;
         self.node.jwt.reload(&config.login_jwt)?;
         self.log.reload(filter)?;

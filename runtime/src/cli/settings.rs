@@ -305,7 +305,8 @@ settings! {
     }
 
     "Storage and retention (docs/operations/retention.md)" {
-        /// Minimum free disk space. Below it, the server rejects messages and other writes. Reads still work.
+        /// Minimum free disk space. Below it, the server rejects messages and other writes. Reads still work. The
+        /// minimum is 64MiB, and 0 disables the reserve. Below 512MiB, database files and flushes are smaller.
         storage_reserve: u64 = "storage.reserve", BYTES, default("512MiB");
         /// Maximum amount of data that compactions read per second, at least 1MiB. 0 means no limit. A lower rate
         /// protects the latency of messages. Raise it if the server stores more than a fifth of it for hours.
@@ -335,7 +336,8 @@ settings! {
         files_link_base: Option<String> = "files.linkBase", API_URL, example("https://im.example.com/api"),
             unset("external.clientApiUrl");
         /// Maximum size of a file.
-        files_max_size: u64 = "files.maxSize", BYTES, default("25MiB");
+        files_max_size: Option<u64> = "files.maxSize", BYTES, example("25MiB"),
+            unset("25MiB, or files.dailyQuota if that is less");
         /// Maximum total size of the uploads of one user in 24 hours.
         files_daily_quota: u64 = "files.dailyQuota", BYTES, default("500MiB");
         /// Time for which an upload URL is valid.

@@ -3,6 +3,7 @@
 //!
 //! The values appear in errors and in `/cluster/status`, so they must contain no secret and no address.
 
+use super::files::FILE_BYTES_DEFAULT;
 use super::settings::Settings;
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -50,7 +51,7 @@ impl Settings {
             ("access.clientCommands", format_set(access.content.iter().flat_map(|rules| &rules.commands))),
             ("access.clientContentTypes", format_set(access.content.iter().flat_map(|rules| &rules.content_types))),
             ("files.bucket", self.files_bucket.is_some().to_string()),
-            ("files.maxSize", self.files_max_size.to_string()),
+            ("files.maxSize", self.files_max_size.unwrap_or(FILE_BYTES_DEFAULT).to_string()),
             ("files.dailyQuota", self.files_daily_quota.to_string()),
             ("files.uploadTimeout", format!("{}ms", self.files_upload_timeout.as_millis())),
             ("files.unusedTimeout", format!("{}ms", self.files_unused_timeout.as_millis())),

@@ -1,6 +1,7 @@
 //! The `wukongim config` command: prints the effective configuration of `wukongim run`, or validates a configuration
 //! file.
 
+use super::constraints;
 use super::keys::{self, Key};
 use super::layers::Layers;
 use super::run::RunArgs;
@@ -39,10 +40,10 @@ pub struct Args {
 pub fn run(Args { check, run: mut args }: Args) -> Result<ExitCode> {
     args.settings.config = check.clone().or(args.settings.config);
     let (settings, layers) = args.settings.load()?;
-    for warning in layers.warnings.iter().chain(&settings.warnings()).chain(&layers.unknown) {
-        let _ = writeln!(std::io::stderr(), "warning: {warning}");
-    }
-    let config = args.node_config(&settings)?;
+    let warn = |warning: &String| _ = writeln!(std::io::stderr(), "warning: {warning}");
+    layers.warnings.iter().chain(&settings.warnings()).chain(&layers.unknown).for_each(warn);
+    let mut config = args.node_config(&settings)?;
+    constraints::check_at_start(&mut config)?.iter().for_each(warn);
     config.webhooks.check_root_certs()?;
     config.tls.check()?;
     match config.check_api_access() {
