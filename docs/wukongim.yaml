@@ -247,6 +247,10 @@
 # 32MiB. Reloadable.
 #cluster.syncRate: "32MiB"
 
+# Time over which a cluster node closes its client connections before it stops or is removed, so that the clients do not
+# all reconnect at once. At most 30m. 0 disables this drain. Default: 30s.
+#drainTime: "30s"
+
 # ---- Limits ----
 
 # Maximum new connections per second from one IPv4 address or IPv6 /64. 0 means unlimited. The defaults of the limits

@@ -10,6 +10,7 @@ x-shared: &shared
   # Treat users as untrusted (access.strict), unless the cluster was created with other rules.
   WK_ACCESS_STRICTBYDEFAULT: "true"
   WK_EXTERNAL_IP: ${EXTERNAL_IP:?set EXTERNAL_IP to the address at which clients reach this host}
+  WK_DRAINTIME: ${DRAIN_SECONDS:-30}s
 
 x-node: &node
   image: wukongim:latest
@@ -21,7 +22,8 @@ x-node: &node
     interval: 10s
     timeout: 5s
     retries: 3
-  stop_grace_period: 30s
+  # The drain time, plus one minute for the shutdown.
+  stop_grace_period: 1m${DRAIN_SECONDS:-30}s
 
 # Port 11110 is not published, because it carries the unencrypted traffic between nodes.
 services:

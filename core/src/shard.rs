@@ -10,6 +10,7 @@
 mod clock;
 mod counters;
 mod dispatch;
+mod drain;
 mod health;
 mod in_flight;
 mod inject;
@@ -276,6 +277,7 @@ impl Shard {
                 }
             }
             Input::Deadline => self.on_deadline(),
+            Input::Drain => self.start_drain(),
             Input::Shutdown => self.start_shutdown(),
         }
         if !has_backlog {

@@ -1,4 +1,5 @@
-//! Reports the end of the startup to systemd, so that `systemctl start` fails if the server does.
+//! Reports the end of the startup to systemd, so that `systemctl start` fails if the server does, and the time that
+//! a stop needs.
 
 use sd_notify::NotifyState;
 use std::convert::Infallible;
@@ -25,6 +26,14 @@ pub async fn notify_waiting(mut status: watch::Receiver<String>) -> Infallible {
 pub fn notify_started(status: &str) {
     let status = status.lines().next().unwrap_or_default();
     if let Err(error) = sd_notify::notify(&[NotifyState::Ready, NotifyState::Status(status)]) {
+        tracing::warn!(%error, "failed to notify systemd");
+    }
+}
+
+/// Makes systemd wait for at least `timeout` before it kills the stopping server, even if `TimeoutStopSec` is shorter.
+pub fn notify_stopping(timeout: Duration) {
+    let micros = u32::try_from(timeout.as_micros()).unwrap_or(u32::MAX);
+    if let Err(error) = sd_notify::notify(&[NotifyState::ExtendTimeoutUsec(micros), NotifyState::Status("stopping")]) {
         tracing::warn!(%error, "failed to notify systemd");
     }
 }

@@ -7,6 +7,7 @@ use wukong_core::impairment::HealthStatus;
 use wukong_core::instrument::Instruments;
 use wukong_core::rng::Seed;
 use wukong_core::shard::InFlightCounts;
+use wukong_core::state_machine::DrainState;
 use wukong_core::time::{Instant, Now};
 use wukong_core::{BootInfo, Input, Output, Shard, ShardConfig, TimerKind};
 
@@ -15,6 +16,8 @@ use wukong_core::{BootInfo, Input, Output, Shard, ShardConfig, TimerKind};
 pub struct ShardStatus {
     /// Whether the shard serves requests and has not withdrawn. A leaving node does so, although it rejects clients.
     pub ready: bool,
+    /// The progress of the drain before a shutdown.
+    pub drain: DrainState,
     /// Whether a graceful shutdown has completed.
     pub stopped: bool,
     /// Whether the shutdown has written `distributed` (see [`ChannelStatus::distributed`]) of all channels to disk, so
@@ -157,6 +160,7 @@ impl SimStateMachine for Shard {
         ShardStatus {
             ready: state.ready && !state.health.withdrawn,
             stopped: state.stopped,
+            drain: state.drain,
             flushed: v.is_flushed(),
             halted: v.is_halted(),
             connections: v.connections(),

@@ -7,7 +7,7 @@ use wukong_core::Input;
 use wukong_core::api::ApiRequest;
 
 /// The inputs, requests and kinds of registers that do not occur on a standalone node.
-pub const CLUSTER_ONLY: &[&str] = &["PeerUp", "PeerDown", "PeerFrame", "TransferSlot", "stream-text"];
+pub const CLUSTER_ONLY: &[&str] = &["PeerUp", "PeerDown", "PeerFrame", "Drain", "TransferSlot", "stream-text"];
 
 /// The inputs and requests that occur only in runs with membership changes.
 pub const MEMBERSHIP_ONLY: &[&str] = &["Topology", "DataCorrupt", "ChangeCluster"];
@@ -32,7 +32,7 @@ macro_rules! input_names {
 
 input_names! {
     ConnOpened, ConnReceived, ConnDrained, ConnClosed, Completed, Call, PeerUp, PeerDown, PeerFrame, DiskSpace,
-    DataCorrupt, Deadline, Shutdown, HookCompleted, Hooks, Limits, Topology, ShardMsg
+    DataCorrupt, Deadline, Drain, Shutdown, HookCompleted, Hooks, Limits, Topology, ShardMsg
 }
 
 macro_rules! request_names {

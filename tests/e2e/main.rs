@@ -29,6 +29,7 @@ mod confirmation;
 mod console;
 mod constraints;
 mod corruption;
+mod drain;
 mod erasure;
 mod gaps;
 mod hooks;

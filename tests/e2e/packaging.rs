@@ -171,8 +171,12 @@ fn standalone_compose_file_needs_only_the_address_and_the_manager_token() {
 fn compose_file_variables_form_cluster() {
     let file =
         fs::read_to_string(workspace_root().join("packaging/compose-cluster.yaml")).expect("failed to read the file");
-    let substitutions =
-        [("${CLUSTER_SECRET", SECRET), ("${MANAGER_TOKEN", MANAGER_TOKEN), ("${EXTERNAL_IP", "192.0.2.1")];
+    let substitutions = [
+        ("${CLUSTER_SECRET", SECRET),
+        ("${MANAGER_TOKEN", MANAGER_TOKEN),
+        ("${EXTERNAL_IP", "192.0.2.1"),
+        ("${DRAIN_SECONDS", "30"),
+    ];
     let parse_variable = |line: &str| {
         let (name, value) = line.trim().split_once(": ").filter(|(name, _)| name.starts_with("WK_"))?;
         let substitute = |value: String, (placeholder, text): &(&str, &str)| match value.split_once(placeholder) {

@@ -71,7 +71,9 @@ impl Cluster {
         index
     }
 
-    fn push_node(&mut self, index: usize, options: Options) {
+    fn push_node(&mut self, index: usize, mut options: Options) {
+        // A drain would slow down every test that stops a node. A later entry of the test overrides this one.
+        options.env.insert(0, ("WK_DRAINTIME".to_owned(), "0".into()));
         let options = options
             .env("WK_CLUSTER_NODEID", (index + 1).to_string())
             .env("WK_CLUSTER_ADDR", self.peer_addr(index))

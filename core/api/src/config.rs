@@ -144,6 +144,8 @@ pub struct ShardConfig {
     pub anti_entropy_interval: Duration,
     /// The bytes per second that bulk sync may copy for the slots that this shard leads. 0 means unlimited.
     pub sync_rate: u64,
+    /// The time over which the node closes its sessions before it stops or leaves its cluster. Zero disables the drain.
+    pub drain_time: Duration,
     /// Timeouts that tests may shorten.
     pub timeouts: ShardTimeouts,
     /// The minimum time for which the rows of a deleted message are retained, so that a resend is recognized as a
@@ -221,6 +223,7 @@ impl Default for ShardConfig {
             link_ack_window: limits::LINK_ACK_WINDOW,
             anti_entropy_interval: limits::ANTI_ENTROPY_INTERVAL,
             sync_rate: limits::SYNC_RATE,
+            drain_time: Duration::ZERO,
             timeouts: ShardTimeouts::default(),
             prune_delay: None,
             outbound_lagging: limits::OUTBOUND_LAGGING_BYTES,

@@ -202,7 +202,7 @@ pub struct NodeHealth {
     pub node: NodeId,
     /// The impairments of all shards of the node.
     pub condition: Condition,
-    /// Whether the node has withdrawn, and so accepts no clients.
+    /// Whether the node has withdrawn or drains before a shutdown, and so accepts no clients.
     pub withdrawn: bool,
     /// Whether the node is shutting down.
     pub stopping: bool,

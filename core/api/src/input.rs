@@ -135,6 +135,9 @@ pub enum Input {
     Topology(Box<Topology>),
     /// A background check of the store has found corrupt data. The effect is that of a read that finds it.
     DataCorrupt,
+    /// Starts the drain that precedes [`Self::Shutdown`]: the shard rejects logins and closes its sessions gradually.
+    /// The runtime passes this input to all shards, and starts the shutdown when `DrainState::is_over` says so.
+    Drain,
     /// A message from another shard of this node.
     ///
     /// This input is not recorded, because replaying the sending shard produces it again. The variant must remain the

@@ -56,7 +56,7 @@ pub trait StateMachine: Send + 'static {
     fn routes(&self) -> Vec<Route> {
         Vec::new()
     }
-    /// Returns the other nodes that accept no clients, because they have withdrawn, are joining or are leaving.
+    /// Returns the other nodes that accept no clients, because they have withdrawn, drain, are joining or are leaving.
     fn withdrawn_peers(&self) -> Vec<NodeId> {
         Vec::new()
     }
@@ -83,6 +83,10 @@ pub struct LifecycleState {
     pub ready: bool,
     /// Whether a graceful shutdown has finished.
     pub stopped: bool,
+    /// The progress of the drain before a shutdown. A node that drains is still `ready`, because it serves its clients.
+    pub drain: DrainState,
+    /// Whether the shard closes each new connection at its CONNECT, so that the client must use another node.
+    pub rejects_logins: bool,
     /// Whether this node's configuration conflicts with the stored cluster state.
     pub cluster_mismatch: bool,
     /// The node's impairments. A node that has withdrawn is still `ready`, because its background work continues.
@@ -92,6 +96,31 @@ pub struct LifecycleState {
     pub member: MemberState,
     /// The feature level that the shard uses.
     pub feature_level: u16,
+}
+
+/// The progress of a shard after [`Input::Drain`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum DrainState {
+    /// The shard has not received the input.
+    #[default]
+    NotStarted,
+    /// The shard is closing its sessions.
+    Running {
+        /// The number of sessions that are still open.
+        sessions: usize,
+    },
+    /// The shard has no sessions, or its drain time has ended.
+    Finished,
+    /// The drain is disabled, or no other node could accept the clients.
+    Skipped,
+}
+
+impl DrainState {
+    /// Returns whether a node whose shards are in these states must start its shutdown.
+    #[must_use]
+    pub fn is_over(shards: &[Self]) -> bool {
+        shards.contains(&Self::Skipped) || shards.iter().all(|state| *state == Self::Finished)
+    }
 }
 
 counters! {

@@ -25,6 +25,10 @@ pub const MIB: usize = 1024 * KIB;
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(180);
 /// Time that a graceful shutdown has to finish in-flight commits.
 pub const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
+/// Maximum of the setting `drainTime`.
+pub const DRAIN_TIME_MAX: Duration = Duration::from_mins(30);
+/// Time after the end of the drain time at which a shutdown starts even if a stalled shard has not finished its drain.
+pub const DRAIN_STALL_MARGIN: Duration = Duration::from_secs(1);
 
 // Connection buffers and field lengths
 

@@ -26,8 +26,10 @@ crate::counters! {
     connections_missed_by_registry,
     /// Connections closed because their node could not reach a quorum or the leader of the user's slot.
     connections_partitioned,
-    /// Connections closed so that their clients move from this impaired or leaving node to another node.
+    /// Connections closed so that their clients move from this impaired or retired node to another node.
     connections_shed,
+    /// Connections closed gradually because this node is about to stop or is leaving its cluster.
+    connections_drained,
     /// Connections closed because the shard reached its limit of total or unauthenticated connections.
     connections_too_many,
     /// Connections closed because their IP address exceeded the connection rate limit.

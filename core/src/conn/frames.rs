@@ -250,6 +250,7 @@ impl Conns {
 
     /// Validates a CONNECT and forwards it to the user authority, which is the shard that leads the user's slot.
     fn on_connect(&mut self, ctx: &mut Router, id: ConnId, connect: Connect, request_id: Text) {
+        let rejection = self.login_rejection(ctx);
         let Some(conn) = self.map.get_mut(&id) else {
             return;
         };
@@ -259,7 +260,7 @@ impl Conns {
         conn.version = handshake.client_version.min(wukong_proto::MAX_VERSION);
         handshake.needs_conn_ack = !conn.decoder.is_json() && is_flutter(&connect);
         // Only the CONNECT shows whether the client would notice a close without a CONNACK.
-        if let Some(reason) = self.shedding.close_reason(ctx) {
+        if let Some(reason) = rejection {
             return self.close(ctx, id, reason);
         }
         // The uid lives as long as the connection. Copy it so that it does not keep the receive buffer alive.

@@ -70,9 +70,12 @@ pub const PARTITION_CLOSE_JITTER: Duration = Duration::from_secs(2);
 pub const SHED_DELAY: Duration = Duration::from_secs(1);
 /// Time over which a node that has withdrawn closes its connections.
 pub const SHED_DURATION: Duration = Duration::from_secs(2);
-/// Time over which a node that is leaving the cluster closes its connections.
-pub const SHED_LEAVING_DURATION: Duration = Duration::from_secs(20);
-/// Interval between the steps in which a node that has withdrawn or is leaving closes its connections.
+/// Delay from the start of a drain until it closes the first session, so that the other nodes and the load balancers
+/// stop sending clients first. It is part of the drain time, and at most half of it.
+pub const DRAIN_DELAY: Duration = Duration::from_secs(1);
+/// Maximum time that a drain takes for each session of the node, so that a node with few sessions stops quickly.
+pub const DRAIN_CLOSE_INTERVAL_MAX: Duration = Duration::from_millis(100);
+/// Interval between the steps in which a node that has withdrawn or drains closes its connections.
 pub const SHED_INTERVAL: Duration = Duration::from_millis(50);
 /// Rate limit for the failed logins of one IP address at a node: on average, one failure per this interval. If failures
 /// are more frequent, the responses are delayed.

@@ -13,6 +13,7 @@ pub mod chain;
 mod counters;
 mod deleted_ids;
 pub mod deliver;
+mod drain;
 pub mod frames;
 mod hints;
 pub mod id_allocator;
@@ -59,6 +60,7 @@ use core::net::IpAddr;
 use core::time::Duration;
 use crypto::{CryptoBuffers, SessionKeys};
 use deleted_ids::DeletedIds;
+use drain::Drain;
 use id_allocator::MessageIdAllocator;
 use lagging::LagState;
 use output_buffer::OutputBufferUsage;
@@ -253,6 +255,7 @@ pub struct Conns {
     retries: RetryScheduler,
     presence: OwnerPresence,
     shedding: Shedding,
+    drain: Drain,
     address_limiter: AddressLimiter,
     anonymous: anonymous::AnonymousLimiter,
     output_buffers: OutputBufferUsage,
@@ -288,6 +291,7 @@ impl Conns {
             retries: RetryScheduler::default(),
             presence: OwnerPresence::new(ctx),
             shedding: Shedding::default(),
+            drain: Drain::default(),
             address_limiter: AddressLimiter::new(ctx.config.address_limits, ctx.config.shards, hash_seed),
             anonymous: anonymous::AnonymousLimiter::new(ctx.config.anonymous_limits, ctx.config.shards),
             output_buffers: OutputBufferUsage::new(ctx.config.output_buffer_max),

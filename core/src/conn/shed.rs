@@ -1,5 +1,6 @@
 //! Closes the client connections of a node that has withdrawn (see `cluster/health/mod.rs`) or is not an active member
-//! of its cluster, so that the clients move to other nodes.
+//! of its cluster, so that the clients move to other nodes. A node that can still serve them drains instead
+//! (`drain.rs`).
 //!
 //! Only the socket is closed. A DISCONNECT or a failed CONNACK would end the reconnect logic of the client SDKs.
 
@@ -51,8 +52,13 @@ impl Shedding {
 }
 
 impl Conns {
+    /// Returns the reason for which the node closes new connections, or `None` if it accepts clients.
+    pub fn login_rejection(&self, ctx: &Ctx) -> Option<CloseReason> {
+        self.shedding.close_reason(ctx).or_else(|| self.is_draining_before_shutdown().then_some(CloseReason::Stopping))
+    }
+
     /// Starts or stops closing connections, after a change of the node's health or of its state in the cluster. A
-    /// leaving node closes them slowly, because it can still serve them. A recovering node keeps them.
+    /// recovering node keeps them, and a leaving node drains them.
     pub fn update_shedding(&mut self, ctx: &mut Ctx, health: HealthStatus) {
         self.shedding.has_withdrawn = health.withdrawn;
         let can_serve = !health.withdrawn || health.condition.fitness() != Fitness::Impaired;
@@ -60,11 +66,10 @@ impl Conns {
         shedding.track_impairment(ctx.now.mono, can_serve);
         let start = ctx.now.mono + limits::SHED_DELAY.saturating_sub(shedding.impaired_for);
         let deadline = match ctx.members.state() {
-            MemberState::Active if can_serve => {
+            MemberState::Active | MemberState::Leaving if can_serve => {
                 shedding.deadline = None;
                 return ctx.arm(ConnTimer::Shed, &mut shedding.timer, Instant::NEVER);
             }
-            MemberState::Leaving if can_serve => start + limits::SHED_LEAVING_DURATION,
             _ => ctx.now.mono + (limits::SHED_DELAY + limits::SHED_DURATION).saturating_sub(shedding.impaired_for),
         };
         if shedding.deadline.is_none_or(|current| deadline < current) {

@@ -22,6 +22,8 @@ pub enum ConnTimer {
     Shed,
     /// The next request of the watcher with this id, which follows a channel for subscribers.
     Watcher(u64),
+    /// Closes the next sessions of a node that drains.
+    Drain,
 }
 
 impl ConnTimer {
@@ -37,6 +39,7 @@ impl ConnTimer {
             Self::RecvRetry => ctx.run_queue.push_back(ConnRun::RecvRetry),
             Self::Partition => conns.close_partitioned(ctx),
             Self::Shed => conns.shed(ctx),
+            Self::Drain => conns.run_drain_step(ctx),
             Self::Watcher(id) => conns.subscriptions.on_timer(ctx, id),
         }
     }

@@ -71,6 +71,7 @@ impl Shard {
                 }
                 Notification::LeaderResigned { slot } => ctx.remove_route(slot, from),
                 Notification::Health(msg) => self.on_health_msg(from, msg),
+                Notification::DrainStarted { sessions } => conns.on_drain_started(from.id(), sessions),
                 Notification::StoreCheck(event) => self.on_check_event(*event),
                 Notification::Topology(topology) => self.on_topology_msg(from, topology),
                 Notification::Report(report) => self.on_report(from, *report),

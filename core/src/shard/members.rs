@@ -16,6 +16,7 @@ impl Shard {
         self.clock_monitor.iter_mut().for_each(|monitor| monitor.on_topology(&self.ctx));
         self.conns.resync_presence(&mut self.ctx);
         self.conns.update_shedding(&mut self.ctx, self.health.status());
+        self.conns.update_drain(&mut self.ctx);
         self.feeds.on_topology(&mut self.ctx);
     }
 }

@@ -50,6 +50,8 @@ impl StateMachine for Shard {
             member: view.member_state(),
             feature_level: self.ctx.feature_level(),
             stopped: view.is_stopped(),
+            drain: self.drain_state(),
+            rejects_logins: self.conns.is_partitioned() || self.conns.login_rejection(&self.ctx).is_some(),
             cluster_mismatch: self.cluster.as_ref().is_some_and(|cluster| cluster.join_error().is_some()),
         }
     }

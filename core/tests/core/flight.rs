@@ -353,6 +353,7 @@ fn sample_inputs() -> Vec<Input> {
         Input::DataCorrupt,
         Input::Deadline,
         Input::Shutdown,
+        Input::Drain,
     ]
 }
 

@@ -102,6 +102,8 @@ priorityClassName: ""
 
 # Maximum time for which a terminating pod keeps serving while the cluster would lose a majority without it.
 stopWaitSeconds: 120
+# Time over which the pod then closes its client connections: the setting drainTime. At most 1800. 0 disables the drain.
+drainSeconds: 30
 
 monitoring:
   # Create a ServiceMonitor and a PrometheusRule with the alerts. Both need the Prometheus Operator.

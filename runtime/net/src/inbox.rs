@@ -59,6 +59,8 @@ pub type SharedHookSink = Arc<dyn HookSink>;
 
 /// A command for a shard's reactor.
 pub enum Control {
+    /// Closes the listeners and passes `Input::Drain` to the state machine.
+    Drain,
     /// Closes the listeners and passes `Input::Shutdown` to the state machine.
     Shutdown,
     /// Exits the event loop at the end of its current iteration.

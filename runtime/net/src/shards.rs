@@ -9,7 +9,7 @@ use wukong_api::api::{ApiRequest, ApiResponse, RequestSpec, ResponseData};
 use wukong_api::error::Refusal;
 use wukong_api::ids::ConnRef;
 use wukong_api::impairment::HealthStatus;
-use wukong_api::state_machine::LifecycleState;
+use wukong_api::state_machine::{DrainState, LifecycleState};
 use wukong_api::status::MemberState;
 
 /// The interface through which the HTTP layer reaches the shards. It is a trait so that routes can be tested without a
@@ -28,6 +28,11 @@ pub trait ShardApi: Send + Sync {
     /// Returns the node's impairments, and whether it has withdrawn. Does not wait for a shard, which may be stalled.
     fn health(&self) -> HealthStatus {
         HealthStatus::default()
+    }
+
+    /// Returns whether the node drains its clients before a shutdown. Does not wait for a shard.
+    fn is_draining(&self) -> bool {
+        false
     }
 
     /// Returns the state of the node's store in the cluster. Does not wait for a shard.
@@ -101,6 +106,9 @@ impl ShardApi for Shards {
         if states().any(|s| s.stopped) {
             return Some("the node is stopping".to_owned());
         }
+        if self.is_draining() {
+            return Some("the node is stopping, and is moving its clients to other nodes".to_owned());
+        }
         let not_ready = states().filter(|s| !s.ready).count();
         (not_ready > 0).then(|| {
             format!(
@@ -115,6 +123,10 @@ impl ShardApi for Shards {
             condition: all.condition.union(shard.condition),
             withdrawn: all.withdrawn || shard.withdrawn,
         })
+    }
+
+    fn is_draining(&self) -> bool {
+        self.states.iter().any(|state| state.borrow().drain != DrainState::NotStarted)
     }
 
     fn member_state(&self) -> MemberState {

@@ -140,6 +140,7 @@ impl Settings {
             channel_bytes_max: self.max_channel_memory.unwrap_or(sizing.channel_bytes),
             activations_max: self.max_activations,
             sync_rate: self.sync_rate,
+            drain_time: self.drain_time,
             plugins: self.plugins()?,
             client_api: self.client_api_options(token_auth)?,
             demo: self.demo_options()?,

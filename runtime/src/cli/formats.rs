@@ -11,6 +11,7 @@ use std::time::Duration;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use wukong_api::ids::FeedKind;
 use wukong_api::ids::channel::check_uid;
+use wukong_api::limits::DRAIN_TIME_MAX;
 use wukong_hooks::plugins::{check_plugin_no, check_socket_path};
 use wukong_hooks::webhook::{Address, Secret};
 use wukong_http::jwt::RequiredClaim;
@@ -41,6 +42,7 @@ pub const NUMBER: Format<u32> = Format("NUMBER", parse);
 pub const CHANNEL_TYPE: Format<u8> = Format("TYPE", parse);
 pub const BYTES: Format<u64> = Format("BYTES", parse_bytes);
 pub const TIME: Format<Duration> = Format("TIME", parse_duration);
+pub const DRAIN_TIME: Format<Duration> = Format("TIME", parse_drain_time);
 pub const FILE: Format<PathBuf> = Format("FILE", parse_path);
 pub const DIR: Format<PathBuf> = Format("DIR", parse_path);
 pub const SECRET: Format<String> = text("SECRET");
@@ -142,6 +144,15 @@ fn parse_nanos(mut rest: &str) -> Option<u64> {
         rest = tail;
     }
     Some(sum.round() as u64)
+}
+
+/// Parses `drainTime`, which may be 0.
+fn parse_drain_time(text: &str) -> Result<Duration> {
+    if text == "0" || (!text.is_empty() && parse_nanos(text) == Some(0)) {
+        return Ok(Duration::ZERO);
+    }
+    let time = parse_duration(text).ok().filter(|time| *time <= DRAIN_TIME_MAX);
+    time.context("expected a duration of at most 30m with a unit, such as 30s or 5m, or 0 to disable the drain")
 }
 
 /// Parses the timeout of a call for which a client waits.

@@ -115,7 +115,10 @@ pub fn main(commit: &'static str) -> ExitCode {
     match Cli::from_arg_matches(&matches).unwrap_or_else(|e| e.exit()).command {
         Command::Run(args) => run::run(&args, commit).unwrap_or_else(invalid_config),
         Command::Stop(args) => match args.settings.load() {
-            Ok((settings, _)) => exit_code(stop::run(&settings.data_dir(), args.timeout)),
+            Ok((settings, _)) => {
+                let timeout = args.timeout.unwrap_or(settings.drain_time + stop::EXIT_TIMEOUT);
+                exit_code(stop::run(&settings.data_dir(), timeout))
+            }
             Err(error) => invalid_config(error),
         },
         Command::Config(args) => show_config::run(*args).unwrap_or_else(invalid_config),

@@ -6,7 +6,7 @@ use super::formats::{log_filter, parse_duration};
 use super::layers::SettingsArgs;
 use super::reload::{self, LogFilterHandle};
 use super::settings::Settings;
-use super::stop::PidFile;
+use super::stop::{self, PidFile};
 use super::{heap_trim, huge_pages};
 use crate::logging;
 use crate::node::{self, ListenAddrs, Node, NodeConfig, ShutdownOutcome, StartError};
@@ -45,8 +45,9 @@ const READY_WAIT: Duration = Duration::from_secs(10);
 ///
 /// Signals:
 ///   SIGINT, SIGTERM  Finish and store accepted work, then exit. A second signal exits immediately.
-///   SIGUSR1          Finish and store accepted work, then exit. Has no effect if the server is
-///                    already stopping. `wukongim stop` sends this signal and waits for the exit.
+///                    A cluster node first closes its clients gradually (see --drain-time).
+///   SIGUSR1          Like SIGTERM, but has no effect if the server is already stopping.
+///                    `wukongim stop` sends this signal and waits for the exit.
 ///   SIGHUP           Reload certificates, the log level and limits. If the server was started in
 ///                    a terminal, SIGHUP means that the terminal was closed, and the server stops.
 ///
@@ -242,6 +243,15 @@ async fn serve(args: &RunArgs, mut configuration: Configuration, files_limit: Op
     // tokio keeps its handler installed, so SIGUSR1 is ignored from here on.
     signals.stop = None;
     banner::print_line("stopping: finishing accepted work (send SIGINT or SIGTERM to exit immediately)");
+    systemd::notify_stopping(config.drain_time + stop::EXIT_TIMEOUT);
+    let shutdown = async {
+        tokio::select! {
+            () = node.drain(config.drain_time) => {}
+            // A node that must leave its cluster may serve no client any longer.
+            error = node.wait_for_cluster_error() => tracing::warn!(%error, "ending the drain"),
+        }
+        node.shutdown().await
+    };
     tokio::select! {
         biased;
         () = signals.wait_for_shutdown() => {
@@ -249,7 +259,7 @@ async fn serve(args: &RunArgs, mut configuration: Configuration, files_limit: Op
             // Skip the destructors, which would wait for the work that the user just abandoned.
             exit(EXIT_FAILURE);
         }
-        outcome = node.shutdown() => match outcome {
+        outcome = shutdown => match outcome {
             Ok(ShutdownOutcome::Clean) => banner::print_line("stopped"),
             Ok(ShutdownOutcome::Incomplete) => {
                 banner::print_line("stopped; some requests did not finish in time, and their senders will retry");

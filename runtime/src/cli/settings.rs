@@ -240,6 +240,9 @@ settings! {
         /// Maximum bytes per second that this node copies so that replicas catch up on idle channels. 0 means
         /// unlimited.
         sync_rate: u64 = "cluster.syncRate", BYTES, reloadable(), default("32MiB");
+        /// Time over which a cluster node closes its client connections before it stops or is removed, so that the
+        /// clients do not all reconnect at once. At most 30m. 0 disables this drain.
+        drain_time: Duration = "drainTime", DRAIN_TIME, default("30s");
     }
 
     "Limits" {

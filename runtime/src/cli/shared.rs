@@ -128,7 +128,8 @@ mod tests {
          limits.connectBurstPerAddress limits.unauthenticatedPerAddress limits.messagesPerUser limits.bytesPerUser \
          limits.newChatsPerUser limits.maxOutputBuffer limits.maxChannelMemory limits.maxActivations storage.readers \
          storage.writers storage.backgroundJobs storage.blockCache storage.memtables storage.reserve \
-         storage.compactionRate storage.scrubRate storage.scrubInterval retention.interval files.sweepInterval",
+         storage.compactionRate storage.scrubRate storage.scrubInterval retention.interval files.sweepInterval \
+         drainTime",
         // The transport and the encoding of calls and responses.
         "peerChannelId webhook.secret webhook.caFile webhook.msgNotifyEventPushInterval \
          webhook.msgNotifyEventCountPerPush webhook.timeout webhook.maxBackoff webhook.onlineDevices eventPoolSize \

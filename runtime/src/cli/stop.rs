@@ -20,6 +20,8 @@ use std::time::{Duration, Instant};
 const PID_FILE: &str = "wukongim.pid";
 /// Exit code if no server uses the data directory.
 const EXIT_NOT_RUNNING: u8 = 3;
+/// Time that a server gets to exit after its drain time.
+pub const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval at which the command checks whether the server has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Interval at which the command reports that it is still waiting.
@@ -28,20 +30,21 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// Stop the server on this host gracefully, and wait until it has exited
 ///
 /// Finds the data directory as `wukongim run` does, from flags, environment variables and the
-/// configuration file. Then sends SIGUSR1 to the server that uses this directory. The server finishes
-/// and stores accepted work. If it is already stopping, the command only waits.
+/// configuration file. Then sends SIGUSR1 to the server that uses this directory. A cluster node
+/// first drains its clients. The server then finishes and stores accepted work. If it is already
+/// stopping, the command only waits.
 ///
 /// Exit codes: 0 stopped, 1 failure or timeout, 2 invalid options, 3 no server is running.
 #[derive(clap::Args)]
 #[command(verbatim_doc_comment, mut_args = adapt_help)]
 pub struct Args {
-    // The settings that determine the data directory.
+    // The settings that determine the data directory and the drain time.
     #[command(flatten)]
     pub settings: SettingsArgs,
 
-    /// Maximum time to wait for the server to exit
-    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_duration)]
-    pub timeout: Duration,
+    /// Maximum time to wait for the server to exit [default: drainTime plus 30s]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    pub timeout: Option<Duration>,
 }
 
 /// Describes `--data-dir` for `stop`, and hides the flags that `stop` does not use. The hidden flags are still
@@ -122,8 +125,8 @@ pub fn run(data_dir: &Path, timeout: Duration) -> Result<ExitCode> {
         }
         ensure!(
             started_at.elapsed() < timeout,
-            "process {pid} has not exited after {timeout:?}. Check its log. To make it exit without finishing its \
-             work, run `kill {pid}`."
+            "process {pid} has not exited after {timeout:?}. Check its log. If it is still draining, run this \
+             command again. To make it exit without finishing its work, run `kill {pid}`."
         );
         std::thread::sleep(POLL_INTERVAL);
     }

@@ -8,6 +8,7 @@ mod chat_page;
 mod client_api;
 mod console;
 pub mod defaults;
+mod drain;
 mod error;
 mod file_budget;
 mod hook_history;
@@ -140,6 +141,8 @@ pub struct NodeConfig {
     pub activations_max: Option<u32>,
     /// The maximum bytes per second that bulk sync copies for the slots that this node leads. 0 means unlimited.
     pub sync_rate: u64,
+    /// The time over which a cluster node closes its client connections before it stops or leaves its cluster.
+    pub drain_time: Duration,
     /// The plugin directory, socket, timeout and failure policies.
     pub plugins: PluginOptions,
     /// The options of the client API. `None` disables it.

@@ -285,6 +285,7 @@ pub(super) async fn start(
             channel_bytes_max: usize::try_from(config.channel_bytes_max).unwrap_or(usize::MAX) / shard_count,
             activations_max: config.activations_per_shard(),
             sync_rate: limits.sync_rate,
+            drain_time: config.drain_time,
             timeouts: timeouts.shard,
             hooks: hub.config(),
             prune_delay: Some(config.retention.prune_delay),

@@ -69,6 +69,7 @@ fn config(dir: &Path, shards: u8) -> NodeConfig {
         channel_bytes_max: 1 << 30,
         activations_max: None,
         sync_rate: 32 << 20,
+        drain_time: std::time::Duration::ZERO,
         plugins: wukong_hooks::plugins::PluginOptions::default(),
         client_api: None,
         demo: None,

@@ -267,7 +267,8 @@ impl<M: SimStateMachine> World<M> {
     /// Returns `true` if all members are running. In a cluster, they must also be linked and ready, and every slot must
     /// have exactly one leader.
     pub(super) fn is_cluster_healthy(&self) -> bool {
-        let all_running = self.membership.members.iter().all(|n| self.is_up(n) && !self.nodes[n].process.stopping);
+        let all_running =
+            self.membership.members.iter().all(|n| self.is_up(n) && !self.nodes[n].process.is_asked_to_stop());
         all_running && (self.nodes.len() == 1 || !(self.is_partitioned() || self.is_unstable()))
     }
 

@@ -220,8 +220,8 @@ impl<M: SimStateMachine> World<M> {
             _ if is_end => {}
             FaultKind::Hang => self.nodes[n].armed_hang = Some((f.after, f.trigger, f.duration.0)),
             FaultKind::Crash => self.arm_crash(n, f),
-            FaultKind::Shutdown if self.is_up(n) && !self.nodes[n].process.stopping => {
-                self.start_shutdown(n, f.down.0);
+            FaultKind::Shutdown if self.is_up(n) && !self.nodes[n].process.is_asked_to_stop() => {
+                self.request_stop(n, f.down.0);
             }
             FaultKind::DiskStall => {
                 let storage = &mut self.nodes[n].storage;

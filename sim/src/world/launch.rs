@@ -37,12 +37,13 @@ impl<M: SimStateMachine> World<M> {
     #[must_use]
     pub fn with_runtime(scenario: Scenario, options: RunOptions, runtime: Option<RuntimeAdapter>) -> Self {
         // The production runtime supports no hook receivers, retention, chat or device sync workload, registers,
-        // operator actions, membership changes, upgrades or faults that wait for a phase.
+        // operator actions, membership changes, upgrades, drains or faults that wait for a phase.
         let scenario = if runtime.is_some() {
             let mut s = Scenario { retention: <_>::default(), registers: <_>::default(), ..scenario.without_hooks() };
             s.faults.retain(|fault| fault.fields.on == ProtocolPhase::None && !fault.kind.is_operator_action());
             (s.changes, s.node.initial) = (Vec::new(), 0);
             (s.node.upgrade_until, s.chat, s.device_sync, s.notifications) = <_>::default();
+            s.node.drain_time.0 = 0;
             s
         } else {
             scenario

@@ -272,6 +272,13 @@ pub enum Event {
         /// ID of the armed crash. The event is ignored if that crash is no longer armed.
         crash_id: u64,
     },
+    /// A process ends its drain and starts its shutdown.
+    EndDrain {
+        /// Index of the node.
+        node: usize,
+        /// Incarnation of the process that drains.
+        incarnation: u64,
+    },
     /// A process exits, after a graceful shutdown or after it halted because of a failed write.
     Exit {
         /// Index of the node.
@@ -536,6 +543,7 @@ impl<M: SimStateMachine> World<M> {
             }
             Event::SyncDone { node, incarnation } if self.is_alive(node, incarnation) => self.on_sync_done(node),
             Event::LazySync { node, incarnation } if self.is_alive(node, incarnation) => self.on_lazy_sync(node),
+            Event::EndDrain { node, incarnation } if self.is_alive(node, incarnation) => self.end_drain(node),
             Event::Exit { node, incarnation } if self.is_alive(node, incarnation) => self.exit(node),
             Event::Boot { node, incarnation } if self.incarnation(node) == incarnation && self.restarts(node) => {
                 self.boot(node)
@@ -587,6 +595,7 @@ impl<M: SimStateMachine> World<M> {
             | Event::LoadDone { .. }
             | Event::SyncDone { .. }
             | Event::LazySync { .. }
+            | Event::EndDrain { .. }
             | Event::Exit { .. }
             | Event::CacheTopology { .. }
             | Event::Boot { .. } => {}

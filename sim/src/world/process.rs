@@ -21,8 +21,10 @@ use wukong_check::scenario::fault::{CrashSurvival, Trigger};
 use wukong_check::scenario::phase::ProtocolPhase;
 use wukong_core::Counters;
 use wukong_core::ids::{ConnId, Incarnation, SlotId, shard_of};
+use wukong_core::limits::DRAIN_STALL_MARGIN;
 use wukong_core::link::shard_msg::ShardLinkFault;
 use wukong_core::observation::Observation;
+use wukong_core::state_machine::DrainState;
 use wukong_core::{BootInfo, Effect, Input, Output};
 
 /// Time after which a node that is shutting down gracefully is forced to exit, in nanoseconds.
@@ -139,6 +141,8 @@ pub struct Process<M> {
     /// Increases with each start. The first process of a bootstrap node has incarnation 1. A store that joins starts at
     /// the incarnation that its admission prescribes.
     pub incarnation: u64,
+    /// `true` while the process drains its clients before a graceful shutdown.
+    pub draining: bool,
     /// `true` once a graceful shutdown has started.
     pub stopping: bool,
     /// Time from the end of a graceful shutdown until the restart, in nanoseconds.
@@ -155,12 +159,20 @@ pub struct Process<M> {
     pub space_low: bool,
 }
 
+impl<M> Process<M> {
+    /// Returns `true` if the process drains or shuts down.
+    pub(super) const fn is_asked_to_stop(&self) -> bool {
+        self.draining || self.stopping
+    }
+}
+
 impl<M> Default for Process<M> {
     fn default() -> Self {
         Self {
             shards: Vec::new(),
             up: false,
             incarnation: 0,
+            draining: false,
             stopping: false,
             shutdown_downtime: 0,
             last_msg_arrivals: Vec::new(),
@@ -411,6 +423,7 @@ impl<M: SimStateMachine> World<M> {
         let last_surviving_batch = self.nodes[n].storage.disk.written();
         self.record_event(HistoryEvent::Crash { node: n as u8, last_surviving_batch });
         self.nodes[n].process.up = false;
+        self.nodes[n].process.draining = false;
         (0..self.nodes[n].process.shards.len()).for_each(|shard| self.record_overload(n, shard));
         for sim_shard in std::mem::take(&mut self.nodes[n].process.shards) {
             add_shard_counters(&mut self.coverage, sim_shard.machine.counters());
@@ -471,8 +484,44 @@ impl<M: SimStateMachine> World<M> {
         self.nodes[n].process.shards.len() as u8
     }
 
-    pub(super) fn start_shutdown(&mut self, n: usize, downtime: u64) {
-        (self.nodes[n].process.stopping, self.nodes[n].process.shutdown_downtime) = (true, downtime);
+    /// Stops node `n` gracefully, like SIGTERM, and restarts it `downtime` nanoseconds after its exit.
+    pub(super) fn request_stop(&mut self, n: usize, downtime: u64) {
+        self.nodes[n].process.shutdown_downtime = downtime;
+        let drain_time = self.scenario.node.drain_time.0;
+        if self.nodes.len() == 1 || drain_time == 0 {
+            return self.start_shutdown(n);
+        }
+        self.nodes[n].process.draining = true;
+        self.record_event(HistoryEvent::Draining { node: n as u8 });
+        for shard in 0..self.running_shard_count(n) {
+            self.deliver_input(n, shard, Input::Drain);
+        }
+        let incarnation = self.incarnation(n);
+        self.schedule(drain_time + DRAIN_STALL_MARGIN.as_nanos() as u64, Event::EndDrain { node: n, incarnation });
+    }
+
+    /// Schedules the shutdown of node `n` if its shards report that their drain is over.
+    pub(super) fn check_drain(&mut self, n: usize) {
+        if !self.nodes[n].process.draining {
+            return;
+        }
+        let states: Vec<DrainState> = self.shard_statuses(n).iter().map(|status| status.drain).collect();
+        if DrainState::is_over(&states) {
+            self.coverage.hit(if states.contains(&DrainState::Skipped) { "drain skipped" } else { "drain finished" });
+            let incarnation = self.incarnation(n);
+            self.schedule(0, Event::EndDrain { node: n, incarnation });
+        }
+    }
+
+    /// Starts the shutdown of node `n` if it is draining.
+    pub(super) fn end_drain(&mut self, n: usize) {
+        if std::mem::take(&mut self.nodes[n].process.draining) {
+            self.start_shutdown(n);
+        }
+    }
+
+    fn start_shutdown(&mut self, n: usize) {
+        self.nodes[n].process.stopping = true;
         self.record_event(HistoryEvent::Stopping { node: n as u8 });
         self.record_cluster_status();
         for shard in 0..self.running_shard_count(n) {

@@ -137,6 +137,7 @@ impl<M: SimStateMachine> World<M> {
         self.scenario.time.turn = (from.min(TURN_DELAY_MAX), to.min(TURN_DELAY_MAX));
         for n in 0..self.nodes.len() {
             self.nodes[n].armed_crash = None;
+            self.end_drain(n);
             self.scrub(n);
             if self.scenario.run.restart {
                 self.crash(n, wukong_check::scenario::fault::CrashSurvival::All, SEC);

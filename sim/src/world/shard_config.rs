@@ -135,6 +135,7 @@ impl<M: SimStateMachine> World<M> {
         config.levels = self.feature_levels(n);
         config.anti_entropy_interval = ANTI_ENTROPY_INTERVAL;
         config.trace_shard_msgs = true;
+        config.drain_time = Duration::from_nanos(node.drain_time.0);
         config.store_check_wait = wukong_core::limits::STORE_CHECK_WAIT;
         if node.wire > 0 {
             config.fragment_bytes_max = 256 * node.wire as usize;

@@ -254,6 +254,7 @@ impl<M: SimStateMachine> World<M> {
             self.record_event(HistoryEvent::Halted { shard: global_shard_id(n, shard) });
             self.schedule_exit(n);
         }
+        self.check_drain(n);
         if self.nodes[n].process.stopping && self.nodes[n].process.shards.iter().all(|s| s.machine.status().stopped) {
             self.schedule_exit(n);
         }

@@ -108,7 +108,7 @@ impl<M: SimStateMachine> World<M> {
             self.call_unchecked(*n, ChangeCluster { change: ClusterChange::Upgrade, dry_run: false }.into());
         }
         match running.iter().copied().find(|n| self.upgrade.supported[*n] == OLD_LEVEL) {
-            Some(old) if self.is_cluster_healthy() && self.upgrade.rng.chance(400) => self.start_shutdown(old, TICK),
+            Some(old) if self.is_cluster_healthy() && self.upgrade.rng.chance(400) => self.request_stop(old, TICK),
             // The node crashes while the request is in progress, and returns with the old version.
             None if self.is_cluster_healthy() && self.upgrade.rng.chance(600) => {
                 let n = *self.upgrade.rng.pick(&running);

@@ -219,6 +219,11 @@ pub enum Notification {
         /// `false` if the requester has given up.
         is_awaited: bool,
     },
+    /// Tells the other shards of this node that the sender has started to drain.
+    DrainStarted {
+        /// The number of the sender's sessions at that time.
+        sessions: u32,
+    },
 }
 
 /// The part of a shard's state on which topology changes depend. A report replaces the shard's previous one.

@@ -57,7 +57,7 @@ impl ShardMsg {
                 Notification::Status { .. } | Notification::Transient { .. } | Notification::ReceiverHealthy { .. },
             ) => false,
             Self::Notification(Notification::StoreCheck(_) | Notification::FeatureLevel(_)) => false,
-            Self::Notification(Notification::Hint(_)) => false,
+            Self::Notification(Notification::Hint(_) | Notification::DrainStarted { .. }) => false,
             Self::Notification(Notification::PresenceResync(resync)) => {
                 are_valid_names(resync.conns.iter().map(|entry| &entry.uid))
             }

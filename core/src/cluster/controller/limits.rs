@@ -9,5 +9,5 @@ pub const CONTROLLER_TICK: Duration = Duration::from_secs(1);
 pub const REQUESTS_MAX: usize = 16;
 /// Time after which a requested change without an outcome fails with a timeout, at the next tick.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time after which a leaving node counts as drained even if it still has clients.
-pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
+/// Time after the end of the drain time at which a leaving node counts as drained even if it still has clients.
+pub const DRAIN_MARGIN: Duration = Duration::from_secs(120);

@@ -15,7 +15,8 @@ use core::time::Duration;
 struct StoreReports {
     unlinked_since: Option<Instant>,
     space_low_since: Option<Instant>,
-    leaving_since: Option<Instant>,
+    /// The time at which the store, which is leaving, counts as drained even if it still has clients.
+    drain_deadline: Option<Instant>,
     /// The number of shards of the linked process.
     shard_count: u8,
     /// The latest report of each shard of the linked process.
@@ -49,9 +50,9 @@ impl StoreReports {
             unlinked_for: self.unlinked_since.map(|since| now.since(since)),
             space_low_for: self.space_low_since.map_or(Duration::ZERO, |since| now.since(since)),
             report: self.node_report().cloned(),
-            is_drained: self.leaving_since.is_some_and(|since| {
-                (self.unlinked_since.is_none() && has_no_clients) || now.since(since) >= limits::DRAIN_TIMEOUT
-            }),
+            is_drained: self
+                .drain_deadline
+                .is_some_and(|deadline| (self.unlinked_since.is_none() && has_no_clients) || deadline <= now),
             deleted_slots: deleted_slots.collect(),
             stopped_slots: self.shards.values().flat_map(|report| &report.stopped_slots).copied().collect(),
         }
@@ -73,7 +74,9 @@ impl Reports {
                 reports.space_low_since = None;
             }
             track(&mut reports.unlinked_since, shard_count.is_none(), ctx.now.mono);
-            track(&mut reports.leaving_since, record.state == NodeState::Leaving, ctx.now.mono);
+            let deadline =
+                reports.drain_deadline.unwrap_or(ctx.now.mono + ctx.config.drain_time + limits::DRAIN_MARGIN);
+            reports.drain_deadline = (record.state == NodeState::Leaving).then_some(deadline);
         }
     }
 

@@ -60,6 +60,8 @@ pub struct HealthMonitor {
     connected_ticks: u32,
     /// Whether the process is shutting down.
     stopping: bool,
+    /// Whether the process drains its clients before a shutdown. It then reports that it has withdrawn.
+    draining: bool,
     /// The impairments that this shard has detected.
     detected: Hysteresis,
     /// Indexed by shard. Includes this shard. Empty on a standalone node.
@@ -94,7 +96,7 @@ impl HealthMonitor {
         self.status.condition.active.contains(Impairment::DataCorrupt)
     }
 
-    /// Returns the other nodes that accept no clients, because they have withdrawn, are joining or are leaving.
+    /// Returns the other nodes that accept no clients, because they have withdrawn, drain, are joining or are leaving.
     pub fn withdrawn_peers(&self, ctx: &Ctx) -> Vec<NodeId> {
         let has_withdrawn = |node| self.peers.has_withdrawn(node);
         let others = ctx.config.admitted_nodes().filter(|record| record.replica.node != ctx.config.node);
@@ -102,6 +104,13 @@ impl HealthMonitor {
             .filter(|r| matches!(r.state, NodeState::Joining | NodeState::Leaving) || has_withdrawn(r.replica.node))
             .map(|record| record.replica.node)
             .collect()
+    }
+
+    /// Returns whether another node is running and accepts clients.
+    pub fn has_ready_peer(&self, ctx: &Ctx) -> bool {
+        let is_running = |node| self.peers.get(node).is_some_and(|report| !report.own.stopping);
+        let withdrawn = self.withdrawn_peers(ctx);
+        ctx.members.admitted().iter().any(|store| is_running(store.node) && !withdrawn.contains(&store.node))
     }
 
     /// Returns whether this node must give up the leadership of `slot`.
@@ -228,6 +237,12 @@ impl HealthMonitor {
         self.peers.links.on_down(node, end);
     }
 
+    /// Tells the other nodes that this node accepts no more clients. It keeps its slots.
+    pub fn on_drain(&mut self, ctx: &mut Router, slots: &Slots) {
+        self.draining = true;
+        self.update(ctx, slots);
+    }
+
     /// Tells the other nodes that this node is shutting down and accepts no leadership transfers.
     pub fn on_shutdown(&mut self, ctx: &mut Router, slots: &Slots) {
         self.stopping = true;
@@ -289,7 +304,7 @@ impl HealthMonitor {
             ctx.counters.shard.withdrawals += u64::from(withdrawn && !previous.withdrawn);
             ctx.observe(Observation::HealthChanged { status });
         }
-        self.send_report(ctx, NodeHealth { withdrawn, ..own });
+        self.send_report(ctx, NodeHealth { withdrawn: withdrawn || self.draining, ..own });
     }
 
     /// Returns the slots that have no quorum without the other nodes that are low on disk space.

@@ -48,7 +48,7 @@ pub(super) fn publish(c: &mut Cluster, n: usize, topology: &Topology) {
     c.run_until_idle();
 }
 
-fn with_state(topology: &Topology, n: usize, state: NodeState) -> Topology {
+pub(super) fn with_state(topology: &Topology, n: usize, state: NodeState) -> Topology {
     let mut next = Topology { version: topology.version + 1, ..topology.clone() };
     next.nodes[n].state = state;
     next

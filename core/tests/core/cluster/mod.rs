@@ -13,6 +13,7 @@ mod clocks;
 mod commit_effects;
 mod controller;
 mod conversation_sync;
+mod drain;
 mod erasure;
 mod failover;
 mod full_disks;

@@ -79,5 +79,8 @@ rollout reaches its pod gets the new settings together with their revision.
 {{- fail (printf "config.%s has the key `on`, which Helm reads as `true`. Write `%s.on` instead." $section $section) -}}
 {{- end -}}
 {{- end -}}
+{{- if hasKey $config "drainTime" -}}
+{{- fail "config.drainTime would not change the pod's grace period. Set drainSeconds instead." -}}
+{{- end -}}
 {{- set $config "cluster.settingsRevision" (int64 .Values.settingsRevision) | toYaml -}}
 {{- end }}

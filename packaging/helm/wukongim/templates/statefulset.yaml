@@ -27,8 +27,8 @@ spec:
       automountServiceAccountToken: false
       # The variables of a Service whose name starts with "wk-" would look like settings.
       enableServiceLinks: false
-      # The preStop hook can exceed stopWaitSeconds by 26 s, and the server needs up to 10 s to stop.
-      terminationGracePeriodSeconds: {{ add .Values.stopWaitSeconds 45 }}
+      # The preStop hook can exceed stopWaitSeconds by 26 s, and the server needs up to 11 s after its drain.
+      terminationGracePeriodSeconds: {{ add .Values.stopWaitSeconds .Values.drainSeconds 45 }}
       securityContext: {{- toYaml .Values.podSecurityContext | nindent 8 }}
       {{- with .Values.image.pullSecrets }}
       imagePullSecrets:
@@ -89,6 +89,7 @@ spec:
             - {name: WK_CLUSTER_AUTOINIT, value: "true"}
             {{- end }}
             - {name: WK_CLUSTER_SERVERADDR, value: "{{ $host }}:11110"}
+            - {name: WK_DRAINTIME, value: "{{ int .Values.drainSeconds }}s"}
             - {name: WK_CONFIG, value: /etc/wukongim/wukongim.yaml}
             - {name: WK_ROOTDIR, value: /root/wukongim}
             - {name: WK_ADDR, value: "{{ $listen }}:5100"}

@@ -406,6 +406,11 @@ impl Reactor {
         }
         for control in inbox_batch.control.drain(..) {
             match control {
+                Control::Drain => {
+                    // A proxy without health checks tries its next node if the connection is refused.
+                    self.listeners.clear();
+                    self.handle(Input::Drain);
+                }
                 Control::Shutdown => self.start_shutdown(),
                 Control::DiskSpace { low } => self.handle(Input::DiskSpace { low }),
                 Control::DataCorrupt => self.handle(Input::DataCorrupt),

@@ -47,6 +47,12 @@ impl Reactor {
                     self.log_refusal(id, RefusalCause::InvalidHandshake, refusal.reason.to_owned());
                     self.close(index, None);
                 }
+                // A proxy can try another node only before the upgrade. One that selects the node with the fewest
+                // connections would otherwise send every client here.
+                HandshakeProgress::Accepted(_) if self.state.borrow().rejects_logins => {
+                    conn.push_raw(Handshake::unavailable_response());
+                    self.close(index, None);
+                }
                 HandshakeProgress::Accepted(accepted) => {
                     conn.push_raw(accepted.response);
                     conn.layer = Layer::WebSocket(None);

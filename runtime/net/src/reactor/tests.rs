@@ -155,6 +155,7 @@ impl StateMachine for Echo {
             | Input::HookCompleted { .. }
             | Input::DiskSpace { .. }
             | Input::DataCorrupt
+            | Input::Drain
             | Input::PeerUp { .. }
             | Input::PeerDown { .. }
             | Input::PeerFrame { .. } => {}

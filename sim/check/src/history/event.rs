@@ -218,6 +218,11 @@ pub enum Event {
     /// All shards of all running nodes are now ready. Before this, a ready shard may have to reject requests that need
     /// the other shards.
     Ready,
+    /// A process was told to drain its clients before a shutdown.
+    Draining {
+        /// Index of the node.
+        node: u8,
+    },
     /// A process was told to shut down.
     Stopping {
         /// Index of the node.

@@ -1,5 +1,6 @@
 //! Checks SHUTDOWN: after a shutdown request, a process sends its pending SENDACKs and API responses, and then exits in
 //! time. It may omit responses only if the shutdown grace period ends first.
+//! While it drains before the shutdown, it accepts no login, and closes no connection that waits for a SENDACK.
 
 use super::{Cases, Logs, violation};
 use crate::clock::{MS, SEC};
@@ -9,6 +10,7 @@ use crate::scenario::fault::FaultKind;
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_api::error::CloseReason;
 use wukong_api::limits::SHUTDOWN_GRACE;
+use wukong_proto::ReasonCode;
 
 /// The shutdown grace period minus a margin for fast clocks.
 const GRACE: u64 = SHUTDOWN_GRACE.as_nanos() as u64 - 10 * MS;
@@ -23,6 +25,7 @@ pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
     // process ended.
     let mut stopping_since: BTreeMap<u8, u64> = BTreeMap::new();
     let mut crashed_at: BTreeMap<u8, u64> = BTreeMap::new();
+    let mut draining_since: BTreeMap<u8, u64> = BTreeMap::new();
     // `unstored` maps each message that was received but not stored to the connections that sent it. `unacked` holds,
     // for each connection, the stored messages without a SENDACK and the times at which they were stored.
     let mut unstored: BTreeMap<u32, BTreeSet<ConnIx>> = BTreeMap::new();
@@ -50,12 +53,21 @@ pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
                 unstored.entry(intent).or_default().remove(&conn);
                 unacked.entry(conn).or_default().remove(&intent);
             }
+            Event::Draining { node } => {
+                draining_since.insert(node, *at);
+            }
+            Event::Connack { conn, reason } if reason == ReasonCode::SUCCESS.0 => {
+                let info = &h.conns[conn as usize];
+                if draining_since.get(&info.node()).is_some_and(|since| *since < info.opened) {
+                    return violation("SHUTDOWN", *at, format!("{} logged in during a drain", h.show_conn(conn)));
+                }
+            }
             Event::Stopping { node } => {
                 stopping_since.entry(node).or_insert(*at);
             }
             Event::CloseOut { conn, reason: CloseReason::Stopping } => {
                 // The high four bits of `shard` are the node index.
-                let since = stopping_since.get(&(h.conns[conn as usize].shard >> 4)).copied().unwrap_or(0);
+                let since = stopping_since.get(&(h.conns[conn as usize].shard >> 4)).copied().unwrap_or(*at);
                 cases.count(*at >= since + GRACE);
                 let pending = unacked.get(&conn).and_then(|o| o.iter().find(|(_, stored)| **stored < since));
                 if let Some((intent, _)) = pending.filter(|_| *at < since + GRACE) {
@@ -81,6 +93,7 @@ pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
             }
             Event::Crash { node, .. } => {
                 stopping_since.remove(&node);
+                draining_since.remove(&node);
                 crashed_at.insert(node, *at);
             }
             _ => {}
@@ -147,6 +160,18 @@ mod tests {
             ],
             0,
         );
+    }
+
+    #[test]
+    fn drain_accepts_no_login_and_sends_pending_acks() {
+        const DRAINING: Event = Event::Draining { node: 0 };
+        assert_events_violate(check, &[(1, send(0)), (1, stored(0, 1)), (6, DRAINING), (7, CLOSE)], 1, "SHUTDOWN");
+        let is_login_allowed = |opened: u64| {
+            let mut h = history(&[(2, DRAINING), (4, Event::Connack { conn: 0, reason: ReasonCode::SUCCESS.0 })]);
+            h.conns[0].opened = opened * SEC;
+            check(&h, &[]).is_ok()
+        };
+        assert_eq!([1, 3].map(is_login_allowed), [true, false]);
     }
 
     #[test]

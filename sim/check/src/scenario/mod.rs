@@ -159,6 +159,8 @@ lines! {
         /// restart with the new or the old version, and the level is raised. 0 means that the run has only the current
         /// version.
         upgrade_until: line::Nanos = line::Nanos(0),
+        /// Time over which a node closes its sessions before a graceful shutdown. Applies only to clusters.
+        drain_time: line::Nanos = line::Nanos(0),
     }
 }
 

@@ -86,7 +86,7 @@ struct RouteQuery {
 /// If the query specifies a node, all uids are assigned to that node. Otherwise, each uid is assigned to the leader of
 /// its slot. If that leader is unknown, is unreachable or has withdrawn, the local node is used, because any node can
 /// serve any user. A node that has withdrawn returns other nodes in place of itself, and fails if it reaches none. A
-/// node that is joining, leaving or retired counts as withdrawn.
+/// node that drains, or is joining, leaving or retired, counts as withdrawn.
 async fn group_uids_by_node<'a>(
     api: &Api,
     query: RouteQuery,
@@ -102,7 +102,8 @@ async fn group_uids_by_node<'a>(
         }
         return Ok(vec![(select_addresses(node_addresses(api, id).await?), uids)]);
     }
-    let has_withdrawn = api.core.health().withdrawn || api.core.member_state() != MemberState::Active;
+    let has_withdrawn =
+        api.core.health().withdrawn || api.core.is_draining() || api.core.member_state() != MemberState::Active;
     let Some(cluster) = api.cluster.as_deref().filter(|_| has_withdrawn || !uids.is_empty()) else {
         return Ok(vec![(select_addresses(api.addresses.clone()), uids)]);
     };

@@ -61,6 +61,12 @@ impl Handshake {
         Self { received: Vec::new(), origins }
     }
 
+    /// Returns the HTTP response of a node that accepts no clients.
+    #[must_use]
+    pub fn unavailable_response() -> String {
+        refuse("503 Service Unavailable", "", "this node accepts no clients; connect to another node").response
+    }
+
     /// Appends received bytes, and validates the request once it is complete.
     pub fn feed(&mut self, bytes: &[u8]) -> HandshakeProgress {
         // The size limit applies only to the request, not to WebSocket frames that follow it. Those frames need no

@@ -119,7 +119,7 @@ fn impairment(g: &mut Generator) {
 pub(super) fn rolling_restart(g: &mut Generator) {
     let interval = g.rng.below(3_000);
     g.add(K::RollingRestart, Target::Node(0), WARM_UP, interval);
-    g.extend_to(WARM_UP + 4_500 * u64::from(g.s.initial_nodes()));
+    g.extend_to(WARM_UP + (4_500 + g.s.node.drain_time.0 / MS) * u64::from(g.s.initial_nodes()));
 }
 
 /// Leadership transfers start while work is in flight. Clients must not notice them.

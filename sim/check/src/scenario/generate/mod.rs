@@ -49,6 +49,7 @@ const DRAWS: &[Draw] = &[
     ("long streams", 50, 15, workloads::long_streams),
     ("retention", 300, 280, workloads::retention),
     ("restored", 150, 200, stored_data::restored),
+    ("drain", 0, 700, |g| g.s.node.drain_time = Nanos(g.pick(&[200, 1_000, 3_000]) * MS)),
     ("rolling restart", 0, 25, |g| faults::add_exclusive(g, faults::rolling_restart)),
     ("transfers", 0, 20, |g| faults::add_exclusive(g, faults::transfers)),
     ("failovers", 0, 35, |g| faults::add_exclusive(g, faults::failovers)),
