@@ -69,6 +69,11 @@ impl LinkHistories {
         }
     }
 
+    /// Returns whether the link to `node` has had an interruption that is not forgotten yet.
+    pub fn was_interrupted(&self, node: NodeId) -> bool {
+        self.links.get(&node).is_some_and(|link| link.penalty > 0)
+    }
+
     /// Returns whether the link to `node` has been interrupted so often that it does not count as working.
     pub fn is_unreliable(&self, node: NodeId) -> bool {
         self.links.get(&node).is_some_and(LinkHistory::is_unreliable)
@@ -77,8 +82,7 @@ impl LinkHistories {
     /// Returns whether the link to `node` may turn out to be unreliable: it has had an interruption, and another link
     /// is unreliable already. The links of a faulty node need not reach the limit at the same time.
     pub fn is_suspected(&self, node: NodeId) -> bool {
-        self.links.get(&node).is_some_and(|link| link.penalty > 0)
-            && self.links.values().any(LinkHistory::is_unreliable)
+        self.was_interrupted(node) && self.links.values().any(LinkHistory::is_unreliable)
     }
 
     /// Returns whether the link to `node` is unreliable, and has been open for just as long as a probe waits.

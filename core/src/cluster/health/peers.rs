@@ -136,7 +136,16 @@ impl PeerReports {
         let is_member = members.iter().any(|r| r.node == own.node);
         let can_serve = |other: &NodeHealth| other.links > 0 || !self.links.is_unreliable(other.node);
         let mut others = unlinked.filter_map(|r| self.running(r.node)).filter(can_serve);
-        others.any(|other| !is_member || link_rank(&other) > link_rank(own))
+        others.any(|other| !is_member || self.is_outranked(own, &other))
+    }
+
+    /// Returns whether `other` is the end of a cut link that keeps working. If the link keeps opening, the number of
+    /// links comes first: the faulty end still reaches most nodes at times, so it can be both healthy and stable.
+    fn is_outranked(&self, own: &NodeHealth, other: &NodeHealth) -> bool {
+        if self.links.was_interrupted(other.node) && other.links != own.links {
+            return other.links > own.links;
+        }
+        link_rank(other) > link_rank(own)
     }
 
     /// Returns whether a majority of `members` is running and fitter than this node. A member whose store is not

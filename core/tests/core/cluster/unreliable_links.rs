@@ -139,6 +139,17 @@ fn healthy_node_is_not_blamed_if_the_links_of_its_peer_flap_in_turn() {
 }
 
 #[test]
+fn restarted_node_is_not_blamed_for_a_peer_with_more_flapping_links() {
+    let mut c = Cluster::with_config(5, 1, |config| config.slots = 5);
+    c.advance(12 * SECOND);
+    c.crash(4);
+    c.start(4);
+    c.advance(SECOND);
+    (0..8).for_each(|_| flap(&mut c, &[(0, 3), (0, 4)], SECOND));
+    assert_eq!((not_ready(&c), withdrawals(&c)), (vec![0], 1));
+}
+
+#[test]
 fn node_that_trusts_its_links_learns_from_its_peers_that_they_are_cut() {
     let mut c = three_node_cluster(3, 1);
     // The other ends see two resets. Node 0 sees two brief losses, so it trusts its links, like version 0.1.0.

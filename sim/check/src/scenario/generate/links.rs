@@ -22,7 +22,8 @@ pub(super) fn unreliable_links(g: &mut Generator) {
     g.s.groups = vec![Groups { count: 2, share: 900, ..Groups::default() }];
     g.s.backends.clear();
     g.s.node.wire = Scenario::default().node.wire;
-    g.s.node.slots = g.s.node.slots.clamp(3, 6);
+    // Each node leads a slot, so that all of its links carry large frames.
+    g.s.node.slots = g.s.node.slots.min(6).max(g.s.node.nodes.into());
     g.extend_to(at + DURATION + RETURN_TIME);
     g.load_length = g.length();
 }
