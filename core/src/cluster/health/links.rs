@@ -69,6 +69,22 @@ impl LinkHistories {
         }
     }
 
+    /// Marks each link as unreliable that has stalled, has opened again, and again makes no progress. Waiting for its
+    /// next reset would only prolong the stall of the clients.
+    pub fn check_progress(&mut self, has_progress: impl Fn(NodeId) -> bool) {
+        for (node, link) in &mut self.links {
+            let is_due = link.end.is_none() && link.ticks >= limits::REPORT_EXPIRY_TICKS;
+            if is_due && link.penalty >= limits::STALL_PENALTY && !has_progress(*node) {
+                link.penalty = link.penalty.max(limits::UNRELIABLE_PENALTY);
+            }
+        }
+    }
+
+    /// Returns whether any link is unreliable.
+    pub fn has_unreliable_link(&self) -> bool {
+        self.links.values().any(LinkHistory::is_unreliable)
+    }
+
     /// Returns whether the link to `node` has had an interruption that is not forgotten yet.
     pub fn was_interrupted(&self, node: NodeId) -> bool {
         self.links.get(&node).is_some_and(|link| link.penalty > 0)
@@ -82,7 +98,7 @@ impl LinkHistories {
     /// Returns whether the link to `node` may turn out to be unreliable: it has had an interruption, and another link
     /// is unreliable already. The links of a faulty node need not reach the limit at the same time.
     pub fn is_suspected(&self, node: NodeId) -> bool {
-        self.was_interrupted(node) && self.links.values().any(LinkHistory::is_unreliable)
+        self.was_interrupted(node) && self.has_unreliable_link()
     }
 
     /// Returns whether the link to `node` is unreliable, and has been open for just as long as a probe waits.

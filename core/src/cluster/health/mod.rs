@@ -148,7 +148,7 @@ impl HealthMonitor {
         let now = ctx.now.mono;
         self.timer.mark_fired();
         ctx.arm(timer, &mut self.timer, now + limits::HEALTH_TICK);
-        self.peers.on_tick(self.status.condition);
+        self.peers.on_tick(ctx.config.node, self.status.condition);
         self.peers.update_minority(ctx.config.node, ctx.members.serving());
         self.shards.iter_mut().for_each(|shard| shard.age = shard.age.saturating_add(1));
         for (slot, leaderless_ticks) in &mut self.yielded {
@@ -157,6 +157,10 @@ impl HealthMonitor {
         let (own, members) = (self.published_health(ctx), ctx.members.serving());
         count_ticks(&mut self.connected_ticks, has_started && !is_isolated(ctx, &self.peers));
         count_ticks(&mut self.link_down_ticks, self.peers.is_weaker_end_of_cut_link(&own, members));
+        if self.link_down_ticks > 0 && self.peers.links.has_unreliable_link() && self.own_health(ctx).links == 0 {
+            // The links have already had their time to recover. One more tick lets the peers report the same fault.
+            self.link_down_ticks = self.link_down_ticks.max(limits::LINK_DOWN_TICKS - 1);
+        }
         if self.link_down_ticks > 0 && !own.stable {
             // The weaker end of a cut link must not become stable. That could reverse the ranking of the two ends, and
             // the detection would start again.

@@ -40,8 +40,8 @@ impl PeerReports {
         }
     }
 
-    /// Ages the reports and the links. `own` is the condition of this node.
-    pub fn on_tick(&mut self, own: Condition) {
+    /// Ages the reports and the links. `own` is the condition of this node, `me`.
+    pub fn on_tick(&mut self, me: NodeId, own: Condition) {
         self.reports.retain(|_, (_, age)| {
             *age += 1;
             *age < limits::LINK_HISTORY_TICKS
@@ -51,6 +51,8 @@ impl PeerReports {
         self.links.on_tick(|node| {
             has_stalled(own) || self.reports.get(&node).is_some_and(|(report, _)| has_stalled(report.own.condition))
         });
+        let linked: Vec<NodeId> = self.reports.keys().copied().filter(|node| self.is_linked(me, *node)).collect();
+        self.links.check_progress(|node| linked.contains(&node));
     }
 
     /// Determines whether this node, `me`, has working links to a majority of the `serving` nodes.

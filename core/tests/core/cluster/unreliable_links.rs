@@ -171,11 +171,27 @@ fn node_withdraws_if_no_shard_messages_pass_in_one_direction() {
     for directions in [vec![(1, 0), (2, 0)], vec![(0, 1), (0, 2)]] {
         let mut c = three_node_cluster(3, 1);
         let mut links = LossyLinks { directions, ..LossyLinks::default() };
-        links.advance(&mut c, 14 * SECOND);
+        links.advance(&mut c, 6_400 * MS);
+        assert_eq!(withdrawals(&c), 1, "{:?}", links.directions);
+        links.advance(&mut c, 8 * SECOND);
         assert_eq!((not_ready(&c), withdrawals(&c)), (vec![0], 1), "{:?}", links.directions);
         assert!(leaders(&c).len() == 3 && !leaders(&c).contains(&0), "{:?}", leaders(&c));
         assert_eq!(c.node(1).shards[0].as_ref().unwrap().withdrawn_peers(), [replica(0).node]);
     }
+}
+
+#[test]
+fn links_that_only_delay_frames_cause_no_withdrawal() {
+    let mut c = three_node_cluster(3, 1);
+    // Even after an interruption, a backlog of more than a second is no reason to withdraw.
+    flap(&mut c, &[(0, 1), (0, 2)], SECOND);
+    for _ in 0..12 {
+        c.delayed.extend([(0, 1), (0, 2), (1, 0), (2, 0)]);
+        c.advance(1_200 * MS);
+        c.delayed.clear();
+        c.advance(TICK);
+    }
+    assert_eq!((withdrawals(&c), impairments(&mut c, 0)), (0, vec![]));
 }
 
 #[test]
