@@ -11,9 +11,9 @@ use wukong_tests::support::{Api, Cluster, Options, Server, TIMEOUT, wait_for};
 
 /// The POST routes that are not logged, because they read, add data, or change what a later call can change back. The
 /// other routes must leave a line, so a new route needs a decision.
-const UNLOGGED_ROUTES: &str = "/backup/begin /backup/end /backup/read /channel /channel/blacklist_add \
+const UNLOGGED_ROUTES: &str = "/backup/begin /backup/end /backup/read /channel \
     /channel/blacklist_remove /channel/messagesync /channel/messagesyncbatch /channel/messageupdates \
-    /channel/reactions /channel/receipts /channel/subscriber_add /channel/whitelist_add /channel/whitelist_remove \
+    /channel/reactions /channel/receipts /channel/subscriber_add /channel/whitelist_add \
     /conversation/channels /conversation/list /conversation/retry /conversation/sync /conversation/syncByChannels \
     /conversation/unread /conversations/activate /conversations/clearUnread /conversations/delete \
     /conversations/mentions /conversations/read /conversations/read/sync /conversations/setUnread \
@@ -57,7 +57,9 @@ fn each_destructive_route_leaves_one_line() {
     let lines = audit_lines(&server);
     assert_eq!(Vec::from_iter(lines.iter().filter_map(|line| line.split(' ').next())), expected);
     let reset = json!({"channel_id": "team", "channel_type": 2, "reset": 1});
-    assert!(line_of(&server, || api.post("/channel", &reset)).starts_with("route=/channel "));
+    for path in ["/channel", "/channel/subscriber_add"] {
+        assert!(line_of(&server, || api.post(path, &reset)).starts_with(&format!("route={path} ")));
+    }
 }
 
 #[test]

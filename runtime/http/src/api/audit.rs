@@ -41,7 +41,7 @@ pub(super) enum Audit {
     IfSet(&'static [&'static str]),
     /// Every call is logged, but without the text of an error, which can quote the request.
     Confidential,
-    /// Like [`Self::Confidential`], and each string that can contain a uid is replaced by its hash.
+    /// Like [`Self::Confidential`], and each value that can contain a uid is replaced by its hash.
     Erasure,
 }
 
@@ -124,17 +124,18 @@ fn read_subject(body: &[u8], audit: Audit) -> Map<String, Value> {
     // The IDs of several other channel types contain uids.
     let is_group = input.field("channel_type").value.as_text().parse() == Ok(channel_type::GROUP);
     let read = |name: &str| {
-        let value = input.field(name).value;
-        let is_hashed = audit == Audit::Erasure && !(is_group && name == "channel_id");
-        (!value.is_null()).then(|| (name.to_owned(), read_value(value, if is_hashed { hash } else { shorten })))
+        let value = Some(input.field(name).value).filter(|value| !value.is_null())?;
+        let is_public = matches!(name, "channel_type" | "dry_run") || (is_group && name == "channel_id");
+        let is_hashed = audit == Audit::Erasure && !is_public;
+        Some((name.to_owned(), if is_hashed { hash(value).into() } else { read_value(value) }))
     };
     SUBJECT_FIELDS.split_whitespace().filter_map(read).collect()
 }
 
-/// Returns a scalar, or the first elements of a list. `convert` is applied to each string.
-fn read_value(value: JsonText<'_>, convert: fn(&str) -> String) -> Value {
+/// Returns a scalar, or the first elements of a list.
+fn read_value(value: JsonText<'_>) -> Value {
     let read_scalar = |value: JsonText<'_>| match (value.string(), value.boolean()) {
-        (Some(text), _) => convert(&text).into(),
+        (Some(text), _) => shorten(&text).into(),
         (_, Some(flag)) => flag.into(),
         _ => value.as_text().parse().map_or(Value::Null, Value::Number),
     };
@@ -157,9 +158,10 @@ fn shorten(text: &str) -> String {
     }
 }
 
-/// Returns the first 16 hexadecimal digits of the SHA-256 hash of `text`.
-fn hash(text: &str) -> String {
-    let digits = String::from_iter(SecretHash::new(text).0[..8].iter().map(|byte| format!("{byte:02x}")));
+/// Returns the first 16 hexadecimal digits of the SHA-256 hash of a string, or of the JSON text of another value.
+fn hash(value: JsonText<'_>) -> String {
+    let text = value.string().unwrap_or(value.as_text().into());
+    let digits = String::from_iter(SecretHash::new(&*text).0[..8].iter().map(|byte| format!("{byte:02x}")));
     format!("sha256:{digits}")
 }
 
@@ -205,5 +207,6 @@ mod tests {
         assert_eq!(group, json!({"channel_id": "team", "channel_type": 2, "login_uid": "sha256:ba7816bf8f01cfea"}));
         let chat = subject(r#"{"channel_id":"abc","channel_type":1}"#, Audit::Erasure);
         assert_eq!(chat["channel_id"], "sha256:ba7816bf8f01cfea");
+        assert_eq!(subject(r#"{"uid":4711}"#, Audit::Erasure), subject(r#"{"uid":"4711"}"#, Audit::Erasure));
     }
 }

@@ -26,11 +26,12 @@ pub(super) fn routes() -> Vec<Route> {
         // The flags of channel type 1 are those of a user.
         update_channel.example(channel).console(&[Write(Channels), Write(Users)]),
         disband_channel.audit(Audit::Always).example(channel),
-        add_subscribers.example(members), remove_subscribers.audit(Audit::Always).example(members),
+        add_subscribers.audit(Audit::IfSet(&["reset"])).example(members),
+        remove_subscribers.audit(Audit::Always).example(members),
         clear_subscribers.audit(Audit::Always).example(channel),
-        add_to_blacklist.example(list), remove_from_blacklist.example(list),
+        add_to_blacklist.audit(Audit::Always).example(list), remove_from_blacklist.example(list),
         set_blacklist.audit(Audit::Always).example(list), clear_blacklist.audit(Audit::Always).example(channel),
-        add_to_whitelist.example(list), remove_from_whitelist.example(list),
+        add_to_whitelist.example(list), remove_from_whitelist.audit(Audit::Always).example(list),
         set_whitelist.audit(Audit::Always).example(list), clear_whitelist.audit(Audit::Always).example(channel),
         set_temp_subscribers.example(r#"{"channel_id":"t1","uids":["ann"]}"#),
     }
