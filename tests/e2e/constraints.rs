@@ -50,6 +50,8 @@ fn data_of_the_first_level_starts_with_replaced_values_and_rejects_new_violation
     server.restart();
     server.wait_for_log("The server uses 64MiB instead");
     assert_eq!(server.metric("storage_reserve_bytes"), 64 << 20);
+    let upgrade = server.api().post("/cluster/upgrade", &serde_json::json!({}));
+    assert!(upgrade.status == 400 && upgrade.body.contains("storage.reserve is 32MiB"), "{upgrade:?}");
     for (limit, result) in [("1MiB", "maxOutputBuffer is 1MiB and shards is 2"), ("2MiB", "configuration reloaded")] {
         fs::write(&file, format!("storage.reserve: 32MiB\nlimits.maxOutputBuffer: {limit}")).unwrap();
         server.signal(Signal::HUP);

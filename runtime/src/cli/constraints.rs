@@ -6,7 +6,7 @@
 //! configured, so that they equal those of the other nodes.
 
 use crate::node::NodeConfig;
-use anyhow::{Result, bail};
+use anyhow::{Result, anyhow, bail};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -85,7 +85,7 @@ impl Violation {
             Fallback::Unchanged => "The server starts, but".to_owned(),
             Fallback::Rejected => return None,
         };
-        Some(format!("{} {effect} will not start after `wukongim cluster upgrade`.", self.message))
+        Some(format!("{} {effect} rejects `wukongim cluster upgrade` until you correct this.", self.message))
     }
 }
 
@@ -98,7 +98,12 @@ pub fn check_at_start(config: &mut NodeConfig) -> Result<Vec<String>> {
     let violations = apply_rules(config, host);
     // Reading the level opens the database, which only a violation justifies.
     let is_tolerated = !violations.is_empty() && is_at_first_level(config, host);
-    into_warnings(violations, |_| is_tolerated)
+    // An empty node does not know the level of its cluster yet.
+    let may_be_tolerated =
+        !host.has_database && config.peers.is_some() && violations.iter().all(|found| found.warning().is_some());
+    let hint = "To join a cluster at feature level 1 with these values, set cluster.maxFeatureLevel: 1.";
+    let result = into_warnings(violations, |_| is_tolerated);
+    result.map_err(|error| if may_be_tolerated { anyhow!("{error}\n{hint}") } else { error })
 }
 
 /// Checks `config` before a reload. Tolerates only the violations that are among the `startup_warnings`.

@@ -49,9 +49,11 @@ impl Configuration {
         let args = run.settings.with_defaults(choice.kept().cloned().collect());
         let (settings, mut layers) = args.load()?;
         let mut node = run.node_config(&settings)?;
-        layers.warnings.extend(constraints::check_at_start(&mut node)?);
+        let violations = constraints::check_at_start(&mut node)?;
         node.http_settings.commit = commit;
         let status = &mut node.http_settings.status;
+        status.upgrade_obstacle = violations.first().cloned();
+        layers.warnings.extend(violations);
         for default in choice.kept() {
             let warning = kept_default_warning(default, node.peers.is_some());
             if default.key == UNAUTHENTICATED_API_KEY {
