@@ -101,7 +101,7 @@ impl LinkHistories {
         self.was_interrupted(node) && self.has_unreliable_link()
     }
 
-    /// Returns whether the link to `node` is unreliable, and has been open for just as long as a probe waits.
+    /// Returns whether the link to `node` is unreliable, and has been open for exactly [`limits::PROBE_TICKS`].
     pub fn is_probe_due(&self, node: NodeId) -> bool {
         let link = self.links.get(&node);
         link.is_some_and(|link| link.is_unreliable() && link.end.is_none() && link.ticks == limits::PROBE_TICKS)

@@ -6,8 +6,8 @@
 //! - It *yields* a slot if a majority of the slot's voters is fitter. It then transfers the slot's leadership and does
 //!   not campaign. It still votes and replicates. This includes the cluster slot.
 //! - It *withdraws* if a majority of the nodes that serve clients is fitter. It is then not ready, and closes its
-//!   client connections while an impairment is active. An impaired node that is isolated withdraws too, because it
-//!   can serve nothing.
+//!   client connections while an impairment is active. An impaired node withdraws too if it is isolated, or if its
+//!   cut links leave it no quorum, because it can serve nothing.
 //!
 //! Any shard may stall, so no shard decides for the others. The shards of a node send each other their [`Condition`] as
 //! a heartbeat, and each shard applies the rule to the union. The *reporter*, which is the first shard that is not
@@ -149,7 +149,7 @@ impl HealthMonitor {
         self.timer.mark_fired();
         ctx.arm(timer, &mut self.timer, now + limits::HEALTH_TICK);
         self.peers.on_tick(ctx.config.node, self.status.condition);
-        self.peers.update_minority(ctx.config.node, ctx.members.serving());
+        self.peers.update_minority(ctx);
         self.shards.iter_mut().for_each(|shard| shard.age = shard.age.saturating_add(1));
         for (slot, leaderless_ticks) in &mut self.yielded {
             count_ticks(leaderless_ticks, !has_leader(ctx, slots, *slot));
@@ -285,7 +285,7 @@ impl HealthMonitor {
 
     /// Applies the rule to the current heartbeats and reports. The reporter also publishes the changes.
     fn update(&mut self, ctx: &mut Router, slots: &Slots) {
-        self.peers.update_minority(ctx.config.node, ctx.members.serving());
+        self.peers.update_minority(ctx);
         let (own, admitted) = (self.own_health(ctx), ctx.members.admitted());
         let previous = core::mem::take(&mut self.yielded);
         if own.condition.fitness() != Fitness::Healthy {
@@ -295,7 +295,8 @@ impl HealthMonitor {
             self.yielded = yielded.map(|slot| (slot, previous.get(&slot).copied().unwrap_or(0))).collect();
         }
         let withdrawn = self.peers.has_fitter_majority(&own, ctx.members.serving(), admitted)
-            || (own.condition.fitness() == Fitness::Impaired && is_isolated(ctx, &self.peers));
+            || (own.condition.fitness() == Fitness::Impaired && is_isolated(ctx, &self.peers))
+            || (own.condition.active.contains(Impairment::LinkDown) && self.peers.has_no_quorum);
         let status = HealthStatus { condition: own.condition, withdrawn };
         let full = self.peers.iter().filter(|report| report.own.condition.active.contains(Impairment::DiskSpaceLow));
         ctx.nodes_without_space = full.map(|report| report.own.node).collect();

@@ -7,6 +7,7 @@
 
 use super::limits;
 use super::links::LinkHistories;
+use crate::ctx::Ctx;
 use crate::ids::NodeId;
 use crate::impairment::{Condition, Fitness, HealthReport, Impairment, NodeHealth};
 use crate::map::BTreeMap;
@@ -21,7 +22,10 @@ pub(super) struct PeerReports {
     /// expired report is kept for `LINK_HISTORY_TICKS`.
     reports: BTreeMap<NodeId, (HealthReport, u32)>,
     pub links: LinkHistories,
-    /// Whether this node and the nodes to which it has working links are no majority of the serving nodes.
+    /// Whether this node and the nodes to which it has working links are no quorum of any ordinary slot.
+    pub has_no_quorum: bool,
+    /// Whether these nodes are the *minority*: they have no quorum at all, or they lack that of some slot and are no
+    /// majority of the serving nodes.
     is_in_minority: bool,
 }
 
@@ -55,10 +59,15 @@ impl PeerReports {
         self.links.check_progress(|node| linked.contains(&node));
     }
 
-    /// Determines whether this node, `me`, has working links to a majority of the `serving` nodes.
-    pub fn update_minority(&mut self, me: NodeId, serving: &[Replica]) {
-        let reached = serving.iter().filter(|r| r.node == me || self.has_working_link(me, r.node));
-        self.is_in_minority = 2 * reached.count() <= serving.len();
+    /// Determines which quorums this node reaches over its working links.
+    pub fn update_minority(&mut self, ctx: &Ctx) {
+        let Some(topology) = &ctx.config.topology else { return };
+        let (me, serving) = (ctx.config.node, ctx.members.serving());
+        let reaches = |store: Replica| store.node == me || self.has_working_link(me, store.node);
+        let has_majority = 2 * serving.iter().filter(|store| reaches(**store)).count() > serving.len();
+        let has_all_quorums = topology.reaches_all_slots(reaches);
+        self.has_no_quorum = !topology.reaches_any_slot(reaches);
+        self.is_in_minority = self.has_no_quorum || !(has_all_quorums || has_majority);
     }
 
     /// Returns the report of `node`, or `None` if there is none or it has expired.
@@ -73,8 +82,8 @@ impl PeerReports {
 
     /// Returns the peers that this node lists in its report.
     ///
-    /// A node that has working links to a majority omits the peers behind unreliable links. Such a peer then counts
-    /// that link as cut, even if it keeps no history of its links, like version 0.1.0.
+    /// A node that is not in the minority omits the peers behind unreliable links. Such a peer then counts that link
+    /// as cut, even if it keeps no history of its links, like version 0.1.0.
     pub fn listed(&self) -> Vec<NodeHealth> {
         let is_listed = |peer: &NodeHealth| self.is_in_minority || !self.links.is_unreliable(peer.node);
         self.iter().map(|report| report.own).filter(is_listed).collect()
@@ -99,8 +108,8 @@ impl PeerReports {
     }
 
     /// Returns the health that this node presumes of a silent `node` whose link keeps opening, which shows that the
-    /// node runs. That is its expired report, or else full health. Returns `None` if this node has working links to a
-    /// majority, because the fault is then at the silent node.
+    /// node runs. That is its expired report, or else full health. Returns `None` unless this node is in the
+    /// minority, because the fault is otherwise at the silent node.
     fn presumed(&self, node: NodeId) -> Option<NodeHealth> {
         let condition = Condition::default();
         let healthy = NodeHealth { node, condition, withdrawn: false, stopping: false, stable: true, links: u8::MAX };
@@ -115,6 +124,12 @@ impl PeerReports {
 
     fn has_working_link(&self, me: NodeId, node: NodeId) -> bool {
         self.is_linked(me, node) && !self.links.is_unreliable(node)
+    }
+
+    /// Returns whether a node to which `me` has a working link lists `node` in its report.
+    fn is_reached_through_peer(&self, me: NodeId, node: NodeId) -> bool {
+        let mut reports = self.iter().filter(|report| self.has_working_link(me, report.own.node));
+        reports.any(|report| report.peers.iter().any(|peer| peer.node == node))
     }
 
     /// Returns whether reports arrive in both directions between this node, `me`, and `node`.
@@ -132,18 +147,25 @@ impl PeerReports {
     /// not among `members` is always the weaker end.
     ///
     /// An unreliable link does not count if its other end has no working link at all. The fault is then at that end,
-    /// or it affects all nodes.
+    /// or it affects all nodes. Outside the minority, the link also counts only if a peer reaches that end. Otherwise
+    /// the end is in a group of nodes, such as a zone, whose links to all other nodes fail.
     pub fn is_weaker_end_of_cut_link(&self, own: &NodeHealth, members: &[Replica]) -> bool {
         let unlinked = members.iter().filter(|r| r.node != own.node && !self.has_working_link(own.node, r.node));
         let is_member = members.iter().any(|r| r.node == own.node);
-        let can_serve = |other: &NodeHealth| other.links > 0 || !self.links.is_unreliable(other.node);
+        let is_reached = |node| self.is_in_minority || self.is_reached_through_peer(own.node, node);
+        let can_serve =
+            |other: &NodeHealth| !self.links.is_unreliable(other.node) || (other.links > 0 && is_reached(other.node));
         let mut others = unlinked.filter_map(|r| self.running(r.node)).filter(can_serve);
         others.any(|other| !is_member || self.is_outranked(own, &other))
     }
 
-    /// Returns whether `other` is the end of a cut link that keeps working. If the link keeps opening, the number of
-    /// links comes first: the faulty end still reaches most nodes at times, so it can be both healthy and stable.
+    /// Returns whether `other` is the end of a cut link that keeps working. If the link keeps opening, the quorums
+    /// and the number of links come first: the faulty end still reaches most nodes at times, so it can be both healthy
+    /// and stable.
     fn is_outranked(&self, own: &NodeHealth, other: &NodeHealth) -> bool {
+        if self.has_no_quorum && self.links.is_unreliable(other.node) {
+            return true;
+        }
         if self.links.was_interrupted(other.node) && other.links != own.links {
             return other.links > own.links;
         }

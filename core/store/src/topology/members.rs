@@ -23,8 +23,13 @@ impl Topology {
     /// An isolated node is not ready and has no clients. This affects only availability, never safety.
     #[must_use]
     pub fn is_isolated(&self, reaches: impl Fn(Replica) -> bool) -> bool {
-        let has_any_quorum = self.ordinary_placements().any(|(_, slot)| self.reaches_quorum(slot, &reaches));
-        !has_any_quorum && !self.reaches_counted_majority(&reaches)
+        !self.reaches_any_slot(&reaches) && !self.reaches_counted_majority(&reaches)
+    }
+
+    /// Returns whether `reaches` accepts a quorum of at least one ordinary slot.
+    #[must_use]
+    pub fn reaches_any_slot(&self, reaches: impl Fn(Replica) -> bool) -> bool {
+        self.ordinary_placements().any(|(_, slot)| self.reaches_quorum(slot, &reaches))
     }
 
     /// Returns whether `reaches` accepts a quorum of every ordinary slot.

@@ -16,7 +16,7 @@ fn withdrawals(c: &Cluster) -> u64 {
 }
 
 /// Breaks each of the `links` for 100 ms, and then waits until `period` nanoseconds have passed.
-fn flap(c: &mut Cluster, links: &[(usize, usize)], period: u64) {
+pub(super) fn flap(c: &mut Cluster, links: &[(usize, usize)], period: u64) {
     links.iter().for_each(|(a, b)| c.partition(*a, *b));
     c.advance(100 * MS);
     c.heal();

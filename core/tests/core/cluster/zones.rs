@@ -4,12 +4,15 @@
 use super::Cluster;
 use super::calls::call;
 use super::failover::OK;
+use super::impaired::impairments;
+use super::unreliable_links::flap;
 use crate::support::SECOND;
 use crate::wrong_clock::{clock_state, enforce_age, id_time_ms};
 use wukong_core::api::{ApiRequest, ApiResponse, ChangeList, ListChange};
 use wukong_core::clock::ClockState;
 use wukong_core::ids::channel::compose;
 use wukong_core::ids::{ChannelKey, SlotId, slot_of};
+use wukong_core::impairment::Impairment;
 use wukong_core::store::lists::ListKind;
 use wukong_core::{CloseReason, Input};
 use wukong_proto::ReasonCode;
@@ -48,6 +51,23 @@ fn clients_are_served_without_a_majority_of_the_nodes() {
         assert_eq!([c.send_acked(1, 1, "carol", "m1").0, c.send_acked(2, 1, "carol", "m2").0], [OK; 2]);
         assert_eq!(clock_state(c.node(1)), ClockState::Unconfirmed);
         assert!(is_crash || lost_zone(nodes).all(|n| !c.node(n).is_ready()), "the zone has no quorum");
+    }
+}
+
+#[test]
+fn zone_whose_links_flap_is_blamed_whatever_its_size() {
+    for nodes in [4, 5] {
+        let mut c = start(nodes);
+        c.advance(5 * SECOND);
+        let links = Vec::from_iter(lost_zone(nodes).flat_map(|n| SURVIVORS.map(|other| (n, other))));
+        for _ in 0..8 {
+            flap(&mut c, &links, 2 * SECOND);
+            SURVIVORS.iter().for_each(|n| assert_eq!(impairments(&mut c, *n), [], "node {n} of {nodes}"));
+        }
+        lost_zone(nodes).for_each(|n| assert_eq!(impairments(&mut c, n), [Impairment::LinkDown], "{n} of {nodes}"));
+        assert!(lost_zone(nodes).all(|n| !c.node(n).is_ready()), "the zone has no quorum");
+        c.log_in(2, 1, "bob");
+        assert_eq!(c.send_acked(2, 1, "carol", "m1").0, OK);
     }
 }
 
