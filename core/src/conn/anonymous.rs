@@ -30,7 +30,7 @@ struct Rate {
 }
 
 impl Rate {
-    /// Takes `amount` from a bucket that is full at `full_at`. Returns the new such time, or `None` if too little is
+    /// Takes `amount` from a bucket that is full at `full_at`. Returns the new `full_at`, or `None` if too little is
     /// left.
     fn take(self, now: Instant, full_at: Instant, amount: u64) -> Option<Instant> {
         let refill_ns = self.refill_time.as_nanos();

@@ -77,7 +77,10 @@ fn kept_default_warning(default: &ChangedDefault, is_cluster: bool) -> String {
              {key} to {previous}, or to another value with a higher revision."
         )
     } else {
-        format!("The new default applies at the first start at feature level {level}. Set {key} to choose.")
+        format!(
+            "The new default applies at the first start at feature level {level}. Set {key} to apply another value \
+             now, or to keep {previous}."
+        )
     };
     format!("{key} is not set and keeps its earlier default, {previous}, so {effect}. {remedy}")
 }
