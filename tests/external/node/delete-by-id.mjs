@@ -5,11 +5,11 @@ import { connect } from "node:net";
 
 const COUNT = 90;
 
-async function post(path, fields) {
+async function post(path, fields, status = 200) {
   const body = JSON.stringify({ channel_id: "team", channel_type: 2, ...fields });
   const response = await fetch(`http://${process.env.API}${path}`, { method: "POST", body });
   const text = await response.text();
-  assert.equal(response.status, 200, text);
+  assert.equal(response.status, status, text);
   return JSON.parse(text);
 }
 const history = async () => (await post("/channel/messagesync", { login_uid: "ann", limit: 1000 })).messages;
@@ -33,8 +33,10 @@ const messages = await history();
 assert.equal(messages.length, COUNT);
 assert.ok(new Set(messages.map((m) => m.message_id)).size < COUNT, "the test needs ids that round to the same number");
 
-// A backend that uses the rounded numbers by mistake deletes nothing.
-assert.equal((await post("/message/delete", { message_ids: messages.map((m) => m.message_id) })).messages, 0);
+// A backend that uses the rounded numbers by mistake gets the remedy, and deletes nothing.
+const rejection = await post("/message/delete", { message_ids: messages.map((m) => m.message_id) }, 400);
+assert.match(rejection.msg, /pass the value of message_idstr/);
+assert.equal((await history()).length, COUNT);
 
 // Delete every third message, with both forms of the request.
 for (const [n, { message_id, message_idstr }] of messages.entries()) {
