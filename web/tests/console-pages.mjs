@@ -154,7 +154,8 @@ async function hooks(page, { alice, backend }) {
   assert.equal(backend.accepted.filter((call) => call === "/?event=webhook.test []").length, 1);
   await alice("bob", "Here is the invoice.", "invoice-7");
   const deadLetters = card(page, "Dead letters");
-  await row(deadLetters, /alice ↔ bob #29 .*no such invoice/).waitFor();
+  // The error omits the body of the response, which could quote a message.
+  await row(deadLetters, /alice ↔ bob #29 status 500 Internal Server Error View/).waitFor();
   await row(card(page, "Recent calls"), /msg.notify failed status 500/).waitFor();
   await checkAppearance(page, "hooks");
   await clickButton(deadLetters, "View");
