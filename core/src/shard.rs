@@ -38,7 +38,7 @@ pub(crate) use levels::UpgradePersist;
 pub use view::ShardView;
 pub(crate) use waiters::ShardTimer;
 
-use crate::call::{CallEnv, CallInput, Calls, NewestSyncs, PageOrders, ReactionHints};
+use crate::call::{CallEnv, CallInput, Calls, ChatState};
 use crate::channel::Channels;
 use crate::channel::dirty;
 use crate::cluster::bulk_sync::BulkSync;
@@ -98,9 +98,7 @@ pub struct Shard {
     link_gate: link_gate::LinkGate,
     health: HealthMonitor,
     calls: Calls,
-    newest_syncs: NewestSyncs,
-    page_orders: PageOrders,
-    reaction_hints: ReactionHints,
+    chat: ChatState,
     bulk_sync: BulkSync,
     mover: Mover,
     outbox: Outbox,
@@ -191,9 +189,7 @@ impl Shard {
             channels,
             slots,
             calls: Calls::default(),
-            newest_syncs: NewestSyncs::default(),
-            page_orders: PageOrders::default(),
-            reaction_hints: ReactionHints::default(),
+            chat: ChatState::default(),
             bulk_sync: BulkSync::default(),
             mover: Mover::default(),
             outbox: Outbox::default(),
@@ -570,10 +566,8 @@ impl Shard {
                 grants,
                 feeds,
                 interceptors,
-                newest_syncs: &mut self.newest_syncs,
+                chat: &mut self.chat,
                 changes: &self.channels.changes,
-                page_orders: &mut self.page_orders,
-                reaction_hints: &mut self.reaction_hints,
                 unpruned_logs,
             },
         )

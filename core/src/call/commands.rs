@@ -167,7 +167,7 @@ impl CommandSyncCall {
         if self.device.is_some() {
             up_to.truncate(limits::DEVICE_SYNC_CHANNELS_MAX);
         }
-        if env.newest_syncs.has_newer_sync(&self.uid, self.device, env.call) {
+        if env.chat.newest_syncs.has_newer_sync(&self.uid, self.device, env.call) {
             // Respond without writing the `UnackedCmdMsgs` row. The result is the same as if this sync had finished
             // first and the newer sync had then overwritten the row.
             return respond(page);
@@ -178,7 +178,7 @@ impl CommandSyncCall {
             let command = UserCommand::SetUnackedCommands { uid: self.uid.clone(), up_to, device: self.device };
             env.propose(env.slot_of(&self.uid), Command::User(command))?.then_respond(page)
         };
-        env.newest_syncs.0.insert((self.uid.detached(), self.device), env.call);
+        env.chat.newest_syncs.0.insert((self.uid.detached(), self.device), env.call);
         next
     }
 }
@@ -290,7 +290,7 @@ impl Execute for CommandAck {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let slot = env.led_slot_of(&self.uid)?;
         env.load(table::unacked_commands::get(slot, &self.uid)).then(move |env, row| {
-            if env.newest_syncs.has_newer_sync(&self.uid, self.device, env.call) {
+            if env.chat.newest_syncs.has_newer_sync(&self.uid, self.device, env.call) {
                 // A newer sync may have replaced the row with commands that the client has not received.
                 return Err(Refusal::Busy);
             }

@@ -90,7 +90,7 @@ impl Execute for ListConversations {
         let order = after.as_ref().map(|at| at.order);
         let after = after.map(|at| (Reverse(at.activated_ms), keys::membership(env.slot_of(&uid), &uid, &at.channel)));
         let limit = if limit == 0 { ConversationPage::CHANNELS_DEFAULT } else { limit as usize };
-        let saved = order.and_then(|order| env.page_orders.get(env.ctx.now.mono, &uid, PagedRoute::List, order));
+        let saved = order.and_then(|order| env.chat.page_orders.get(env.ctx.now.mono, &uid, PagedRoute::List, order));
         let (entries, activations) = (BTreeMap::new(), PageOrder::new());
         let selection = PageSelection { uid, after, limit, entries, order, saved, activations };
         let cursor = selection.storage_cursor().cloned();
@@ -144,7 +144,7 @@ impl PageSelection {
                 channel: last.channel.clone(),
             });
             if self.saved.is_none() && has_next_page {
-                env.page_orders.save(env.ctx.now.mono, &self.uid, PagedRoute::List, order, self.activations);
+                env.chat.page_orders.save(env.ctx.now.mono, &self.uid, PagedRoute::List, order, self.activations);
             }
             let entries = self.entries.into_values().take(self.limit).collect();
             Box::new(PageReads::new(env, self.uid, entries, next)).resume(env)

@@ -119,9 +119,10 @@ impl Execute for ConversationSync {
         }
         sync.give_up_at = env.ctx.now.mono + limits::LIST_LEADER_WAIT;
         if sync.query.page == 1 {
-            env.page_orders.remove(&sync.query.uid, PagedRoute::Sync, sync.query_hash());
+            env.chat.page_orders.remove(&sync.query.uid, PagedRoute::Sync, sync.query_hash());
         } else if sync.query.page > 1 {
-            sync.saved = env.page_orders.get(env.ctx.now.mono, &sync.query.uid, PagedRoute::Sync, sync.query_hash());
+            sync.saved =
+                env.chat.page_orders.get(env.ctx.now.mono, &sync.query.uid, PagedRoute::Sync, sync.query_hash());
             if sync.saved.is_none() && sync.query.page_id != 0 {
                 return Err(ORDER_LOST);
             }
@@ -357,7 +358,7 @@ impl ConversationSyncCall {
         if self.query.page == 1 && (self.rows.len() == take || self.query.page_id != 0) {
             self.later.sort_unstable();
             let order = self.later.iter().map(|(_, channel)| *channel).zip(take as u64..).collect();
-            env.page_orders.save(env.ctx.now.mono, &self.query.uid, PagedRoute::Sync, self.query_hash(), order);
+            env.chat.page_orders.save(env.ctx.now.mono, &self.query.uid, PagedRoute::Sync, self.query_hash(), order);
         }
         self.read_messages(env)
     }
@@ -578,7 +579,7 @@ impl ConversationSyncCall {
             && let Some(order) = refill_page(saved, skip, take, self.rows.iter().map(|row| channel_hash(&row.channel)))
         {
             self.saved = Some(Arc::new(order.clone()));
-            env.page_orders.save(env.ctx.now.mono, &self.query.uid, PagedRoute::Sync, self.query_hash(), order);
+            env.chat.page_orders.save(env.ctx.now.mono, &self.query.uid, PagedRoute::Sync, self.query_hash(), order);
             return self.restart(env);
         }
         if self.query_kind == QueryKind::Newest {

@@ -1,13 +1,13 @@
 //! API calls for profiles, groups with roles, and blocking (http-api 6.12). The slot command checks the roles.
 
-use super::list_order::ListHold;
+use super::list_order::{ListHold, deny_list_change, member_change};
 use super::list_reads::read_page;
 use super::lists::ChangeListCall;
 use super::step::Step;
 use super::{CORRUPT, CallEnv, Execute, StepResult, respond, wait};
 use crate::api::{
-    ApiRequest, ApiResponse, BlockUsers, ChangeGroup, ChangeList, CreateGroup, GroupOp, ListChange, MemberPage,
-    ProfileView, ReadList, ReadMembers, ReadProfile, SetUserProfile,
+    ApiResponse, BlockUsers, ChangeGroup, CreateGroup, GroupOp, MemberPage, ProfileView, ReadList, ReadMembers,
+    ReadProfile, SetUserProfile,
 };
 use crate::channel::{hint_channel, hint_users};
 use crate::error::{ErrorCode, Refusal};
@@ -55,28 +55,6 @@ pub(super) fn hint_group(env: &mut CallEnv<'_>, channel: &ChannelKey, removed: &
         hint_channel(env.ctx, channel, &[], hint);
     }
     hint_users(env.ctx, channel, removed, hint);
-}
-
-/// Returns the list change of a request that must stay in order with the other changes of that list.
-pub(super) fn ordered_change(request: &ApiRequest) -> Option<ChangeList> {
-    match request {
-        ApiRequest::ChangeGroup(request) => Some(member_change(request)),
-        ApiRequest::BlockUsers(request) => Some(deny_list_change(request)),
-        _ => None,
-    }
-}
-
-/// An operation that keeps the members either adds a user who must be a member already, or removes no user.
-fn member_change(ChangeGroup { channel, op, uids, .. }: &ChangeGroup) -> ChangeList {
-    let change = match op {
-        GroupOp::Create(_) | GroupOp::Add | GroupOp::SetRole(_) => ListChange::Add(uids.clone()),
-        GroupOp::Remove | GroupOp::Update(_) | GroupOp::Disband => ListChange::Remove(uids.clone()),
-    };
-    ChangeList { channel: channel.clone(), list: ListKind::Members, change }
-}
-
-fn deny_list_change(BlockUsers { uid, uids }: &BlockUsers) -> ChangeList {
-    ChangeList { channel: channel::person_key(uid), list: ListKind::Denied, change: ListChange::Add(uids.clone()) }
 }
 
 impl Execute for BlockUsers {

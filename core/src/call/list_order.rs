@@ -6,11 +6,33 @@
 //! change is proposed, so that conflicting changes still share commits.
 
 use super::CallEnv;
-use crate::api::{ChangeList, ListChange};
-use crate::ids::{ChannelKey, Epoch};
+use crate::api::{ApiRequest, BlockUsers, ChangeGroup, ChangeList, GroupOp, ListChange};
+use crate::ids::{ChannelKey, Epoch, channel};
 use crate::map::BTreeMap;
 use crate::store::lists::ListKind;
 use alloc::collections::VecDeque;
+
+/// Returns the list change of a request that must stay in order with the other changes of that list.
+pub(super) fn ordered_change(request: &ApiRequest) -> Option<ChangeList> {
+    match request {
+        ApiRequest::ChangeGroup(request) => Some(member_change(request)),
+        ApiRequest::BlockUsers(request) => Some(deny_list_change(request)),
+        _ => None,
+    }
+}
+
+/// An operation that keeps the members either adds a user who must be a member already, or removes no user.
+pub(super) fn member_change(ChangeGroup { channel, op, uids, .. }: &ChangeGroup) -> ChangeList {
+    let change = match op {
+        GroupOp::Create(_) | GroupOp::Add | GroupOp::SetRole(_) => ListChange::Add(uids.clone()),
+        GroupOp::Remove | GroupOp::Update(_) | GroupOp::Disband => ListChange::Remove(uids.clone()),
+    };
+    ChangeList { channel: channel.clone(), list: ListKind::Members, change }
+}
+
+pub(super) fn deny_list_change(BlockUsers { uid, uids }: &BlockUsers) -> ChangeList {
+    ChangeList { channel: channel::person_key(uid), list: ListKind::Denied, change: ListChange::Add(uids.clone()) }
+}
 
 /// Specifies how long conflicting changes wait for the operation of a list change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

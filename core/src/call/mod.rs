@@ -59,8 +59,7 @@ pub use commands::NewestSyncs;
 pub use page_orders::PageOrders;
 pub use reactions::ReactionHints;
 pub use receipts::ReceiptCounters;
-pub use send::Ack;
-pub use wait::CallInput;
+pub use wait::{Ack, CallInput};
 
 use crate::api::hooks::SendCheck;
 use crate::api::{ApiRequest, ApiResponse, RequestSpec};
@@ -89,7 +88,7 @@ use crate::user::Users;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use bytes::Bytes;
-use list_order::{ListHold, ListOrder};
+use list_order::{ListHold, ListOrder, ordered_change};
 use step::{Continuation, Execute, NextAction, Pending, StepResult, respond};
 use wukong_proto::{ReasonCode, Text};
 
@@ -99,6 +98,14 @@ struct PendingCall {
     next: Box<dyn Continuation>,
     /// `None` if the call delays no list change.
     list_hold: Option<ListHold>,
+}
+
+/// The memory that the chat features of a shard keep between calls.
+#[derive(Clone, Debug, Default)]
+pub struct ChatState {
+    pub newest_syncs: NewestSyncs,
+    pub page_orders: PageOrders,
+    pub reaction_hints: ReactionHints,
 }
 
 /// The parts of the shard that a call uses while it runs a step.
@@ -114,10 +121,8 @@ pub struct CallEnv<'a> {
     pub grants: &'a mut LeaseGrants,
     pub feeds: &'a Feeds,
     pub interceptors: &'a Interceptors,
-    pub newest_syncs: &'a mut NewestSyncs,
+    pub chat: &'a mut ChatState,
     pub(crate) changes: &'a ChangeFilter,
-    pub page_orders: &'a mut PageOrders,
-    pub reaction_hints: &'a mut ReactionHints,
     /// The number of channel logs on this shard that still store the rows of deleted messages. Removing these rows is
     /// called *pruning*.
     pub unpruned_logs: usize,
@@ -328,7 +333,7 @@ impl Calls {
                 let unblocked = wait::UNBLOCKED.holding_list(ListHold::UntilDeadline);
                 change.check().and_then(|()| unblocked.then(move |env, ()| change.start(env)))
             }
-            request if groups::ordered_change(&request).is_some_and(|change| self.list_order.add(env, &change)) => {
+            request if ordered_change(&request).is_some_and(|change| self.list_order.add(env, &change)) => {
                 wait::UNBLOCKED.holding_list(ListHold::UntilDeadline).then(move |env, ()| execute(env, request))
             }
             request => execute(env, request),
@@ -366,9 +371,9 @@ impl Calls {
     }
 
     /// Ends overdue calls with [`Refusal::Timeout`], which means that their outcome is unknown.
-    pub fn on_timer(&mut self, ctx: &mut Router, newest_syncs: &mut NewestSyncs) {
+    pub fn on_timer(&mut self, ctx: &mut Router, chat: &mut ChatState) {
         self.timer.mark_fired();
-        newest_syncs.prune(self.pending.keys().next().copied());
+        chat.newest_syncs.prune(self.pending.keys().next().copied());
         while let Some((deadline, call)) = self.deadlines.front().copied() {
             if deadline > ctx.now.mono {
                 if self.pending.contains_key(&call) {

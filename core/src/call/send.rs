@@ -7,7 +7,7 @@
 
 use super::direct_send::DirectSend;
 use super::lists::ChangeListCall;
-use super::{CallEnv, Execute, StepResult, events, respond, wait};
+use super::{Ack, CallEnv, Execute, StepResult, events, respond, wait};
 use crate::api::{SendBatch, SendRequest, SendResult};
 use crate::conn::chain::{StageResult, run_chain};
 use crate::error::Refusal;
@@ -21,17 +21,6 @@ use crate::tables::table;
 use alloc::format;
 use alloc::vec::Vec;
 use wukong_proto::{ReasonCode, Setting, Text};
-
-/// The result of a message that a call sent.
-#[derive(Clone, Copy, Debug)]
-pub struct Ack {
-    /// The message id that the call allocated. It identifies the SEND that this ack belongs to.
-    pub ack_id: i64,
-    /// The id of the stored message. It differs from `ack_id` if the SEND was a duplicate.
-    pub message_id: i64,
-    pub seq: u64,
-    pub reason: ReasonCode,
-}
 
 /// The state of a call that sends the same payload to several person channels.
 #[derive(Clone, Debug)]

@@ -3,8 +3,8 @@
 //! The common operations of [`CallEnv`](super::CallEnv) return their [`Pending`] result. A call uses the constants here
 //! if another module runs its operation, or if it has several operations of one kind in flight.
 
+use super::check_outcome;
 use super::step::Pending;
-use super::{Ack, check_outcome};
 use crate::api::{EventResponse, OnlineDevice};
 use crate::error::Refusal;
 use crate::shard_msg::{ContactMetadata, Invalidation, ReadResponse};
@@ -14,6 +14,17 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_proto::{ReasonCode, Text};
+
+/// The result of a message that a call sent.
+#[derive(Clone, Copy, Debug)]
+pub struct Ack {
+    /// The message id that the call allocated. It identifies the SEND that this ack belongs to.
+    pub ack_id: i64,
+    /// The id of the stored message. It differs from `ack_id` if the SEND was a duplicate.
+    pub message_id: i64,
+    pub seq: u64,
+    pub reason: ReasonCode,
+}
 
 /// The result of an operation that a call has started.
 #[derive(Debug)]

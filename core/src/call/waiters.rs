@@ -18,8 +18,8 @@ impl CallTimer {
     /// Calls the handler of the timer.
     pub fn dispatch(self, calls: &mut Calls, env: &mut CallEnv<'_>) {
         match self {
-            Self::Deadlines => calls.on_timer(env.ctx, env.newest_syncs),
-            Self::ReactionHints => env.reaction_hints.on_timer(env.ctx, env.slots),
+            Self::Deadlines => calls.on_timer(env.ctx, env.chat),
+            Self::ReactionHints => env.chat.reaction_hints.on_timer(env.ctx, env.slots),
         }
         calls.start_unblocked(env);
     }

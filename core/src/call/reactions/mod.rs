@@ -64,7 +64,7 @@ fn authorize_and_propose(env: &mut CallEnv<'_>, actor: Text, command: SetReactio
         }
         env.propose(env.slot_of(&channel.id), Command::React(Box::new(command)))?.then(move |env, _| {
             // A retry changes nothing, but its first attempt may have ended before the hint.
-            env.reaction_hints.send(env.ctx, (channel, viewers), seq);
+            env.chat.reaction_hints.send(env.ctx, (channel, viewers), seq);
             respond(())
         })
     })
