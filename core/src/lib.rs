@@ -79,8 +79,10 @@ macro_rules! cover {
     };
 }
 
+mod admin;
 mod call;
 pub mod channel;
+mod chat;
 mod cluster;
 pub mod conn;
 mod ctx;
@@ -95,7 +97,8 @@ pub mod slot;
 pub mod system;
 pub mod user;
 
-pub use call::limits as call_limits;
+pub use admin::retention::limits as retention_limits;
+pub use chat::notifications::limits as notification_limits;
 pub use cluster::clock_monitor::limits as clock_monitor_limits;
 pub use ctx::Counters;
 pub use hook::limits as hook_limits;

@@ -38,9 +38,10 @@ pub(crate) use levels::UpgradePersist;
 pub use view::ShardView;
 pub(crate) use waiters::ShardTimer;
 
-use crate::call::{CallEnv, CallInput, Calls, ChatState};
+use crate::call::{CallEnv, CallInput, Calls};
 use crate::channel::Channels;
 use crate::channel::dirty;
+use crate::chat::ChatState;
 use crate::cluster::bulk_sync::BulkSync;
 use crate::cluster::clock_monitor::ClockMonitor;
 use crate::cluster::controller::Controller;

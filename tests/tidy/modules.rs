@@ -11,7 +11,7 @@ const CORE_LAYERS: &[&[&str]] = &[
     &["router"],
     &["rate_limit", "reclaim", "system"],
     &["clock_monitor", "conn", "controller", "health", "hook", "pusher", "slot", "store_check", "user"],
-    &["bulk_sync", "call", "channel", "shard", "slot_move"],
+    &["admin", "bulk_sync", "call", "channel", "chat", "shard", "slot_move"],
 ];
 
 /// The file that lists the key types of each module of the core: the timers, waiters and run keys, and the counters.
@@ -78,6 +78,10 @@ pub fn imports(src: &str, files: &[File]) -> Imports {
             let path = &code[at + prefix.len()..];
             let path = path.strip_prefix("cluster::").filter(|_| src == "core/src/").unwrap_or(path);
             if file.path == CORE_KEYS_FILE && !path.starts_with('{') && imports_only_keys(path) {
+                continue;
+            }
+            // `CallEnv` lends the chat features their own state.
+            if file.path == "core/src/call/mod.rs" && path.starts_with("chat::ChatState;") {
                 continue;
             }
             // Each table is declared once, in `tables`. `keys` only re-exports the generated IDs and key functions.

@@ -19,7 +19,7 @@ use wukong_proto::Text;
 impl CallEnv<'_> {
     /// Builds a read of `channel` that the user `viewer` makes to perform `action`. If `viewer` is empty or the
     /// system uid, the actor is the backend.
-    pub(super) fn job_for(
+    pub(crate) fn job_for(
         &self,
         action: Action,
         part: u32,
@@ -41,13 +41,13 @@ impl CallEnv<'_> {
 
     /// Reads a channel with the data from the users' slots that the action of `job` needs. `next` gets the response,
     /// which tells whether the action is allowed.
-    pub(super) fn authorize(&mut self, job: ReadJob, next: impl Step<Box<ReadResponse>>) -> StepResult {
+    pub(crate) fn authorize(&mut self, job: ReadJob, next: impl Step<Box<ReadResponse>>) -> StepResult {
         self.authorize_all(vec![job], move |_, sent| sent.and_then(|()| wait::READ.then(next)))
     }
 
     /// Sends `jobs` like [`Self::authorize`]. Each must have a different viewer. `next` runs once they are sent, or
     /// gets the reason why they cannot be sent.
-    pub(super) fn authorize_all(&mut self, mut jobs: Vec<ReadJob>, next: impl Step<Result<(), Refusal>>) -> StepResult {
+    pub(crate) fn authorize_all(&mut self, mut jobs: Vec<ReadJob>, next: impl Step<Result<(), Refusal>>) -> StepResult {
         let pending = self.start_lookups(&mut jobs);
         send_after_lookups(self, jobs, pending, next)
     }
@@ -74,12 +74,12 @@ impl CallEnv<'_> {
     }
 
     /// Looks up `sender` in the lists of `recipient`. The call gets the result from [`wait::CONTACT`].
-    pub(super) fn check_contact(&mut self, recipient: &str, sender: &Text, is_ban_check: bool) {
+    pub(crate) fn check_contact(&mut self, recipient: &str, sender: &Text, is_ban_check: bool) {
         self.send_contact_check(recipient, sender, is_ban_check, 0);
     }
 
     /// Looks up the bans of `uid`, and charges the user for `invitations`. The result comes from [`wait::CONTACT`].
-    pub(super) fn check_inviter(&mut self, uid: &Text, invitations: u8) {
+    pub(crate) fn check_inviter(&mut self, uid: &Text, invitations: u8) {
         self.send_contact_check(uid, uid, true, invitations);
     }
 

@@ -22,7 +22,7 @@ pub(super) fn ordered_change(request: &ApiRequest) -> Option<ChangeList> {
 }
 
 /// An operation that keeps the members either adds a user who must be a member already, or removes no user.
-pub(super) fn member_change(ChangeGroup { channel, op, uids, .. }: &ChangeGroup) -> ChangeList {
+pub(crate) fn member_change(ChangeGroup { channel, op, uids, .. }: &ChangeGroup) -> ChangeList {
     let change = match op {
         GroupOp::Create(_) | GroupOp::Add | GroupOp::SetRole(_) => ListChange::Add(uids.clone()),
         GroupOp::Remove | GroupOp::Update(_) | GroupOp::Disband => ListChange::Remove(uids.clone()),
@@ -30,13 +30,13 @@ pub(super) fn member_change(ChangeGroup { channel, op, uids, .. }: &ChangeGroup)
     ChangeList { channel: channel.clone(), list: ListKind::Members, change }
 }
 
-pub(super) fn deny_list_change(BlockUsers { uid, uids }: &BlockUsers) -> ChangeList {
+pub(crate) fn deny_list_change(BlockUsers { uid, uids }: &BlockUsers) -> ChangeList {
     ChangeList { channel: channel::person_key(uid), list: ListKind::Denied, change: ListChange::Add(uids.clone()) }
 }
 
 /// Specifies how long conflicting changes wait for the operation of a list change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ListHold {
+pub(crate) enum ListHold {
     /// They wait at most until the call times out.
     UntilDeadline,
     /// They wait even if the call times out, because its last command can still be applied.

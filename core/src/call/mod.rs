@@ -3,67 +3,26 @@
 //!
 //! Each call has a deadline and a call number, and advances in steps (`step.rs`). A step either responds, or starts an
 //! operation and waits for it: for example a load from the local store (`rows.rs`), a read from a channel authority, or
-//! a proposal to a slot. [`Calls`] stores the waiting calls, and runs the next step when the operation completes. Most
-//! submodules implement one group of calls.
+//! a proposal to a slot. [`Calls`] stores the waiting calls, and runs the next step when the operation completes. The
+//! calls themselves are in [`crate::chat`] and [`crate::admin`].
 
-mod auth;
 mod authorize;
-mod cleanup;
-mod cluster;
-mod commands;
-mod conversation_changes;
-mod conversation_list;
-mod conversation_row;
-mod conversation_settings;
-mod conversation_versions;
-mod conversations;
-mod cursor;
-mod deletion;
-mod devices;
-mod direct_send;
-mod events;
-mod files;
-mod groups;
-mod hook_rows;
-mod hooks;
-mod import;
 pub mod limits;
-mod list_order;
-mod list_reads;
-mod lists;
-mod messages;
-mod notifications;
-mod page_orders;
-mod placeholders;
-mod reactions;
-mod readable;
-mod receipts;
-mod retention;
-mod retention_scan;
-mod rows;
-mod send;
-mod send_ban;
-mod settings;
-mod step;
-mod transfer;
-mod unread;
-mod unread_total;
-mod updates;
-mod user_scan;
-mod wait;
+pub(crate) mod list_order;
+pub(crate) mod rows;
+pub(crate) mod step;
+pub(crate) mod wait;
 mod waiters;
 
+pub(crate) use step::{Execute, StepResult, respond};
 pub(crate) use waiters::{CallLoad, CallTimer};
 
-pub use commands::NewestSyncs;
-pub use page_orders::PageOrders;
-pub use reactions::ReactionHints;
-pub use receipts::ReceiptCounters;
 pub use wait::{Ack, CallInput};
 
 use crate::api::hooks::SendCheck;
 use crate::api::{ApiRequest, ApiResponse, RequestSpec};
 use crate::channel::ChangeFilter;
+use crate::chat::ChatState;
 use crate::conn::id_allocator::MessageIdAllocator;
 use crate::ctx::TimerState;
 use crate::error::{Refusal, StoreFault};
@@ -89,7 +48,7 @@ use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use bytes::Bytes;
 use list_order::{ListHold, ListOrder, ordered_change};
-use step::{Continuation, Execute, NextAction, Pending, StepResult, respond};
+use step::{Continuation, NextAction, Pending};
 use wukong_proto::{ReasonCode, Text};
 
 #[derive(Clone, Debug)]
@@ -98,14 +57,6 @@ struct PendingCall {
     next: Box<dyn Continuation>,
     /// `None` if the call delays no list change.
     list_hold: Option<ListHold>,
-}
-
-/// The memory that the chat features of a shard keep between calls.
-#[derive(Clone, Debug, Default)]
-pub struct ChatState {
-    pub newest_syncs: NewestSyncs,
-    pub page_orders: PageOrders,
-    pub reaction_hints: ReactionHints,
 }
 
 /// The parts of the shard that a call uses while it runs a step.
@@ -150,47 +101,47 @@ fn send_response(ctx: &mut Router, reply_to: Address<CallId>, response: ApiRespo
     }
 }
 
-fn invalid_channel() -> Refusal {
+pub(crate) fn invalid_channel() -> Refusal {
     Refusal::invalid("invalid channel_id or channel_type")
 }
 
 /// The refusal of a deletion on behalf of a user who has no access to the channel.
-const NOT_A_MEMBER: Refusal = Refusal::invalid(
+pub(crate) const NOT_A_MEMBER: Refusal = Refusal::invalid(
     "login_uid is not a member of this channel, or the channel is disbanded; omit login_uid to make the request as the \
      backend itself",
 );
 
 /// Returns the stored key of the channel in a request that is made on behalf of `uid` (see [`access::resolve`]).
-fn resolve_channel(uid: &str, channel_id: &str, channel_type: u8) -> Result<ChannelKey, Refusal> {
+pub(crate) fn resolve_channel(uid: &str, channel_id: &str, channel_type: u8) -> Result<ChannelKey, Refusal> {
     access::resolve(uid, channel_id, channel_type).map_err(Refusal::from)
 }
 
 /// Returns the generation of a channel's log, or 0 if the channel has no log.
-fn live_generation(row: Option<GenerationRow>) -> u64 {
+pub(crate) fn live_generation(row: Option<GenerationRow>) -> u64 {
     row.filter(|row| !row.deleted).map_or(0, |row| row.generation)
 }
 
-const CORRUPT: Refusal = Refusal::Store(StoreFault::Corrupt);
+pub(crate) const CORRUPT: Refusal = Refusal::Store(StoreFault::Corrupt);
 
 impl CallEnv<'_> {
-    fn slot_of(&self, key: &str) -> SlotId {
+    pub(crate) fn slot_of(&self, key: &str) -> SlotId {
         self.ctx.leader_for_key(key).slot
     }
 
     /// Returns `slot`. Fails with `Busy` if this shard does not lead it.
-    fn led_slot(&self, slot: SlotId) -> Result<SlotId, Refusal> {
+    pub(crate) fn led_slot(&self, slot: SlotId) -> Result<SlotId, Refusal> {
         if self.slots.leads(slot) { Ok(slot) } else { Err(Refusal::Busy) }
     }
 
     /// Returns the slot of a uid or channel id. Fails with `Busy` if this shard does not lead it.
-    fn led_slot_of(&self, key: &str) -> Result<SlotId, Refusal> {
+    pub(crate) fn led_slot_of(&self, key: &str) -> Result<SlotId, Refusal> {
         self.led_slot(self.slot_of(key))
     }
 
     /// Proposes `command` to `slot`.
     ///
     /// Fails with `RATE_LIMIT` if the write queue is full, and with `Busy` if the slot does not accept the proposal.
-    fn propose(&mut self, slot: SlotId, command: Command) -> Result<Pending<Outcome>, Refusal> {
+    pub(crate) fn propose(&mut self, slot: SlotId, command: Command) -> Result<Pending<Outcome>, Refusal> {
         self.ctx.require_level(command.min_level())?;
         if self.ctx.is_write_queue_full() {
             self.ctx.counters.overload.disk_refusals += 1;
@@ -201,20 +152,20 @@ impl CallEnv<'_> {
     }
 
     /// Proposes `command` to a slot that another shard may lead.
-    fn propose_at_leader(&mut self, slot: SlotId, command: Command) -> Pending<Outcome> {
+    pub(crate) fn propose_at_leader(&mut self, slot: SlotId, command: Command) -> Pending<Outcome> {
         let (leader, reply_to) = (self.ctx.slot_leader(slot), self.ctx.local_address(self.call));
         self.ctx.send_to_leader(leader, ShardRequest::Propose { reply_to, slot, command: Box::new(command) });
         wait::APPLIED
     }
 
     /// Waits until the applied revocations of `uid` have made the user's connections unusable.
-    fn await_kicks(&mut self, uid: Text) -> Pending<Outcome> {
+    pub(crate) fn await_kicks(&mut self, uid: Text) -> Pending<Outcome> {
         self.users.await_kicks(self.ctx, self.slots, SlotWaiter::Call(self.call), uid);
         wait::APPLIED
     }
 
     /// Passes `message` to the interceptors. The result is the payload to use, or the reason for the rejection.
-    fn intercept(&mut self, message: SendCheck, is_trusted: bool) -> Pending<Result<Bytes, ReasonCode>> {
+    pub(crate) fn intercept(&mut self, message: SendCheck, is_trusted: bool) -> Pending<Result<Bytes, ReasonCode>> {
         let reply_to = self.ctx.local_address(CheckRequester::Call(self.call));
         let deadline = self.ctx.now.mono + self.ctx.config.timeouts.send;
         let job = InterceptJob { reply_to, message, is_trusted, deadline };
@@ -224,28 +175,28 @@ impl CallEnv<'_> {
 
     /// Builds a read of the messages of `channel` that the user `viewer` may see (decisions D21). If `viewer` is empty
     /// or the system uid, no message is hidden. `part` distinguishes the concurrent reads of one call.
-    fn read_job(&self, part: u32, channel: ChannelKey, viewer: &Text, kind: ReadKind) -> ReadJob {
+    pub(crate) fn read_job(&self, part: u32, channel: ChannelKey, viewer: &Text, kind: ReadKind) -> ReadJob {
         self.job_for(Action::Read, part, channel, viewer, kind)
     }
 
     /// Reads a channel at its authority.
-    fn read(&mut self, job: ReadJob) -> Pending<Box<ReadResponse>> {
+    pub(crate) fn read(&mut self, job: ReadJob) -> Pending<Box<ReadResponse>> {
         self.send_read(job);
         wait::READ
     }
 
     /// Reads the last seq of `channel`, without messages.
-    fn read_end(&mut self, channel: ChannelKey) -> Pending<Box<ReadResponse>> {
+    pub(crate) fn read_end(&mut self, channel: ChannelKey) -> Pending<Box<ReadResponse>> {
         self.read(self.read_job(0, channel, &Text::EMPTY, ReadKind::END))
     }
 
     /// Starts a read whose response the call gets from [`wait::ANY_READ`].
-    fn send_read(&mut self, job: ReadJob) {
+    pub(crate) fn send_read(&mut self, job: ReadJob) {
         self.send_read_by(job, Instant::NEVER);
     }
 
     /// Like [`Self::send_read`], but waits for a missing leader only until `give_up_at`.
-    fn send_read_by(&mut self, job: ReadJob, give_up_at: Instant) {
+    pub(crate) fn send_read_by(&mut self, job: ReadJob, give_up_at: Instant) {
         let leader = self.ctx.leader_for_key(&job.channel.id);
         self.ctx.send_to_leader_by(leader, ShardRequest::Read(Box::new(job)), give_up_at);
     }
@@ -253,7 +204,7 @@ impl CallEnv<'_> {
     /// Like [`Self::send_read`], but saves the cost of a leader request if the channel's authority is in this process.
     /// Returns `true` in that case. Such a read is not retried at the slot's next leader, so if it fails, the caller
     /// must repeat it with `send_read`.
-    fn send_read_direct_if_local(&mut self, job: ReadJob, give_up_at: Instant) -> bool {
+    pub(crate) fn send_read_direct_if_local(&mut self, job: ReadJob, give_up_at: Instant) -> bool {
         let leader = self.ctx.leader_for_key(&job.channel.id);
         let request = ShardRequest::Read(Box::new(job));
         let is_direct = self.ctx.is_local(leader.shard) && !request.reads_slot();
@@ -266,7 +217,12 @@ impl CallEnv<'_> {
     }
 
     /// Invalidates cached data on all shards, and ends the call with `data` once no stale copy can be used.
-    fn invalidate(&mut self, slot: SlotId, invalidation: &Invalidation, data: impl Into<ApiResponse>) -> StepResult {
+    pub(crate) fn invalidate(
+        &mut self,
+        slot: SlotId,
+        invalidation: &Invalidation,
+        data: impl Into<ApiResponse>,
+    ) -> StepResult {
         let must_wait = self.grants.start_invalidation(self.ctx, self.slots, self.call, slot, invalidation);
         let response: ApiResponse = data.into();
         if must_wait { wait::INVALIDATED.then_respond(response) } else { respond(response) }
@@ -275,7 +231,7 @@ impl CallEnv<'_> {
 
 /// Converts the outcome of a slot command to a result, for calls that only need to know whether the command was
 /// applied.
-fn check_outcome(outcome: &Outcome) -> Result<(), Refusal> {
+pub(crate) fn check_outcome(outcome: &Outcome) -> Result<(), Refusal> {
     match outcome {
         Outcome::Done
         | Outcome::Generation { .. }

@@ -16,7 +16,7 @@ use core::iter::once;
 type Results = IntoIter<QueryResult>;
 
 /// The queries of one load, which read the same snapshot. A tuple combines queries of different types.
-pub(super) trait Queries {
+pub(crate) trait Queries {
     /// The decoded results.
     type Output: 'static;
 
@@ -28,7 +28,7 @@ pub(super) trait Queries {
 
 impl CallEnv<'_> {
     /// Runs `queries`, which must belong to one slot.
-    pub(super) fn load<Q: Queries>(&mut self, queries: Q) -> Pending<Q::Output> {
+    pub(crate) fn load<Q: Queries>(&mut self, queries: Q) -> Pending<Q::Output> {
         self.start_load(&mut queries.into_queries());
         Pending::new(|input| match input {
             CallInput::Rows(Some(results)) => Some(Q::decode(&mut results.into_iter())),
@@ -58,7 +58,7 @@ impl<R: RowFormat + 'static> Queries for Get<R> {
 }
 
 /// The query for the encoded row with this key in a slot's tables.
-pub(super) struct RawGet(pub Bytes);
+pub(crate) struct RawGet(pub Bytes);
 
 impl Queries for RawGet {
     type Output = Option<Bytes>;
@@ -73,7 +73,7 @@ impl Queries for RawGet {
 }
 
 /// The query for one page of a key range in a slot's tables.
-pub(super) struct Scan {
+pub(crate) struct Scan {
     /// The inclusive lower bound and the exclusive upper bound.
     pub range: (Bytes, Bytes),
     pub rows_max: u32,
@@ -116,7 +116,7 @@ impl Queries for Scan {
 }
 
 /// The result of a [`Scan`].
-pub(super) struct Page {
+pub(crate) struct Page {
     /// The keys and the encoded rows, in key order.
     pub rows: Vec<(Bytes, Bytes)>,
     /// The cursor for [`Scan::after`], or `None` if this is the last page.

@@ -20,21 +20,21 @@ use alloc::boxed::Box;
 use core::fmt;
 
 /// The execution of an API request.
-pub(super) trait Execute: RequestSpec {
+pub(crate) trait Execute: RequestSpec {
     /// Runs the first step. The request has passed [`RequestSpec::check`].
     fn start(self, env: &mut CallEnv<'_>) -> StepResult;
 }
 
 /// A later step of a call, which receives a `T`.
-pub(super) trait Step<T>: FnOnce(&mut CallEnv<'_>, T) -> StepResult + Clone + Send + 'static {}
+pub(crate) trait Step<T>: FnOnce(&mut CallEnv<'_>, T) -> StepResult + Clone + Send + 'static {}
 
 impl<T, F: FnOnce(&mut CallEnv<'_>, T) -> StepResult + Clone + Send + 'static> Step<T> for F {}
 
 /// The result of one step of a call. An error ends the call with that refusal.
-pub(super) type StepResult = Result<NextAction, Refusal>;
+pub(crate) type StepResult = Result<NextAction, Refusal>;
 
 /// The action to take after a successful step.
-pub(super) enum NextAction {
+pub(crate) enum NextAction {
     /// Ends the call with this response.
     Respond(ApiResponse),
     /// Keeps the call pending until its operation completes.
@@ -42,7 +42,7 @@ pub(super) enum NextAction {
 }
 
 /// Ends the call with `data`, which must be the request's [`RequestSpec::Response`].
-pub(super) fn respond(data: impl Into<ApiResponse>) -> StepResult {
+pub(crate) fn respond(data: impl Into<ApiResponse>) -> StepResult {
     Ok(NextAction::Respond(data.into()))
 }
 
@@ -51,7 +51,7 @@ type Extractor<T> = fn(CallInput) -> Option<Result<T, Refusal>>;
 
 /// The result of an operation in flight.
 #[must_use = "a call must wait for each operation that it starts"]
-pub(super) struct Pending<T> {
+pub(crate) struct Pending<T> {
     extract: Extractor<T>,
     /// The slot that this shard must still lead when the result arrives, if any.
     led_slot: Option<SlotId>,
@@ -112,14 +112,14 @@ impl CallEnv<'_> {
 
     /// Counts a result for which the call does not wait, and returns the call's refusal. Earlier steps may have taken
     /// effect, so the outcome is unknown. This is not an assertion, because another node can send such a result.
-    pub(super) fn unexpected_result(&mut self) -> Refusal {
+    pub(crate) fn unexpected_result(&mut self) -> Refusal {
         self.ctx.counters.shard.unexpected_call_results += 1;
         Refusal::Timeout
     }
 }
 
 /// The next step of a pending call, without its type.
-pub(super) trait Continuation: Send {
+pub(crate) trait Continuation: Send {
     fn resume(self: Box<Self>, env: &mut CallEnv<'_>, input: CallInput) -> StepResult;
 
     fn clone_box(&self) -> Box<dyn Continuation>;

@@ -69,19 +69,19 @@ macro_rules! pending {
 }
 
 /// The outcome of an applied command. Any other outcome is a failure.
-pub(super) const APPLIED: Pending<Outcome> = pending!(Applied(outcome) => check_outcome(&outcome).map(|()| outcome));
+pub(crate) const APPLIED: Pending<Outcome> = pending!(Applied(outcome) => check_outcome(&outcome).map(|()| outcome));
 pub(super) const ANY_OUTCOME: Pending<Outcome> = pending!(Applied(outcome) => Ok(outcome));
 /// The response to the only read in flight, if it has succeeded.
 pub(super) const READ: Pending<Box<ReadResponse>> = pending!(Read(_part, read) => read.result.clone().map(|()| read));
 /// The part number and the response of the next read that completes. The step must check the response's `result`.
-pub(super) const ANY_READ: Pending<(u32, Box<ReadResponse>)> = pending!(Read(part, read) => Ok((part, read)));
-pub(super) const CONTACT: Pending<(Text, ContactMetadata)> = pending!(Contact(uid, found) => Ok((uid, found)));
-pub(super) const SEND_ACK: Pending<Ack> = pending!(SendAck(ack) => Ok(ack));
+pub(crate) const ANY_READ: Pending<(u32, Box<ReadResponse>)> = pending!(Read(part, read) => Ok((part, read)));
+pub(crate) const CONTACT: Pending<(Text, ContactMetadata)> = pending!(Contact(uid, found) => Ok((uid, found)));
+pub(crate) const SEND_ACK: Pending<Ack> = pending!(SendAck(ack) => Ok(ack));
 pub(super) const INTERCEPTED: Pending<Result<Bytes, ReasonCode>> = pending!(Intercepted(result) => Ok(result));
 pub(super) const INVALIDATED: Pending<()> = pending!(Invalidated => Ok(()));
-pub(super) const SYSTEM_UIDS: Pending<Invalidation> = pending!(SystemUids(list) => Ok(list));
-pub(super) const OUTBOX: Pending<()> = pending!(Outbox => Ok(()));
-pub(super) const ONLINE: Pending<Vec<OnlineDevice>> = pending!(Online(devices) => devices);
-pub(super) const EVENT: Pending<EventResponse> = pending!(Event(result) => *result);
+pub(crate) const SYSTEM_UIDS: Pending<Invalidation> = pending!(SystemUids(list) => Ok(list));
+pub(crate) const OUTBOX: Pending<()> = pending!(Outbox => Ok(()));
+pub(crate) const ONLINE: Pending<Vec<OnlineDevice>> = pending!(Online(devices) => devices);
+pub(crate) const EVENT: Pending<EventResponse> = pending!(Event(result) => *result);
 pub(super) const UNBLOCKED: Pending<()> = pending!(Unblocked => Ok(()));
-pub(super) const UNCHANGED: Pending<Vec<u32>> = pending!(Unchanged(ids) => Ok(ids));
+pub(crate) const UNCHANGED: Pending<Vec<u32>> = pending!(Unchanged(ids) => Ok(ids));

@@ -8,8 +8,9 @@
 
 use super::counters::{OverloadCounters, StoreCounters};
 use super::macros::{counter_groups, key_enum};
-use crate::call::{CallLoad, CallTimer, ReceiptCounters};
+use crate::call::{CallLoad, CallTimer};
 use crate::channel::{ChannelCounters, ChannelLoad, ChannelPersist, ChannelRun, ChannelTimer};
+use crate::chat::ReceiptCounters;
 use crate::cluster::bulk_sync::{BulkSyncCounters, BulkSyncLoad, BulkSyncPersist, BulkSyncTimer};
 use crate::cluster::clock_monitor::{ClockLoad, ClockPersist, ClockTimer};
 use crate::cluster::health::HealthTimer;

@@ -4,11 +4,11 @@
 use crate::support::{Node, config};
 use wukong_core::api::retention::{Deletion, LogState, ReadLogStates, Selection};
 use wukong_core::api::{ApiRequest, ApiResponse, ChangeList, ListChange};
-use wukong_core::call_limits::LOG_STATES_WITH_DELETIONS_MAX;
 use wukong_core::ids::channel::compose;
 use wukong_core::ids::{ChannelKey, ChannelNo, SlotId, slot_of};
 use wukong_core::limits;
 use wukong_core::page_sizes::limits::SWEEP_ROWS;
+use wukong_core::retention_limits::LOG_STATES_WITH_DELETIONS_MAX;
 use wukong_core::store::lists::ListKind;
 use wukong_core::store::retention::SeqSet;
 use wukong_core::store::{Family, keys};

@@ -13,7 +13,7 @@ use std::time::Duration;
 use wukong_api::bootstrap::BootstrapPlan;
 use wukong_api::limits::SYNC_CHUNK_BYTES;
 use wukong_api::store::levels::FIRST_LEVEL;
-use wukong_core::call_limits::NOTIFICATION_AGE_MAX_MS;
+use wukong_core::notification_limits::NOTIFICATION_AGE_MAX_MS;
 use wukong_storage::{BulkDb, RESERVE_BYTES_MIN, free_space};
 use wukong_util::resources::Resources;
 

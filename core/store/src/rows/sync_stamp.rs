@@ -1,4 +1,4 @@
-//! The state in which a sync has last seen a conversation (`core/src/call/conversation_versions.rs`).
+//! The state in which a sync has last seen a conversation (`core/src/chat/conversations/versions.rs`).
 
 use crate::rows::codec::message;
 use serde::{Deserialize, Serialize};

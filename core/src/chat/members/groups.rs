@@ -1,0 +1,237 @@
+//! API calls for profiles, groups with roles, and blocking (http-api 6.12). The slot command checks the roles.
+
+use super::ChangeListCall;
+use super::reads::read_page;
+use crate::api::{
+    ApiResponse, BlockUsers, ChangeGroup, CreateGroup, GroupOp, MemberPage, ProfileView, ReadList, ReadMembers,
+    ReadProfile, SetUserProfile,
+};
+use crate::call::list_order::{ListHold, deny_list_change, member_change};
+use crate::call::step::Step;
+use crate::call::{CORRUPT, CallEnv, Execute, StepResult, respond, wait};
+use crate::channel::{hint_channel, hint_users};
+use crate::error::{ErrorCode, Refusal};
+use crate::ids::{ChannelKey, FeedKind, channel, channel_type, kind};
+use crate::shard_msg::{ContactMetadata, Invalidation, ReadKind};
+use crate::store::access::{Action, Contact};
+use crate::store::lists::ListKind;
+use crate::tables::groups::{GroupCommand, group_key};
+use crate::tables::lists::ListEdit;
+use crate::tables::{Command, table};
+use alloc::boxed::Box;
+use wukong_proto::hints::Hint;
+use wukong_proto::{ReasonCode, Text};
+
+/// The number of members up to which users can extend a group.
+const MEMBERS_MAX: u64 = 500;
+
+/// The part of a [`ChangeGroup`] that accompanies its list change.
+#[derive(Clone, Debug)]
+pub(super) struct GroupAction {
+    actor: Text,
+    op: GroupOp,
+}
+
+impl GroupAction {
+    pub fn command(&self, env: &CallEnv<'_>, edit: ListEdit) -> Command {
+        let hooks = env.ctx.config.hooks.update_params(FeedKind::Members, &edit.channel, env.ctx.steady_ms());
+        Command::Group(Box::new(GroupCommand { actor: self.actor.clone(), op: self.op.clone(), edit, hooks }))
+    }
+
+    /// Sends the hints, and ends the call once no former leader uses the previous record.
+    pub fn finish(&self, env: &mut CallEnv<'_>, channel: &ChannelKey, uids: &[Text]) -> StepResult {
+        let slot = env.slot_of(&channel.id);
+        let hint = if uids.is_empty() { Hint::ChannelUpdated } else { Hint::MembersChanged };
+        hint_group(env, channel, if self.op == GroupOp::Remove { uids } else { &[] }, &hint);
+        let is_new = matches!(self.op, GroupOp::Create(_));
+        let response = if is_new { ApiResponse::from(channel.clone()) } else { ApiResponse::Done };
+        env.invalidate(slot, &Invalidation::FormerLeader, response)
+    }
+}
+
+/// Sends `hint` to the members of a group, and to the users who were just `removed` from it.
+pub(super) fn hint_group(env: &mut CallEnv<'_>, channel: &ChannelKey, removed: &[Text], hint: &Hint) {
+    if env.slots.leads(env.slot_of(&channel.id)) {
+        hint_channel(env.ctx, channel, &[], hint);
+    }
+    hint_users(env.ctx, channel, removed, hint);
+}
+
+impl Execute for BlockUsers {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
+        ChangeListCall::atomic(deny_list_change(&self), Self::BLOCKED_MAX.into(), None).start(env)
+    }
+}
+
+impl Execute for CreateGroup {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
+        let Self { owner, request_id, mut uids, patch } = self;
+        let channel = group_key(&owner, &request_id, env.ctx.config.slots);
+        uids.push(owner.clone());
+        ChangeGroup { actor: owner, channel, op: GroupOp::Create(patch), uids }.start(env)
+    }
+}
+
+impl Execute for ChangeGroup {
+    /// An invitation or a new name reaches other users like a message, so the rules for messages apply.
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
+        let mut pending = 0;
+        if !self.actor.is_empty() && matches!(self.op, GroupOp::Create(_) | GroupOp::Add | GroupOp::Update(_)) {
+            if kind::is_visitor(&self.actor) {
+                return Err(Refusal::Reason(ReasonCode::NOT_ALLOW_SEND));
+            }
+            for uid in self.uids.iter().filter(|uid| **uid != self.actor) {
+                if !env.ctx.is_system_uid(uid) {
+                    env.check_contact(uid, &self.actor, false);
+                    pending += 1;
+                }
+            }
+            if !env.ctx.is_system_uid(&self.actor) {
+                env.check_inviter(&self.actor, u8::try_from(pending).unwrap_or(u8::MAX));
+                pending += 1;
+            }
+        }
+        change_after_lookups(env, self, pending)
+    }
+}
+
+fn change_after_lookups(env: &mut CallEnv<'_>, request: ChangeGroup, pending: usize) -> StepResult {
+    if pending == 0 {
+        return change_unless_denied(env, request);
+    }
+    wait::CONTACT.holding_list(ListHold::UntilDeadline).then(move |env, (_, found)| {
+        let is_reachable = accepts_messages(env, found)?;
+        match found.ban_reason() {
+            _ if found.is_rate_limited => Err(ErrorCode::TooManyInvitations.into()),
+            Some(reason) if found.is_ban_check => Err(Refusal::Reason(reason)),
+            _ if !found.is_ban_check && !is_reachable => Err(ErrorCode::UserNotReachable.into()),
+            _ => change_after_lookups(env, request, pending - 1),
+        }
+    })
+}
+
+/// An admin or owner on the group's deny list may only leave.
+fn change_unless_denied(env: &mut CallEnv<'_>, request: ChangeGroup) -> StepResult {
+    let is_leaving = request.op == GroupOp::Remove && request.uids.iter().all(|uid| *uid == request.actor);
+    if is_leaving || request.actor.is_empty() || matches!(request.op, GroupOp::Create(_)) {
+        return change_members(env, request);
+    }
+    let slot = env.led_slot_of(&request.channel.id)?;
+    let record = env.load(table::record::get(slot, &request.channel)).while_leading(slot);
+    record.holding_list(ListHold::UntilDeadline).then(move |env, record| {
+        let list = *record.unwrap_or_default().list(ListKind::Denied);
+        if list.count == 0 {
+            return change_members(env, request);
+        }
+        let entry = table::denied::get(slot, &request.channel, list.generation, &request.actor);
+        let rows = env.load((table::record::get(slot, &request.channel), entry)).while_leading(slot);
+        rows.holding_list(ListHold::UntilDeadline).then(move |env, (record, entry)| match entry {
+            // The entries of a replaced list may already be deleted.
+            _ if record.unwrap_or_default().list(ListKind::Denied).generation != list.generation => Err(Refusal::Busy),
+            Some(_) => Err(Refusal::Reason(ReasonCode::IN_BLACKLIST)),
+            None => change_members(env, request),
+        })
+    })
+}
+
+fn change_members(env: &mut CallEnv<'_>, request: ChangeGroup) -> StepResult {
+    let (change, count_max) = (member_change(&request), if request.actor.is_empty() { 0 } else { MEMBERS_MAX });
+    let action = GroupAction { actor: request.actor, op: request.op };
+    ChangeListCall::atomic(change, count_max, Some(Box::new(action))).start(env)
+}
+
+/// Runs `next` unless the user, whose slot this shard leads, has a send ban.
+pub(crate) fn require_no_send_ban(env: &mut CallEnv<'_>, uid: &Text, next: impl Step<()>) -> StepResult {
+    let slot = env.led_slot_of(uid)?;
+    env.load(table::record::get(slot, &channel::person_key(uid))).while_leading(slot).then(move |env, record| {
+        let is_banned = record.is_some_and(|record| record.flags.send_ban);
+        if is_banned { Err(Refusal::Reason(ReasonCode::SEND_BAN)) } else { next(env, ()) }
+    })
+}
+
+/// Returns whether the recipient of a contact check accepts direct messages from its sender.
+fn accepts_messages(env: &CallEnv<'_>, found: ContactMetadata) -> Result<bool, Refusal> {
+    match found.contact() {
+        _ if found.unreadable => Err(CORRUPT),
+        _ if found.retry_later => Err(Refusal::Busy),
+        Contact::SystemAccount | Contact::Allowed => Ok(true),
+        Contact::Unlisted => Ok(!env.ctx.config.person_whitelist),
+        Contact::NotAllowed | Contact::Denied => Ok(false),
+    }
+}
+
+/// Runs `next` if `viewer` is a member of the group, or the backend.
+fn require_member(env: &mut CallEnv<'_>, viewer: Text, channel: ChannelKey, next: impl Step<()>) -> StepResult {
+    if viewer.is_empty() {
+        return next(env, ());
+    }
+    env.read(env.job_for(Action::KeepConversation, 0, channel, &viewer, ReadKind::END)).then(move |env, read| {
+        if read.is_outsider() {
+            return Err(ErrorCode::ChannelNotAccessible.into());
+        }
+        next(env, ())
+    })
+}
+
+impl Execute for ReadMembers {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
+        let Self { viewer, channel, after, limit } = self;
+        require_member(env, viewer, channel.clone(), move |env, ()| {
+            let request = ReadList { channel, list: ListKind::Members, after, limit };
+            read_page(env, request, |record, list| respond(MemberPage { record, list }))
+        })
+    }
+}
+
+impl Execute for SetUserProfile {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
+        let (slot, uid) = (env.led_slot_of(&self.uid)?, self.uid.clone());
+        env.load(table::user_profile::get(slot, &uid)).while_leading(slot).then(move |env, old| {
+            // Despite a ban, a moderator must be able to clear a field, and an app to repeat the profile at login.
+            let (old, new) = (old.unwrap_or_default(), &self.patch);
+            let fields = [(&new.name, old.name), (&new.avatar, old.avatar), (&new.extra, old.extra)];
+            let adds_text = fields.iter().any(|(new, old)| new.iter().any(|new| !new.is_empty() && new != old));
+            let checks_ban = adds_text && !self.by_backend;
+            let command = Command::Profile(Box::new(self));
+            let store = move |env: &mut CallEnv<'_>, ()| env.propose(slot, command)?.then_respond(());
+            if checks_ban { require_no_send_ban(env, &uid, store) } else { store(env, ()) }
+        })
+    }
+}
+
+impl Execute for ReadProfile {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
+        let Self { viewer, channel } = self;
+        if channel.kind != channel_type::PERSON {
+            return require_member(env, viewer, channel.clone(), move |env, ()| read_group_profile(env, &channel));
+        }
+        if viewer.is_empty() || viewer == channel.id || env.ctx.is_system_uid(&channel.id) {
+            return read_user_profile(env, &channel.id, true);
+        }
+        if kind::is_visitor(&viewer) {
+            return read_user_profile(env, &channel.id, false);
+        }
+        env.check_contact(&channel.id, &viewer, false);
+        wait::CONTACT.then(move |env, (_, found)| {
+            let shows_status = accepts_messages(env, found)?;
+            read_user_profile(env, &channel.id, shows_status)
+        })
+    }
+}
+
+fn read_user_profile(env: &mut CallEnv<'_>, uid: &str, is_reachable: bool) -> StepResult {
+    let slot = env.led_slot_of(uid)?;
+    env.load(table::user_profile::get(slot, uid))
+        .while_leading(slot)
+        .then(move |_, row| respond(ProfileView { profile: row.unwrap_or_default(), record: None, is_reachable }))
+}
+
+fn read_group_profile(env: &mut CallEnv<'_>, channel: &ChannelKey) -> StepResult {
+    let slot = env.led_slot_of(&channel.id)?;
+    let rows = env.load((table::group_profile::get(slot, channel), table::record::get(slot, channel)));
+    rows.while_leading(slot).then(|env, (profile, record)| {
+        let mut record = record.ok_or(ErrorCode::ChannelNotFound)?;
+        record.flags.history = record.flags.history.or(Some(env.ctx.config.access.history));
+        respond(ProfileView { profile: profile.unwrap_or_default(), record: Some(record), is_reachable: true })
+    })
+}

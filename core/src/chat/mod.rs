@@ -1,0 +1,27 @@
+//! The API calls of the chat features, with one module per feature. [`crate::call`] runs them.
+//!
+//! A feature has the same name here, in `wukong_api::api`, in `wukong_store::tables`, in the HTTP routes and in
+//! `wukong-types`.
+
+pub mod conversations;
+pub mod files;
+pub mod members;
+pub mod messages;
+pub mod notifications;
+pub mod reactions;
+pub mod receipts;
+mod users;
+
+pub use receipts::ReceiptCounters;
+
+use conversations::commands::NewestSyncs;
+use conversations::page_orders::PageOrders;
+use reactions::ReactionHints;
+
+/// The memory that the chat features of a shard keep between calls.
+#[derive(Clone, Debug, Default)]
+pub struct ChatState {
+    pub newest_syncs: NewestSyncs,
+    pub page_orders: PageOrders,
+    pub reaction_hints: ReactionHints,
+}

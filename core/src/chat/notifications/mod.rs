@@ -1,0 +1,7 @@
+//! API calls for push notifications and mentions. [`crate::api::notifications`] describes their order.
+
+pub mod limits;
+mod mentions;
+mod prepare;
+mod queue;
+mod targets;

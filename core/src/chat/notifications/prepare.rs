@@ -1,0 +1,191 @@
+//! Decides which pending messages are still worth a notification or a reminder.
+//!
+//! No logout, mute, read, recall or removal from a group changes a pending notification. Each attempt reads their
+//! current state instead.
+
+use super::limits;
+use crate::api::notifications::{DeviceNotification, PrepareNotification, PreparedNotification};
+use crate::api::{ConversationSettingsRow, NotifyLevel};
+use crate::call::step::Step;
+use crate::call::{CallEnv, Execute, StepResult, respond, wait};
+use crate::chat::conversations::unread::{newest_read, read_position};
+use crate::error::Refusal;
+use crate::ids::{ChannelKey, kind};
+use crate::shard_msg::ReadKind;
+use crate::store::Record;
+use crate::store::access::{Action, Contact};
+use crate::store::keys::table;
+use crate::store::rows::Membership;
+use crate::tables::logouts::hash;
+use crate::tables::notifications::{DueNotification, NotificationAttempt, NotificationState};
+use alloc::collections::BTreeSet;
+use alloc::vec;
+use alloc::vec::Vec;
+use bytes::Bytes;
+use core::cmp::Reverse;
+use wukong_proto::Text;
+use wukong_proto::mentions::Mentions;
+
+/// Some messages of a user's conversation.
+#[derive(Clone, Debug)]
+pub(super) struct Candidates {
+    pub uid: Text,
+    pub channel: ChannelKey,
+    pub membership: Membership,
+    pub seqs: Vec<u64>,
+    /// The seq up to which no message can replace a missing one.
+    pub done_seq: u64,
+}
+
+impl Candidates {
+    /// Passes the messages to `next` that the user may see and has not read, newest first. A message that is recalled
+    /// or gone is replaced by those before it.
+    pub fn read_unread(mut self, env: &mut CallEnv<'_>, next: impl Step<Vec<Record>>) -> StepResult {
+        self.seqs.retain(|seq| *seq > self.membership.read_seq);
+        let Some(from) = self.seqs.iter().copied().min() else { return next(env, Vec::new()) };
+        let kind = newest_read(&self.membership, from, 1, 0);
+        env.read(env.job_for(Action::Receive, 0, self.channel.clone(), &self.uid, kind)).then(move |env, newest| {
+            let Self { uid, channel, membership, mut seqs, done_seq } = self;
+            let read_to = read_position(&uid, &membership, &newest);
+            seqs.retain(|seq| *seq > read_to);
+            find(env, uid.clone(), channel.clone(), seqs.clone(), move |env, mut messages: Vec<Record>| {
+                let missing = seqs.iter().filter(|seq| messages.iter().all(|message| message.seq != **seq));
+                let earlier = missing.flat_map(|&seq| seq.saturating_sub(limits::NOTIFICATION_FALLBACK_SCAN)..seq);
+                let earlier = BTreeSet::from_iter(earlier.filter(|seq| *seq > read_to.max(done_seq)));
+                let earlier = Vec::from_iter(earlier.into_iter().rev().filter(|seq| !seqs.contains(seq)));
+                find(env, uid.clone(), channel, earlier, move |env, others: Vec<Record>| {
+                    messages.extend(others.into_iter().filter(|other| !other.is_silent && other.from_uid != uid));
+                    messages.sort_by_key(|message| Reverse(message.seq));
+                    next(env, messages)
+                })
+            })
+        })
+    }
+}
+
+fn find(
+    env: &mut CallEnv<'_>,
+    uid: Text,
+    channel: ChannelKey,
+    seqs: Vec<u64>,
+    next: impl Step<Vec<Record>>,
+) -> StepResult {
+    if seqs.is_empty() {
+        return next(env, Vec::new());
+    }
+    let kind = ReadKind::Find { seqs, ids: Vec::new(), client_msg_nos: Vec::new(), from_uid: Text::EMPTY };
+    env.read(env.job_for(Action::Receive, 0, channel, &uid, kind)).then(move |env, found| {
+        let records = found.records.into_iter();
+        next(env, records.filter(|record| !record.is_recalled()).collect())
+    })
+}
+
+/// Returns the first seq in `messages` that is the recorded mention or an earlier one. The senders' roles are unknown
+/// here, so an earlier mention of all members counts only if the backend has sent it.
+pub(super) fn newest_mention(uid: &Text, recorded_seq: u64, messages: &[Record]) -> Option<u64> {
+    messages.iter().filter(|message| message.seq <= recorded_seq).find_map(|message| {
+        let Mentions { all, uids } = Mentions::parse(&message.payload);
+        (message.seq == recorded_seq || uids.contains(uid) || (all && message.by_backend)).then_some(message.seq)
+    })
+}
+
+/// Returns whether the user's settings of the conversation allow a notification.
+fn is_wanted(env: &CallEnv<'_>, settings: Option<ConversationSettingsRow>, is_mention: bool) -> bool {
+    let mut settings = settings.unwrap_or_default();
+    if is_mention && settings.notify == NotifyLevel::Mentions {
+        settings.notify = NotifyLevel::All;
+    }
+    !settings.is_muted(env.ctx.now.wall.0)
+}
+
+impl Execute for PrepareNotification {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
+        let DueNotification { due_ms, uid, channel } = self.entry.clone();
+        let slot = env.led_slot_of(&uid)?;
+        // No message counts as expired until the clock is set.
+        if !env.ctx.clock.is_set() {
+            return Err(Refusal::Busy);
+        }
+        let rows = (table::notification_state::get(slot, &uid, &channel), table::membership::get(slot, &uid, &channel));
+        let rows = env.load((rows, table::conversation_settings::get(slot, &uid, &channel)));
+        rows.while_leading(slot).then(move |env, ((state, membership), settings)| {
+            let state = state.filter(|state| state.due_ms == due_ms).unwrap_or_default();
+            let overdue_ms = env.ctx.steady_ms().saturating_sub(state.last_due_ms);
+            // A mention has priority. The first message is the fallback for a recall of the last one.
+            let mut seqs = vec![state.mentioned_seq, state.last_seq, state.first_seq];
+            seqs.dedup();
+            seqs.retain(|seq| state.done_seq < *seq && *seq <= state.last_seq);
+            seqs.retain(|seq| is_wanted(env, settings, *seq == state.mentioned_seq));
+            if overdue_ms > limits::NOTIFICATION_AGE_MAX_MS {
+                seqs.clear();
+            }
+            // Waiting as long again doubles the backoff.
+            let backoff_ms = overdue_ms;
+            let attempt = NotificationAttempt { entry: self.entry, seq: state.last_seq, backoff_ms, ..<_>::default() };
+            Candidates { uid, channel, membership: membership.unwrap_or_default(), seqs, done_seq: state.done_seq }
+                .read_unread(env, move |env, messages| drop_blocked(env, attempt, state, messages))
+        })
+    }
+}
+
+/// Drops the direct messages of a sender whom the user has blocked since. Blocks do not apply to the backend.
+fn drop_blocked(
+    env: &mut CallEnv<'_>,
+    attempt: NotificationAttempt,
+    state: NotificationState,
+    mut messages: Vec<Record>,
+) -> StepResult {
+    let is_direct = kind::is_two_party(attempt.entry.channel.kind);
+    let blockable = messages.iter().find(|m| is_direct && !m.by_backend && !env.ctx.is_system_uid(&m.from_uid));
+    let Some(message) = blockable else { return select_devices(env, attempt, state, messages) };
+    env.check_contact(&attempt.entry.uid, &message.from_uid, false);
+    wait::CONTACT.then(move |env, (_, found)| {
+        if found.retry_later {
+            return Err(Refusal::Busy);
+        }
+        messages.retain(|message| message.by_backend || found.contact() != Contact::Denied);
+        select_devices(env, attempt, state, messages)
+    })
+}
+
+/// Responds with the first of the unread `messages` that each device needs. The read of the channel can take seconds,
+/// so the targets and the settings are loaded after it.
+fn select_devices(
+    env: &mut CallEnv<'_>,
+    mut attempt: NotificationAttempt,
+    mut state: NotificationState,
+    mut messages: Vec<Record>,
+) -> StepResult {
+    let now_ms = env.ctx.steady_ms();
+    messages.retain(|message| now_ms.saturating_sub(message.steady_ms()) <= limits::NOTIFICATION_AGE_MAX_MS);
+    // If the last message was queued as a mention, the group may be so large that other messages notify no user.
+    let needs_mention = state.mentioned_seq == state.last_seq;
+    state.mentioned_seq = newest_mention(&attempt.entry.uid, state.mentioned_seq, &messages).unwrap_or(0);
+    messages.retain(|message| !needs_mention || [state.mentioned_seq, state.first_seq].contains(&message.seq));
+    messages.sort_by_key(|message| message.seq != state.mentioned_seq);
+    // The user may be reading the chat, so the newer messages get their full delay.
+    if now_ms < state.last_due_ms && messages.iter().all(|message| message.seq > state.first_seq) {
+        (attempt.seq, messages) = (state.first_seq, Vec::new());
+    }
+    for message in messages.iter_mut().filter(|message| message.payload.len() > limits::PREVIEW_PAYLOAD_MAX) {
+        message.payload = Bytes::new();
+    }
+    let DueNotification { uid, channel, .. } = &attempt.entry;
+    let (slot, user) = (env.led_slot_of(uid)?, hash(uid));
+    let rows = (table::user_targets::get(slot, user), table::revocations::get(slot, user));
+    let rows = env.load((rows, table::conversation_settings::get(slot, uid, channel)));
+    rows.while_leading(slot).then(move |env, ((targets, revocations), settings)| {
+        messages.retain(|message| is_wanted(env, settings, message.seq == state.mentioned_seq));
+        let (mut devices, revocations) = (Vec::new(), revocations.unwrap_or_default());
+        for registration in targets.unwrap_or_default().registrations {
+            let done_seq = state.done_seq_of(registration.target.id());
+            if !registration.is_active(&revocations, now_ms) {
+                attempt.ended.push(registration.version());
+            } else if let Some(message) = messages.iter().find(|message| message.seq > done_seq) {
+                let is_mention = message.seq == state.mentioned_seq;
+                devices.push(DeviceNotification { registration, message: message.clone(), is_mention });
+            }
+        }
+        respond(PreparedNotification { devices, attempt })
+    })
+}
