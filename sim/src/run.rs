@@ -169,7 +169,8 @@ fn count_history(coverage: &mut Coverage, h: &wukong_check::history::History) {
                 coverage.stream_lost += u64::from(e.incomplete);
                 coverage.deltas_accepted += u64::from(delta);
                 coverage.events_stored += u64::from(!delta);
-                coverage.message_finished += u64::from(e.event_key == wukong_core::tables::events::FINISH_LANE);
+                coverage.message_finished +=
+                    u64::from(e.event_key == wukong_core::tables::messages::events::FINISH_LANE);
                 coverage.lane_closed += u64::from(e.status.is_terminal());
             }
             Some(ApiResponse::Events(LanePage { lanes, .. })) => coverage.events_read += u64::from(!lanes.is_empty()),

@@ -3,7 +3,7 @@
 //! The HTTP layer only parses and formats; the core makes all decisions. A request that is being executed is a *call*.
 //! References such as "http-api 8.1" name a section of a file in docs/spec.
 //!
-//! Each request is a struct that implements [`RequestSpec`], in the file of its topic. This file lists the requests and
+//! Each request is a struct that implements [`RequestSpec`], in the module of its feature. This file lists the requests and
 //! the types of their responses.
 //!
 //! A channel id has one of two forms. The *client form* is the id as a user writes it, for example the other user's uid
@@ -23,47 +23,29 @@
 //!   are grouped into independent streams called *lanes*.
 //! - A *stream session* is a row that names the sender of a message in a person channel, so that events can omit it.
 
-pub mod auth;
-mod channels;
 mod cluster;
-mod conversation_list;
-mod conversation_settings;
 mod conversations;
-mod deletion;
-mod events;
 mod files;
-mod groups;
 pub mod hooks;
+mod members;
 mod messages;
 pub mod notifications;
 mod reactions;
 mod receipts;
 pub mod retention;
-mod send_ban;
-mod sends;
 mod settings;
 mod spec;
-mod unread;
-mod updates;
 mod users;
 
-pub use channels::*;
 pub use cluster::*;
-pub use conversation_list::*;
-pub use conversation_settings::*;
 pub use conversations::*;
-pub use events::*;
 pub use files::*;
-pub use groups::*;
+pub use members::*;
 pub use messages::*;
 pub use reactions::*;
 pub use receipts::*;
-pub use send_ban::*;
-pub use sends::*;
 pub use settings::*;
 pub use spec::{CheckResult, Properties, RequestSpec, ResponseData, RetryPolicy, Target};
-pub use unread::*;
-pub use updates::*;
 pub use users::*;
 
 use crate::clock::ClockStatus;

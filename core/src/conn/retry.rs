@@ -14,7 +14,7 @@ use crate::pusher::delivery_events;
 use crate::router::Router;
 use crate::shard_msg::{Delivery, ShardRequest};
 use crate::tables::Command;
-use crate::tables::user::UserCommand;
+use crate::tables::users::UserCommand;
 use crate::time::Instant;
 use crate::timeline::{StepKind, TimelineStep};
 use alloc::boxed::Box;

@@ -21,8 +21,8 @@ use crate::shard_msg::{
 };
 use crate::slot::outbox::{self};
 use crate::slot::{SlotWaiter, Slots};
-use crate::tables::events::EventCommand;
-use crate::tables::user::UserCommand;
+use crate::tables::messages::events::EventCommand;
+use crate::tables::users::UserCommand;
 use crate::tables::{Command, Outcome};
 use crate::time::Instant;
 use crate::user::ban;

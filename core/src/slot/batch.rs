@@ -10,7 +10,7 @@ use crate::ids::{Address, ChannelKey, SlotId};
 use crate::instrument::Site;
 use crate::router::Router;
 use crate::shard_msg::ChannelRef;
-use crate::tables::user::UserCommand;
+use crate::tables::users::UserCommand;
 use crate::tables::{Command, Outcome};
 use alloc::vec::Vec;
 use wukong_proto::Text;

@@ -40,8 +40,8 @@ use crate::shard_msg::{MembershipsRequest, OutboxPartId, ShardRequest, ShardResp
 use crate::store::lists::OutboxEntry;
 use crate::store::rows::RowFormat;
 use crate::store::{QueryResult, keys};
-use crate::tables::lists::ListCommand;
-use crate::tables::user::UserCommand;
+use crate::tables::members::ListCommand;
+use crate::tables::users::UserCommand;
 use crate::tables::{Command, Outcome};
 use crate::time::Instant;
 use alloc::boxed::Box;

@@ -39,7 +39,7 @@ use crate::store::rows::{self, Counter, RowFormat};
 use crate::store::{Family, Query, QueryResult, keys};
 use crate::tables::Command;
 use crate::tables::command::{ApplyResult, Outcome};
-use crate::tables::user::UserCommand;
+use crate::tables::users::UserCommand;
 use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;

@@ -17,7 +17,7 @@ use crate::router::Router;
 use crate::store::lists::{ChannelRecord, ListKind, MembershipChange, ObsoleteList};
 use crate::store::rows::RowFormat;
 use crate::store::{Family, Query, QueryResult, keys};
-use crate::tables::lists::{ListCommand, ListEdit, ListOp};
+use crate::tables::members::{ListCommand, ListEdit, ListOp};
 use crate::tables::{Command, Outcome};
 use alloc::vec::Vec;
 use bytes::Bytes;

@@ -12,13 +12,13 @@ use crate::shard_msg::{ConnectEvent, ConnectVerdict};
 use crate::slot::{SlotWaiter, Slots};
 use crate::store::keys;
 use crate::store::rows::{CorruptRow, RowFormat};
-use crate::tables::logouts::Logouts;
+use crate::tables::users::logouts::Logouts;
 use crate::time::Instant;
 use alloc::boxed::Box;
 use bytes::Bytes;
 use core::time::Duration;
 
-pub(super) use crate::tables::logouts::hash;
+pub(super) use crate::tables::users::logouts::hash;
 
 /// Maximum time for the verification of a JWT. The owner has closed the connection by then.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(5);

@@ -16,7 +16,7 @@ use crate::ids::{ConnRef, FeedKind, SlotId, kind};
 use crate::router::Router;
 use crate::shard_msg::{ConnectEvent, ConnectVerdict, Notification, SessionCredential};
 use crate::store::lists::ChannelFlags;
-use crate::tables::logouts::Logout;
+use crate::tables::users::logouts::Logout;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::time::Duration;

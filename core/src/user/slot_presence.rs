@@ -27,8 +27,8 @@ use crate::shard_msg::{CredentialResync, Notification, PresenceResync, ResyncEnt
 use crate::slot::limits::LEASE_EXPIRY;
 use crate::slot::{SlotWaiter, Slots};
 use crate::store::presence::{LoginSeq, PresenceWatermarks};
-use crate::tables::logouts::RecordLogout;
 use crate::tables::singletons::UpdatePresenceWatermarks;
+use crate::tables::users::logouts::RecordLogout;
 use crate::tables::{Command, Outcome};
 use crate::time::Instant;
 use alloc::boxed::Box;

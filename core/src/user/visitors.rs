@@ -8,7 +8,7 @@ use crate::ids::SlotId;
 use crate::router::Router;
 use crate::slot::{SlotWaiter, Slots};
 use crate::store::keys;
-use crate::tables::logouts::{Logout, RecordLogout};
+use crate::tables::users::logouts::{Logout, RecordLogout};
 use crate::tables::{Command, Outcome};
 use bytes::Bytes;
 

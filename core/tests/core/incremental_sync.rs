@@ -15,7 +15,7 @@ use wukong_core::error::Refusal;
 use wukong_core::ids::{channel::compose, slot_of};
 use wukong_core::shard_msg::{Notification, ShardMsg};
 use wukong_core::store::lists::ChannelFlags;
-use wukong_core::tables::conversation_settings::SettingsPatch;
+use wukong_core::tables::conversations::settings::SettingsPatch;
 use wukong_core::{Input, ShardConfig};
 use wukong_proto::Text;
 

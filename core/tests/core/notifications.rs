@@ -15,8 +15,8 @@ use wukong_core::error::Refusal;
 use wukong_core::ids::{CallId, SlotId, slot_of};
 use wukong_core::store::keys::table;
 use wukong_core::store::lists::ChannelFlags;
-use wukong_core::tables::logouts::hash;
 use wukong_core::tables::notifications::TargetCommand;
+use wukong_core::tables::users::logouts::hash;
 use wukong_core::tables::{Command, Outcome};
 use wukong_proto::{Flags, ReasonCode};
 

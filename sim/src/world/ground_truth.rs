@@ -28,7 +28,7 @@ use wukong_core::store::record::dedup_hash;
 use wukong_core::store::rows::{ChannelHead, Membership, RowFormat};
 use wukong_core::store::{Family, Record, Write, WriteBatch};
 use wukong_core::tables::Command;
-use wukong_core::tables::user::UserCommand;
+use wukong_core::tables::users::UserCommand;
 
 /// Caches the slot and channel number under which one node stores the log of each channel.
 ///

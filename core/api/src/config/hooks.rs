@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use wukong_base::ids::{ChannelKey, Feed, FeedKind, Receiver, channel, channel_type};
 use wukong_proto::Text;
 use wukong_store::Record;
-use wukong_store::tables::update_hooks::UpdateHookParams;
+use wukong_store::tables::messages::update_hooks::UpdateHookParams;
 
 /// The feeds, interceptors and token check of a shard. The default has none.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

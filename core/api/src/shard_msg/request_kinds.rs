@@ -11,7 +11,7 @@ use alloc::boxed::Box;
 use wukong_base::error::Refusal;
 use wukong_base::ids::ShardAddr;
 use wukong_store::levels::FIRST_LEVEL;
-use wukong_store::tables::user::UserCommand;
+use wukong_store::tables::users::UserCommand;
 use wukong_store::tables::{Command, Outcome};
 
 /// Generates the methods of [`ShardRequest`] that depend on its kind.

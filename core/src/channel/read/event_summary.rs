@@ -19,7 +19,7 @@ use crate::slot::Slots;
 use crate::store::events::MessageEvents;
 use crate::store::rows::RowFormat;
 use crate::store::{Family, Query, QueryResult, Record, keys};
-use crate::tables::events::FINISH_LANE;
+use crate::tables::messages::events::FINISH_LANE;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;

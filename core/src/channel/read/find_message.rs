@@ -18,7 +18,7 @@ use crate::slot::Slots;
 use crate::store::record::Extras;
 use crate::store::rows::{CorruptRow, DedupRow, MessageLocation, RowFormat};
 use crate::store::{Family, Query, QueryResult, Record, keys};
-use crate::tables::events::EventTarget;
+use crate::tables::messages::events::EventTarget;
 use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;

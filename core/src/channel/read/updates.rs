@@ -14,7 +14,7 @@ use crate::store::retention::SeqSet;
 use crate::store::rows::CorruptRow;
 use crate::store::updates::UpdateRow;
 use crate::store::{Family, Query, QueryResult};
-use crate::tables::updates::AppliedUpdate;
+use crate::tables::messages::updates::AppliedUpdate;
 use alloc::vec;
 use alloc::vec::Vec;
 

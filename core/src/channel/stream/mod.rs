@@ -29,7 +29,7 @@ use crate::shard_msg::{Content, Delivery, EventJob, ShardResponse};
 use crate::slot::{SlotWaiter, Slots};
 use crate::store::Record;
 use crate::store::record::Extras;
-use crate::tables::events::{AppendEvent, EventCommand, EventOutcome, EventResult};
+use crate::tables::messages::events::{AppendEvent, EventCommand, EventOutcome, EventResult};
 use crate::tables::{Command, Outcome};
 use crate::time::Instant;
 use alloc::boxed::Box;

@@ -7,7 +7,7 @@ use crate::ids::{ChannelKey, channel};
 use crate::shard_msg::ReadKind;
 use crate::tables::Command;
 use crate::tables::conversations::{ChangeConversation, ConversationOp};
-use crate::tables::user::UserCommand;
+use crate::tables::users::UserCommand;
 
 impl Execute for ActivateConversation {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {

@@ -23,7 +23,7 @@ use crate::store::keys::{self, table};
 use crate::store::lists::{CmdMsgCursor, UnackedCmdMsgs};
 use crate::store::rows::RowFormat;
 use crate::tables::Command;
-use crate::tables::user::UserCommand;
+use crate::tables::users::UserCommand;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;

@@ -17,7 +17,7 @@ use crate::shard_msg::ReadKind;
 use crate::store::keys::table::{CONVERSATION_SETTINGS, MEMBERSHIP, conversation_settings, membership};
 use crate::store::rows::{Membership, RowFormat};
 use crate::store::tables::changes::{ChangePage, FeedRead};
-use crate::tables::conversation_settings::PatchSettings;
+use crate::tables::conversations::settings::PatchSettings;
 use crate::tables::owners::Typed;
 use crate::tables::{Command, Outcome};
 use alloc::vec;

@@ -16,7 +16,7 @@ use crate::ids::{ChannelKey, SlotId, slot_of};
 use crate::map::BTreeMap;
 use crate::shard_msg::{ChangeProbe, ReadResponse, ShardRequest};
 use crate::store::rows::{ChangeMark, Membership, SyncStamp};
-use crate::tables::sync_stamps::StoreStamps;
+use crate::tables::conversations::versions::StoreStamps;
 use crate::tables::{Command, Outcome};
 use crate::time::Instant;
 use alloc::vec::Vec;

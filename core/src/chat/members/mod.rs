@@ -27,7 +27,7 @@ use crate::ids::{ChannelKey, SlotId, channel, channel_type, kind};
 use crate::shard_msg::{Invalidation, ReadKind};
 use crate::store::keys;
 use crate::store::lists::{ChannelRecord, ListEntryRow, ListKind, MembershipChange};
-use crate::tables::lists::{ListCommand, ListEdit, ListOp};
+use crate::tables::members::{ListCommand, ListEdit, ListOp};
 use crate::tables::table;
 use crate::tables::{Command, Outcome};
 use crate::time::Instant;

@@ -3,7 +3,7 @@
 use super::record_invalidation;
 use crate::api::{SendBanVersion, SetSendBan};
 use crate::call::{CallEnv, Execute, StepResult};
-use crate::tables::send_ban::SendBanCommand;
+use crate::tables::members::send_ban::SendBanCommand;
 use crate::tables::{Command, Outcome};
 
 impl Execute for SetSendBan {

@@ -13,7 +13,7 @@ use crate::error::Refusal;
 use crate::ids::{ChannelKey, access, channel};
 use crate::shard_msg::{EventJob, MessageQuery, ReadJob, ReadKind, ShardRequest};
 use crate::store::events::{Lane, StreamSession};
-use crate::tables::events::EventCommand;
+use crate::tables::messages::events::EventCommand;
 use crate::tables::table;
 use crate::tables::{Command, Outcome};
 use alloc::boxed::Box;

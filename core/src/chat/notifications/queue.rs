@@ -11,8 +11,8 @@ use crate::store::keys::{self, table};
 use crate::store::lists::{ListHead, ListKind};
 use crate::store::roles::Role;
 use crate::tables::Command;
-use crate::tables::logouts::hash;
 use crate::tables::notifications::QueueCommand;
+use crate::tables::users::logouts::hash;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 

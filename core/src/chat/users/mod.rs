@@ -14,7 +14,7 @@ use crate::map::BTreeMap;
 use crate::shard_msg::{Invalidation, Notification, ShardRequest};
 use crate::store::rows::Device;
 use crate::tables::Command;
-use crate::tables::user::UserCommand;
+use crate::tables::users::UserCommand;
 use crate::user::Kick;
 use alloc::vec::Vec;
 use core::time::Duration;

@@ -1,7 +1,7 @@
 //! Finds the rows that an erasure or the deletion of a message removes, from the [declarations](super::owners) alone.
 
-use super::logouts::hash;
 use super::owners::{Erasure, Names, Owner};
+use super::users::logouts::hash;
 use super::{TABLES, Table};
 use crate::tables::key_part::{self, Kind, Part};
 use crate::{Family, keys};

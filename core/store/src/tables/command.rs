@@ -7,8 +7,8 @@
 //! A command is encoded as `u16 version | u16 type | body` (semantics 8.4).
 
 use super::Command;
-use super::events::EventOutcome;
 use super::hooks::ChangedHookTask;
+use super::messages::events::EventOutcome;
 use crate::limits;
 use crate::lists::{ChannelRecord, MemberDelta, ObsoleteList, OutboxEntry};
 use crate::presence::PresenceWatermarks;
@@ -198,7 +198,7 @@ pub enum AppliedChange {
     /// The tokens of this user's devices with these flags were cleared.
     TokensCleared(Text, Vec<u8>),
     /// JWTs of a user were revoked.
-    Logout(super::logouts::RecordLogout),
+    Logout(super::users::logouts::RecordLogout),
     /// The system accounts changed.
     System,
     /// The cluster state changed.
@@ -223,7 +223,7 @@ pub enum AppliedChange {
     /// The cluster has this new topology.
     Topology(Box<Topology>),
     /// A message was edited or recalled.
-    Update(Box<super::updates::AppliedUpdate>),
+    Update(Box<super::messages::updates::AppliedUpdate>),
 }
 
 /// The effects of applying a command.
@@ -319,8 +319,8 @@ mod tests {
     use crate::lists::{ListHead, ListKind, MembershipChange};
     use crate::rows::RowFormat;
     use crate::tables::channel::ChannelCommand;
-    use crate::tables::lists::{ListCommand, ListEdit, ListOp};
-    use crate::tables::user::UserCommand;
+    use crate::tables::members::{ListCommand, ListEdit, ListOp};
+    use crate::tables::users::UserCommand;
     use alloc::vec;
     use wukong_proto::Text;
 

@@ -12,7 +12,7 @@
 //! One command carries many changes, so that a busy slot needs only a few log entries for its hooks.
 
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand};
-use super::events::{AppendEvent, FINISH_LANE};
+use super::messages::events::{AppendEvent, FINISH_LANE};
 use crate::events::{Lane, MessageEvents};
 use crate::hooks::{
     DeadLetter, DeadLetterCause, EndedStream, HookCursor, HookTask, ReportedConns, StatusLine, TaskSubject,

@@ -12,32 +12,23 @@ pub mod channel;
 pub mod cleanup;
 pub mod command;
 pub mod config_entry;
-pub mod conversation_settings;
 pub mod conversations;
-pub mod events;
 pub mod files;
-pub mod groups;
 pub mod hooks;
 pub mod key_part;
 pub mod levels;
-pub mod lists;
-pub mod logouts;
+pub mod members;
+pub mod messages;
 pub mod notifications;
 pub mod owners;
-pub mod profiles;
 pub mod reactions;
 pub mod receipts;
 mod registry;
 pub mod retention;
-pub mod revocations;
-pub mod send_ban;
 pub mod settings;
 pub mod singletons;
-pub mod sync_stamps;
 mod target;
-pub mod update_hooks;
-pub mod updates;
-pub mod user;
+pub mod users;
 
 pub use command::{AppliedChange, Outcome};
 pub use registry::{Get, Table};
@@ -64,7 +55,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use command::{ApplyResult, ReadRows, SlotCommand, commands};
-use conversation_settings::ConversationSettingsRow;
+use conversations::settings::ConversationSettingsRow;
 use owners::{SeqClamp, Tally};
 use receipts::{ReadCounts, ReceiptRow};
 use registry::{Empty, SlotEntry, StagedRow, tables};
@@ -80,12 +71,12 @@ commands! {
     /// of the cluster slot proposes the state that its own node was started with.
     Cluster(Box<ClusterState>),
     /// Changes a [`ChannelRecord`], a channel's member, deny or allow list, or the list of system accounts.
-    Lists(lists::ListCommand),
+    Lists(members::ListCommand),
     /// Changes the devices, memberships or command cursors of users. A *command cursor* records how far a user has
     /// acknowledged the `sync_once` messages of a channel.
-    User(user::UserCommand),
+    User(users::UserCommand),
     /// Stores or removes message events, or registers the sender of a stream message.
-    Events(events::EventCommand),
+    Events(messages::events::EventCommand),
     /// Changes hook tasks and dead letters.
     Hooks(hooks::HookCommand),
     /// Sets a retention rule, or erases messages or a user.
@@ -103,17 +94,17 @@ commands! {
     /// Reads, deletes or activates a conversation.
     Conversation(conversations::ChangeConversation),
     /// Revokes the JWTs that a user has received so far.
-    Logout(logouts::RecordLogout),
+    Logout(users::logouts::RecordLogout),
     /// Edits or recalls a message.
-    Update(Box<updates::UpdateCommand>),
+    Update(Box<messages::updates::UpdateCommand>),
     /// Deletes messages, and reports the deletion in the update feed.
-    Delete(Box<updates::DeleteCommand>),
+    Delete(Box<messages::updates::DeleteCommand>),
     /// Sets or lifts the send ban of a user or a channel.
-    SendBan(send_ban::SendBanCommand),
+    SendBan(members::send_ban::SendBanCommand),
     /// Changes a setting group.
     Settings(settings::ChangeSettings),
     /// Changes a user's settings of a conversation.
-    ConversationSettings(conversation_settings::PatchSettings),
+    ConversationSettings(conversations::settings::PatchSettings),
     /// Sets or clears a reaction.
     React(Box<reactions::SetReaction>),
     /// Creates, links or revokes an attachment, or counts its upload.
@@ -121,11 +112,11 @@ commands! {
     /// Removes rows of deleted messages.
     Sweep(Box<retention::SweepRows>),
     /// Stores the versions of a user's conversations.
-    Stamps(sync_stamps::StoreStamps),
+    Stamps(conversations::versions::StoreStamps),
     /// Changes a user's profile.
-    Profile(Box<profiles::SetUserProfile>),
+    Profile(Box<members::profiles::SetUserProfile>),
     /// Creates or changes a group on behalf of a user.
-    Group(Box<groups::GroupCommand>),
+    Group(Box<members::groups::GroupCommand>),
     /// Registers or removes the target of a device's push notifications.
     Targets(notifications::TargetCommand),
     /// Queues or finishes push notifications.
@@ -327,13 +318,13 @@ tables! {
             .counted(|_, _| &[Tally::ReadState])
             .loss("Conversations may no longer be muted or pinned");
         /// The name and the avatar of each user.
-        USER_PROFILE = 0x3a, "user profiles", user_profile(uid: UidTail) -> profiles::Profile, owner: User
+        USER_PROFILE = 0x3a, "user profiles", user_profile(uid: UidTail) -> members::profiles::Profile, owner: User
             .loss("Users may have lost their names and avatars");
         /// The name and the avatar of each group.
-        GROUP_PROFILE = 0x3b, "group profiles", group_profile(channel: Channel) -> profiles::Profile, owner: Channel
+        GROUP_PROFILE = 0x3b, "group profiles", group_profile(channel: Channel) -> members::profiles::Profile, owner: Channel
             .loss("Groups may have lost their names and avatars");
         /// The number of groups that each user has created on the day of the latest one.
-        GROUP_QUOTA = 0x3c, "group quotas", group_quota(uid: UidTail) -> groups::GroupQuota, owner: User;
+        GROUP_QUOTA = 0x3c, "group quotas", group_quota(uid: UidTail) -> members::groups::GroupQuota, owner: User;
         /// The highest deleted seq of each sender, which still counts as read. A deleted prefix of a log needs no rows.
         DELETED_SENDER = 0x67, "senders of deleted messages",
             deleted_sender(generation: Generation, uid: UidTail) -> Counter, owner: Member
@@ -359,11 +350,11 @@ tables! {
             replacements(generation: Generation) -> Replacements, owner: Channel
             .kept("the cursors of the replicas refer to its count");
         /// The times of each user's forced logouts, which revoke earlier JWTs.
-        LOGOUTS = 0x70, "forced logouts", logouts(user: UidHash) -> logouts::Logouts, owner: User
+        LOGOUTS = 0x70, "forced logouts", logouts(user: UidHash) -> users::logouts::Logouts, owner: User
             .kept("revoked JWTs must stay invalid")
             .loss("Revoked JWTs may be accepted again until they expire. Replace the signing key");
         /// The log indexes of each user's latest ban, token changes and logouts.
-        REVOCATIONS = 0x71, "revocations", revocations(user: UidHash) -> revocations::Revocations, owner: User
+        REVOCATIONS = 0x71, "revocations", revocations(user: UidHash) -> users::revocations::Revocations, owner: User
             .kept("sessions from before the erasure must stay revoked");
         /// The attachments, each in the slot of its channel or of the user whose avatar it is.
         FILE = 0x7c, "files", file(id: TextTail) -> files::FileRow, owner: File

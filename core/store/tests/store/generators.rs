@@ -20,29 +20,29 @@ use wukong_store::rows::Device;
 use wukong_store::tables::Command;
 use wukong_store::tables::channel::ChannelCommand;
 use wukong_store::tables::config_entry::ConfigEntry;
-use wukong_store::tables::conversation_settings::{NotifyLevel, PatchSettings, SettingsPatch};
+use wukong_store::tables::conversations::settings::{NotifyLevel, PatchSettings, SettingsPatch};
+use wukong_store::tables::conversations::versions::StoreStamps;
 use wukong_store::tables::conversations::{ChangeConversation, ConversationOp};
-use wukong_store::tables::events::{AppendEvent, EventCommand, EventTarget, LaneChange};
 use wukong_store::tables::files::{FileCommand, FileInfo, FileLink, FileMessage, FileRow, FoundLinks};
-use wukong_store::tables::groups::{GroupCommand, GroupOp, GroupPatch};
 use wukong_store::tables::hooks::{HookChange, HookCommand};
 use wukong_store::tables::levels::LevelCommand;
-use wukong_store::tables::lists::{ListCommand, ListEdit, ListOp};
-use wukong_store::tables::logouts::{Logout, RecordLogout};
+use wukong_store::tables::members::groups::{GroupCommand, GroupOp, GroupPatch};
+use wukong_store::tables::members::profiles::{ProfilePatch, SetUserProfile};
+use wukong_store::tables::members::send_ban::SendBanCommand;
+use wukong_store::tables::members::{ListCommand, ListEdit, ListOp};
+use wukong_store::tables::messages::events::{AppendEvent, EventCommand, EventTarget, LaneChange};
+use wukong_store::tables::messages::update_hooks::UpdateHookParams;
+use wukong_store::tables::messages::updates::{DeleteCommand, UpdateCommand};
 use wukong_store::tables::notifications::{
     DueNotification, NewMessages, NotificationAttempt, NotificationTarget, QueueCommand, TargetClaim, TargetCommand,
 };
-use wukong_store::tables::profiles::{ProfilePatch, SetUserProfile};
 use wukong_store::tables::reactions::SetReaction;
 use wukong_store::tables::receipts::{AdvanceReceipt, ReceiptRow};
 use wukong_store::tables::retention::{RetentionCommand, SweepRows};
-use wukong_store::tables::send_ban::SendBanCommand;
 use wukong_store::tables::settings::ChangeSettings;
 use wukong_store::tables::singletons::UpdatePresenceWatermarks;
-use wukong_store::tables::sync_stamps::StoreStamps;
-use wukong_store::tables::update_hooks::UpdateHookParams;
-use wukong_store::tables::updates::{DeleteCommand, UpdateCommand};
-use wukong_store::tables::user::UserCommand;
+use wukong_store::tables::users::UserCommand;
+use wukong_store::tables::users::logouts::{Logout, RecordLogout};
 use wukong_store::topology::{SlotTarget, Topology};
 use wukong_store::updates::EditId;
 
@@ -279,7 +279,7 @@ fn update_commands(p: &Parts) -> Vec<Command> {
 
 fn notification_commands(p: &Parts) -> Vec<Command> {
     let ([due_ms, seq, next_ms, retry_ms], channel, uid) = (p.numbers, || p.channel.clone(), || p.uid.clone());
-    let id = wukong_store::tables::logouts::hash(&p.uid);
+    let id = wukong_store::tables::users::logouts::hash(&p.uid);
     let new =
         NewMessages { uid: uid(), channel: channel(), first_seq: next_ms, last_seq: seq, mentioned_seq: retry_ms };
     let (entry, completed, ended) =

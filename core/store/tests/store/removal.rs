@@ -8,10 +8,10 @@ use wukong_store::lists::{ListKind, MembershipChange};
 use wukong_store::retention::{Deletions, RetentionRule};
 use wukong_store::tables::channel::ChannelCommand;
 use wukong_store::tables::hooks::{HookChange, HookCommand};
-use wukong_store::tables::lists::{ListCommand, ListEdit, ListOp};
+use wukong_store::tables::members::{ListCommand, ListEdit, ListOp};
+use wukong_store::tables::messages::updates::{DeleteCommand, UpdateCommand};
 use wukong_store::tables::owners::Erasure;
 use wukong_store::tables::retention::RetentionCommand;
-use wukong_store::tables::updates::{DeleteCommand, UpdateCommand};
 use wukong_store::tables::{Command, TABLES};
 
 const SLOT: SlotId = SlotId(3);

@@ -8,9 +8,9 @@ use wukong_store::keys::{self, table};
 use wukong_store::retention::{Deletions, SeqSet};
 use wukong_store::rows::RowFormat;
 use wukong_store::tables::channel::ChannelCommand;
-use wukong_store::tables::events::{AppendEvent, EventCommand, EventResult, EventTarget};
+use wukong_store::tables::messages::events::{AppendEvent, EventCommand, EventResult, EventTarget};
+use wukong_store::tables::messages::updates::{DeleteCommand, UpdateCommand};
 use wukong_store::tables::retention::RetentionCommand;
-use wukong_store::tables::updates::{DeleteCommand, UpdateCommand};
 use wukong_store::tables::{Command, Outcome};
 use wukong_store::updates::{DeletedRun, EditId, RECENT_EDITS_MAX, RecentDeletions};
 

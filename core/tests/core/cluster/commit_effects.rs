@@ -11,7 +11,7 @@ use wukong_core::ids::{ChannelKey, SlotId};
 use wukong_core::store::Family;
 use wukong_core::store::lists::ChannelFlags;
 use wukong_core::store::rows::append_checksum;
-use wukong_core::tables::revocations;
+use wukong_core::tables::users::revocations;
 use wukong_core::{CloseReason, limits};
 
 /// Logs Bob in on connection 2 of a follower. Returns the cluster, the leader and that follower.

@@ -28,7 +28,7 @@ use wukong_core::shard_msg::{
 use wukong_core::store::Record;
 use wukong_core::store::lists::ListKind;
 use wukong_core::tables::Command;
-use wukong_core::tables::user::UserCommand;
+use wukong_core::tables::users::UserCommand;
 use wukong_core::time::Instant;
 use wukong_core::{Input, limits};
 use wukong_proto::{ReasonCode, Text};

@@ -6,7 +6,7 @@ use wukong_core::api::{ChangeList, CheckFile, CreateFile, FileState, FileTimeout
 use wukong_core::ids::channel::{person_key, stored_key};
 use wukong_core::store::lists::ListKind;
 use wukong_core::tables::files::{file_id, slot_of_file};
-use wukong_core::tables::profiles::{ProfilePatch, SetUserProfile};
+use wukong_core::tables::members::profiles::{ProfilePatch, SetUserProfile};
 use wukong_proto::ReasonCode;
 
 const TIMEOUTS: FileTimeouts = FileTimeouts { upload_ms: 10_000, unused_ms: 30_000 };

@@ -28,7 +28,7 @@ use wukong_api::store::limits::UNCOUNTED_RUNS_MAX;
 use wukong_api::store::retention::SeqSet;
 use wukong_api::store::rows::{CorruptRow, Counter, Membership, RowFormat};
 use wukong_api::store::{Family, Record};
-use wukong_api::tables::events::EventTarget;
+use wukong_api::tables::messages::events::EventTarget;
 
 type RowResult<T> = std::result::Result<T, CorruptRow>;
 

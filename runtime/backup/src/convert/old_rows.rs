@@ -23,9 +23,9 @@ use wukong_api::store::rows::{
     ChannelHead, ChannelMeta, CorruptRow, Device, GenerationRow, Membership, RowFormat, RowReader, put_text,
 };
 use wukong_api::store::updates::{EditId, Revision, UpdateRow};
-use wukong_api::tables::logouts::{Logout, Logouts};
 use wukong_api::tables::receipts::{CountRange, ReadCounts, ReceiptRow};
-use wukong_api::tables::revocations::{Revocation, Revocations};
+use wukong_api::tables::users::logouts::{Logout, Logouts};
+use wukong_api::tables::users::revocations::{Revocation, Revocations};
 
 const LANE_STATUSES: [LaneStatus; 5] =
     [LaneStatus::Unopened, LaneStatus::Open, LaneStatus::Closed, LaneStatus::Error, LaneStatus::Cancelled];

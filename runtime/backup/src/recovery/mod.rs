@@ -38,7 +38,7 @@ use wukong_api::store::keys::{self, table};
 use wukong_api::store::retention::Deletions;
 use wukong_api::store::rows::ChannelHead;
 use wukong_api::tables::Command;
-use wukong_api::tables::updates::DeleteCommand;
+use wukong_api::tables::messages::updates::DeleteCommand;
 
 /// The loss of data that the operator accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

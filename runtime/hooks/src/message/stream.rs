@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::value::RawValue;
 use std::borrow::Cow;
 use wukong_api::store::events::{Lane, LaneStatus, MessageEvents};
-use wukong_api::tables::events::FINISH_LANE;
+use wukong_api::tables::messages::events::FINISH_LANE;
 use wukong_proto::events::parse_text;
 use wukong_types::events::{EventMeta, EventRow, EventRowPayload, LaneSummary, SyncHint};
 use wukong_types::messages::Message;

@@ -24,7 +24,7 @@ use text_loss::TextLosses;
 use wukong_api::api::{ApiRequest, ApiResponse, EventRequest};
 use wukong_api::error::{Refusal, StoreFault};
 use wukong_api::store::events::{Lane, LaneStatus, MessageEvents};
-use wukong_api::tables::events::FINISH_LANE;
+use wukong_api::tables::messages::events::FINISH_LANE;
 use wukong_proto::Text;
 use wukong_proto::events::parse_text;
 

@@ -10,7 +10,7 @@ use wukong_core::api::{
 };
 use wukong_core::ids::{CallId, ChannelKey};
 use wukong_core::store::lists::{ChannelFlags, ChannelRecord, ListKind};
-use wukong_core::tables::groups::group_key;
+use wukong_core::tables::members::groups::group_key;
 use wukong_proto::Text;
 
 /// The ID of a call is this value plus its index in `ChatHistory::role_calls`.

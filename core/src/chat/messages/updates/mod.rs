@@ -21,7 +21,7 @@ use crate::store::access::Action;
 use crate::store::keys::table;
 use crate::store::updates::{EditId, Revision, UpdateRow};
 use crate::tables::files::{FileLink, FoundLinks};
-use crate::tables::updates::UpdateCommand;
+use crate::tables::messages::updates::UpdateCommand;
 use crate::tables::{Command, Outcome};
 use alloc::boxed::Box;
 use alloc::vec;

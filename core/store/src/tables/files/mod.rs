@@ -12,8 +12,8 @@ pub use commands::{FileCommand, FoundLinks};
 
 use super::attributes::{decode, log_of_message};
 use super::command::ReadRows;
+use super::members::profiles::Profile;
 use super::owners::{Names, SeqClamp};
-use super::profiles::Profile;
 use crate::rows::CorruptRow;
 use crate::rows::codec::{message, row};
 use crate::updates::UpdateRow;

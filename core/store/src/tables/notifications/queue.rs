@@ -7,7 +7,7 @@ use crate::rows::codec::{command_type, message, oneof, row};
 use crate::rows::{CorruptRow, RowFormat};
 use crate::tables::attributes::decode;
 use crate::tables::command::{ApplyResult, ReadRows, SlotCommand};
-use crate::tables::logouts::hash;
+use crate::tables::users::logouts::hash;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::format;

@@ -19,7 +19,7 @@ use wukong_api::store::topology::SlotTarget;
 use wukong_api::tables::Command;
 use wukong_api::tables::channel::ChannelCommand;
 use wukong_api::tables::conversations::{ChangeConversation, ConversationOp};
-use wukong_api::tables::user::UserCommand;
+use wukong_api::tables::users::UserCommand;
 use wukong_storage::{BulkDb, DataDir};
 use wukong_util::limits::SLOTS;
 

@@ -17,7 +17,7 @@ use wukong_api::api::{ApiRequest, ApiResponse};
 use wukong_api::ids::FeedKind;
 use wukong_api::store::Record;
 use wukong_api::store::events::Lane;
-use wukong_api::tables::events::FINISH_LANE;
+use wukong_api::tables::messages::events::FINISH_LANE;
 
 const INVARIANT: &str = "STREAM-END";
 

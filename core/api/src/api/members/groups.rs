@@ -1,0 +1,225 @@
+//! API requests about profiles, groups with roles, and blocking (http-api 6.12).
+
+use super::{ListPage, check_channel};
+use crate::api::spec::{CheckResult, NO_MESSAGES, Properties, RequestSpec, Target, check_uid, invalid};
+use crate::limits;
+use alloc::format;
+use alloc::vec::Vec;
+use core::ops::RangeInclusive;
+use serde::{Deserialize, Serialize};
+use wukong_base::error::Refusal;
+use wukong_base::ids::{ChannelKey, channel_type};
+use wukong_proto::Text;
+use wukong_store::lists::ChannelRecord;
+pub use wukong_store::roles::Role;
+pub use wukong_store::tables::members::groups::{GroupOp, GroupPatch};
+pub use wukong_store::tables::members::profiles::{Profile, ProfilePatch, SetUserProfile};
+
+/// Maximum number of users in one request. They fit in one slot command, so the request is atomic.
+const UIDS_MAX: usize = 100;
+
+fn check_length(field: &str, length: usize, unit: &str, range: RangeInclusive<usize>) -> CheckResult {
+    if range.contains(&length) {
+        return Ok(());
+    }
+    Err(Refusal::Invalid(format!("{field} has {length} {unit}; use {} to {}", range.start(), range.end()).into()))
+}
+
+fn check_uids(uids: &[Text], counts: RangeInclusive<usize>) -> CheckResult {
+    check_length("uids", uids.len(), "elements", counts)?;
+    uids.iter().try_for_each(check_uid)
+}
+
+fn check_profile(ProfilePatch { name, avatar, extra }: &ProfilePatch) -> CheckResult {
+    if let Some(control) = name.as_ref().and_then(|name| name.chars().find(|c| c.is_control())) {
+        return Err(Refusal::Invalid(format!("name has the control character {control:?}; remove it").into()));
+    }
+    if let Some(url) = avatar.as_deref().filter(|url| !ProfilePatch::is_avatar_url(url)) {
+        return Err(Refusal::Invalid(format!("avatar must be an http(s) URL or a path, not \"{url:.40}\"").into()));
+    }
+    [
+        ("name", name, ProfilePatch::NAME_MAX),
+        ("avatar", avatar, ProfilePatch::TEXT_MAX),
+        ("extra", extra, ProfilePatch::TEXT_MAX),
+    ]
+    .into_iter()
+    .try_for_each(|(field, text, max)| check_length(field, text.as_ref().map_or(0, Text::len), "bytes", 0..=max))
+}
+
+fn check_actor(uid: &Text) -> CheckResult {
+    if uid.is_empty() { Ok(()) } else { check_uid(uid) }
+}
+
+fn check_group(actor: &Text, channel: &ChannelKey) -> CheckResult {
+    if channel.kind != channel_type::GROUP {
+        return Err(Refusal::Invalid(format!("channel_type must be 2 (group), not {}", channel.kind).into()));
+    }
+    check_actor(actor).and(check_channel(channel))
+}
+
+impl RequestSpec for SetUserProfile {
+    type Response = ();
+
+    fn properties(&self) -> Properties<'_> {
+        Properties::write(Target::Key(&self.uid))
+    }
+
+    fn check(&self) -> CheckResult {
+        check_uid(&self.uid).and(check_profile(&self.patch))
+    }
+}
+
+/// Reads the profile of a user or a group. Fails with `channel_not_accessible` if the viewer is not in the group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadProfile {
+    /// The user who reads. Empty for the backend.
+    pub viewer: Text,
+    /// A group, or a uid with the type of person channels.
+    pub channel: ChannelKey,
+}
+
+impl RequestSpec for ReadProfile {
+    type Response = ProfileView;
+
+    fn properties(&self) -> Properties<'_> {
+        Properties::read_slot(Target::Key(&self.channel.id), NO_MESSAGES)
+    }
+
+    fn check(&self) -> CheckResult {
+        match self.channel.kind {
+            channel_type::PERSON => check_actor(&self.viewer).and(check_uid(&self.channel.id)),
+            _ => check_group(&self.viewer, &self.channel),
+        }
+    }
+}
+
+/// The response to [`ReadProfile`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProfileView {
+    /// The profile, which is empty if it was never set.
+    pub profile: Profile,
+    /// The record of a group, in which `history` is always set. `None` for a user.
+    pub record: Option<ChannelRecord>,
+    /// `false` for a user who accepts no messages from the viewer, and whose online status is therefore hidden.
+    pub is_reachable: bool,
+}
+
+/// Creates a group and returns it (`POST /group/create`). A repeated request changes nothing.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CreateGroup {
+    /// The user who creates the group.
+    pub owner: Text,
+    /// Distinguishes the groups of `owner`.
+    pub request_id: Text,
+    /// The other members.
+    pub uids: Vec<Text>,
+    /// The profile and the rules.
+    pub patch: GroupPatch,
+}
+
+impl RequestSpec for CreateGroup {
+    type Response = ChannelKey;
+
+    fn properties(&self) -> Properties<'_> {
+        Properties::write(Target::Key(&self.owner))
+    }
+
+    fn check(&self) -> CheckResult {
+        check_length("request_id", self.request_id.len(), "bytes", 1..=64)?;
+        check_uids(&self.uids, 0..=UIDS_MAX)?;
+        check_uid(&self.owner).and(check_profile(&self.patch.profile))
+    }
+}
+
+/// Changes an existing group, either completely or not at all.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangeGroup {
+    /// The user whose role must allow the change. Empty for the backend.
+    pub actor: Text,
+    /// The group.
+    pub channel: ChannelKey,
+    /// Any operation but [`GroupOp::Create`].
+    pub op: GroupOp,
+    /// The users of the operation.
+    pub uids: Vec<Text>,
+}
+
+impl RequestSpec for ChangeGroup {
+    type Response = ();
+
+    fn properties(&self) -> Properties<'_> {
+        Properties::write(Target::Key(&self.channel.id))
+    }
+
+    fn check(&self) -> CheckResult {
+        check_group(&self.actor, &self.channel)?;
+        match &self.op {
+            GroupOp::Create(_) => invalid("the server chooses the ID of a new group; use /group/create"),
+            GroupOp::Add | GroupOp::Remove => check_uids(&self.uids, 1..=UIDS_MAX),
+            GroupOp::SetRole(_) => check_uids(&self.uids, 1..=1),
+            GroupOp::Update(patch) => check_profile(&patch.profile).and(check_uids(&self.uids, 0..=0)),
+            GroupOp::Disband => check_uids(&self.uids, 0..=0),
+        }
+    }
+}
+
+/// Reads one page of a group's members. Fails with `channel_not_accessible` if the viewer is not in the group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadMembers {
+    /// The user who reads. Empty for the backend.
+    pub viewer: Text,
+    /// The group.
+    pub channel: ChannelKey,
+    /// The last uid of the previous page, or empty for the first page.
+    pub after: Text,
+    /// The maximum number of members to return.
+    pub limit: u32,
+}
+
+impl RequestSpec for ReadMembers {
+    type Response = MemberPage;
+
+    fn properties(&self) -> Properties<'_> {
+        Properties::read_slot(Target::Key(&self.channel.id), NO_MESSAGES)
+    }
+
+    fn check(&self) -> CheckResult {
+        check_length("cursor", self.after.len(), "bytes", 0..=limits::UID_MAX)?;
+        check_group(&self.viewer, &self.channel)
+    }
+}
+
+/// The response to [`ReadMembers`]. Both fields are from the same moment.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemberPage {
+    /// The record, which has the roles and the version.
+    pub record: ChannelRecord,
+    /// The members.
+    pub list: ListPage,
+}
+
+/// Extends a user's deny list (`POST /user/block`). Fails with `too_many_blocked` beyond [`Self::BLOCKED_MAX`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BlockUsers {
+    /// The user who owns the list.
+    pub uid: Text,
+    /// The users to block.
+    pub uids: Vec<Text>,
+}
+
+impl BlockUsers {
+    /// Maximum number of users that one user blocks.
+    pub const BLOCKED_MAX: u32 = 1_000;
+}
+
+impl RequestSpec for BlockUsers {
+    type Response = ();
+
+    fn properties(&self) -> Properties<'_> {
+        Properties::write(Target::Key(&self.uid))
+    }
+
+    fn check(&self) -> CheckResult {
+        check_uid(&self.uid).and(check_uids(&self.uids, 1..=UIDS_MAX))
+    }
+}

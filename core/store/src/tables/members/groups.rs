@@ -1,0 +1,236 @@
+//! The slot command with which users create and manage groups (http-api 6.12).
+//!
+//! The actor's role is checked when the command is applied, so a concurrent demotion wins or loses in log order.
+
+use super::ListEdit;
+use super::profiles::ProfilePatch;
+use crate::hooks::{MemberAction, MemberChange, TaskSubject};
+use crate::keys::{self, table};
+use crate::lists::{ChannelRecord, ListKind};
+use crate::roles::{GroupRoles, Role};
+use crate::rows::CorruptRow;
+use crate::rows::codec::{command_type, message, oneof, row};
+use crate::tables::attributes::decode;
+use crate::tables::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand};
+use crate::tables::messages::update_hooks::UpdateHookParams;
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use alloc::{format, vec};
+use bytes::Bytes;
+use md5::{Digest, Md5};
+use serde::{Deserialize, Serialize};
+use wukong_base::error::ErrorCode;
+use wukong_base::ids::access_rules::HistoryVisibility;
+use wukong_base::ids::{ChannelKey, FeedKind, SlotId, channel_type, slot_of};
+use wukong_proto::{ReasonCode, Text};
+
+/// Maximum number of groups that a user creates on one day.
+pub const GROUPS_PER_DAY_MAX: u32 = 20;
+const DAY_MS: u64 = 86_400_000;
+
+/// Returns the group that the request `request_id` of `owner` creates. The group is in the owner's slot, so that one
+/// command creates it and charges the quota.
+#[must_use]
+pub fn group_key(owner: &str, request_id: &str, slots: u16) -> ChannelKey {
+    // No uid contains the separator.
+    let mut number = u128::from_be_bytes(Md5::digest(format!("{owner}@{request_id}")).into());
+    let slot = slot_of(owner, slots);
+    loop {
+        let id = format!("grp_{number:032x}");
+        if slot_of(&id, slots) == slot {
+            return ChannelKey { id: id.into(), kind: channel_type::GROUP };
+        }
+        number = number.wrapping_add(1);
+    }
+}
+
+/// The groups that a user has created on one day.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct GroupQuota {
+    /// The number of days since 1970, in UTC.
+    pub day: u64,
+    /// The number of groups.
+    pub count: u32,
+}
+
+row!(GroupQuota { 1 day, 2 count });
+
+/// New values for a group's profile and rules. `None` keeps the stored value.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupPatch {
+    /// The change of the profile.
+    pub profile: ProfilePatch,
+    /// The new [`ChannelRecord::is_announcement`].
+    pub is_announcement: Option<bool>,
+    /// The messages that future members can read.
+    pub history: Option<HistoryVisibility>,
+}
+
+message!(GroupPatch { 1 profile, 2 is_announcement, 3 history });
+
+/// An operation on a group and a list of users.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum GroupOp {
+    /// Creates the group with the users as members and the actor as owner. Does nothing if the group exists.
+    Create(GroupPatch),
+    /// Adds the users.
+    Add,
+    /// Removes the users. An actor who is the only listed user leaves.
+    Remove,
+    /// Gives a role to one member.
+    SetRole(Role),
+    /// Changes the profile and the rules. It takes no users.
+    Update(GroupPatch),
+    /// Disbands the group. It takes no users.
+    Disband,
+}
+
+oneof!(GroupOp { 1 Create(1 patch), 2 Add, 3 Remove, 4 SetRole(1 role), 5 Update(1 patch), 6 Disband });
+
+/// Changes a group if the actor may do so (type 141).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupCommand {
+    /// The user who makes the change. Empty for the backend, which needs no role.
+    pub actor: Text,
+    /// The operation.
+    pub op: GroupOp,
+    /// The group, the users of the operation, and its effect on the member list.
+    pub edit: ListEdit,
+    /// The receivers of `group.members`.
+    pub hooks: UpdateHookParams,
+}
+
+message!(GroupCommand { 1 actor, 2 op, 3 edit, 4 hooks });
+
+fn require(condition: bool, code: ErrorCode) -> Result<(), Outcome> {
+    if condition { Ok(()) } else { Err(Outcome::Rejected(code)) }
+}
+
+impl GroupCommand {
+    /// Checks that the role of the actor, who is a member, allows the operation.
+    fn authorize(&self, record: &ChannelRecord) -> Result<(), Outcome> {
+        let (role, uids) = (record.role_of(&self.actor), &self.edit.uids);
+        require(record.roles.is_some(), ErrorCode::RoleRequired)?;
+        if self.op == GroupOp::Remove && uids.contains(&self.actor) {
+            let needs_owner = !record.flags.disband && record.list(ListKind::Members).count > 1;
+            require(role != Role::Owner || !needs_owner, ErrorCode::OwnerMustTransfer)?;
+            if uids.len() == 1 {
+                return Ok(());
+            }
+        }
+        let admin_suffices = match self.op {
+            GroupOp::Add | GroupOp::Update(_) => true,
+            GroupOp::Remove => uids.iter().all(|uid| record.role_of(uid) == Role::Member),
+            GroupOp::Create(_) | GroupOp::SetRole(_) | GroupOp::Disband => false,
+        };
+        require(role == Role::Owner || (role == Role::Admin && admin_suffices), ErrorCode::RoleRequired)?;
+        if record.flags.ban { Err(Outcome::Refused(ReasonCode::BAN)) } else { Ok(()) }
+    }
+
+    /// Returns the record of a new group, or the outcome if nothing changes. `quota` includes this group.
+    fn create(&self, stored: Option<&ChannelRecord>, quota: GroupQuota) -> Result<ChannelRecord, Outcome> {
+        if stored.is_some() {
+            return Err(Outcome::Done);
+        }
+        require(quota.count <= GROUPS_PER_DAY_MAX, ErrorCode::TooManyGroups)?;
+        let roles = GroupRoles { holders: vec![self.actor.clone()], staged: Vec::new() };
+        let mut record = ChannelRecord { roles: Some(Box::new(roles)), ..ChannelRecord::default() };
+        record.flags.history = Some(HistoryVisibility::Joined);
+        Ok(record)
+    }
+
+    /// Returns the changed record of an existing group, or the outcome if nothing changes. `rows` belong to the edit.
+    fn modify(
+        &self,
+        stored: Option<&ChannelRecord>,
+        is_member: bool,
+        rows: &ReadRows,
+    ) -> Result<ChannelRecord, Outcome> {
+        let (mut record, is_user) = (stored.cloned().unwrap_or_default(), !self.actor.is_empty());
+        if record.list(ListKind::Members).generation != self.edit.generation {
+            return Err(Outcome::Stale);
+        }
+        if is_user {
+            require(is_member, ErrorCode::ChannelNotAccessible)?;
+            self.authorize(&record)?;
+        }
+        require(stored.is_some(), ErrorCode::ChannelNotFound)?;
+        match (&self.op, &self.edit.uids[..]) {
+            // A removal writes to the slots of its users, so users must not name outsiders.
+            (GroupOp::Remove, _) => require(!is_user || self.edit.are_all_listed(rows), ErrorCode::MemberNotFound)?,
+            (GroupOp::Disband, _) => record.flags.disband = true,
+            _ if record.flags.disband => return Err(Outcome::Rejected(ErrorCode::ChannelDisbanded)),
+            (GroupOp::SetRole(role), [uid]) => {
+                require(self.edit.are_all_listed(rows), ErrorCode::MemberNotFound)?;
+                record.roles.get_or_insert_default().assign(uid, *role).map_err(Outcome::Rejected)?;
+            }
+            _ => {}
+        }
+        Ok(record)
+    }
+
+    /// Returns the hook event, or `None` if the members are unchanged. `edited` are the added or removed users.
+    fn event(&self, old: &ChannelRecord, new: &ChannelRecord, edited: &[Text]) -> Option<MemberChange> {
+        let (action, uids) = match self.op {
+            _ if edited.is_empty() && old.roles == new.roles && old.flags.disband == new.flags.disband => return None,
+            GroupOp::Update(_) => return None,
+            GroupOp::Create(_) => (MemberAction::Created, edited),
+            GroupOp::Add => (MemberAction::Added, edited),
+            GroupOp::Remove => (MemberAction::Removed, edited),
+            GroupOp::Disband => (MemberAction::Disbanded, edited),
+            GroupOp::SetRole(Role::Member) => (MemberAction::MadeMember, &self.edit.uids[..]),
+            GroupOp::SetRole(Role::Owner) => (MemberAction::MadeOwner, &self.edit.uids[..]),
+            GroupOp::SetRole(Role::Admin) => (MemberAction::MadeAdmin, &self.edit.uids[..]),
+        };
+        let (channel, actor) = (self.edit.channel.clone(), self.actor.clone());
+        Some(MemberChange { channel, actor, action, uids: uids.to_vec(), version: new.version })
+    }
+}
+
+impl SlotCommand for Box<GroupCommand> {
+    command_type!(141);
+
+    fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
+        let actor_key = match self.op {
+            GroupOp::Create(_) => keys::group_quota(slot, &self.actor),
+            _ => self.edit.entry_key(slot, &self.actor),
+        };
+        [keys::group_profile(slot, &self.edit.channel), actor_key]
+            .into_iter()
+            .chain(self.edit.read_keys(slot))
+            .collect()
+    }
+
+    fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
+        let [profile_row, actor_row, edit_rows @ ..] = rows else { return Err(CorruptRow) };
+        let (stored, mut written) = (decode::<ChannelRecord>(&edit_rows[0])?, Vec::new());
+        let changed = if let GroupOp::Create(_) = self.op {
+            let day = self.edit.now_ms / DAY_MS;
+            let used = decode::<GroupQuota>(actor_row)?.filter(|quota| quota.day == day).map_or(0, |quota| quota.count);
+            let quota = GroupQuota { day, count: used.saturating_add(1) };
+            written.push(table::group_quota::put(slot, &self.actor, &quota));
+            self.create(stored.as_ref(), quota)
+        } else {
+            self.modify(stored.as_ref(), actor_row.is_some(), edit_rows)
+        };
+        let mut record = match changed {
+            Ok(record) => record,
+            Err(outcome) => return Ok(ApplyResult::new(outcome, Vec::new())),
+        };
+        if let GroupOp::Create(patch) | GroupOp::Update(patch) = &self.op {
+            record.is_announcement = patch.is_announcement.unwrap_or(record.is_announcement);
+            record.flags.history = patch.history.or(record.flags.history);
+            let profile = patch.profile.applied_to(decode(profile_row)?.unwrap_or_default());
+            written.push(table::group_profile::put(slot, &self.edit.channel, &profile));
+        }
+        let mut result = self.edit.apply(slot, index, record, edit_rows);
+        if let Some(AppliedChange::Channel { record, delta, hook_tasks, .. }) = &mut result.applied_change {
+            if let Some(event) = self.event(&stored.unwrap_or_default(), record, &delta.uids) {
+                let subject = TaskSubject::Members(Box::new(event));
+                *hook_tasks = self.hooks.enqueue((slot, index), FeedKind::Members, &subject, 1, &mut written);
+            }
+            result.written.extend(written);
+        }
+        Ok(result)
+    }
+}
