@@ -105,3 +105,4 @@ pub use hook::limits as hook_limits;
 pub use router::limits as router_limits;
 pub use shard::{Shard, ShardView};
 pub use wukong_api::*;
+pub use wukong_link as link;

@@ -8,9 +8,6 @@ use wukong_api::api::{ApiRequest, ApiResponse};
 use wukong_api::ids::{
     ChannelKey, Epoch, Incarnation, NodeId, PeerProcess, Position, ShardAddr, ShardId, SlotId, StoreId,
 };
-use wukong_api::link::bulk_sync::SyncMsg;
-use wukong_api::link::shard_msg::{Batch, Clocks, ShardLinks, decode};
-use wukong_api::link::{Group, Item, Links, Output, Ping, WIRE_VERSION};
 use wukong_api::raft::config::{Config, Replica};
 use wukong_api::raft::message::{
     Body, Entry, Envelope, Fetch, Item as LogItem, LogSummary, Message, RefuseKind, Snapshot, TransferToken,
@@ -19,6 +16,9 @@ use wukong_api::raft::steady::{Ack, Append, Header};
 use wukong_api::shard_msg::store_check::CheckFrame;
 use wukong_api::shard_msg::{ShardMsg, Work};
 use wukong_api::time::Instant;
+use wukong_link::bulk_sync::SyncMsg;
+use wukong_link::shard_msg::{Batch, Clocks, ShardLinks, decode};
+use wukong_link::{Group, Item, Links, Output, Ping, WIRE_VERSION};
 use wukong_proto::hello::{self, Handshake, Hello, Refusal, RefusalCode, Side};
 
 const CLUSTER: u128 = (3 << 64) | 4;

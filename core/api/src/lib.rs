@@ -16,7 +16,6 @@ pub mod config;
 pub mod impairment;
 pub mod input;
 pub mod limits;
-pub mod link;
 pub mod observation;
 pub mod output;
 pub mod route;

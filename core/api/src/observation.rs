@@ -2,11 +2,25 @@
 
 use crate::clock::{ClockState, ClockStatus};
 use crate::impairment::HealthStatus;
-use crate::link::shard_msg::ShardLinkFault;
 use wukong_base::error::{CloseReason, LoginError, StoreFault};
 use wukong_base::ids::{ConnId, Feed, Receiver, ShardAddr, SlotId};
 use wukong_proto::{Text, Violation};
 use wukong_store::hooks::DeadLetterCause;
+
+/// The reason why a link can no longer carry shard messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ShardLinkFault {
+    /// A frame was lost or duplicated.
+    Gap,
+    /// The send queue or the reassembly buffer exceeded its limit.
+    Overflow,
+    /// The peer did not acknowledge sent data in time.
+    Stall,
+    /// A frame or batch could not be decoded.
+    Unreadable,
+    /// A message was decoded but failed validation. A correct node would not have sent it.
+    Invalid,
+}
 
 /// An event that may be of interest to an operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,7 +101,7 @@ pub enum Observation {
         /// The peer that sent the frame.
         node: wukong_base::ids::NodeId,
         /// The decoding error.
-        error: crate::link::FrameError,
+        error: wukong_proto::peer::FrameError,
     },
     /// A shard message was sent to another node. The second field is the encoded message. Emitted only if
     /// `ShardConfig::trace_shard_msgs` is set.

@@ -21,7 +21,7 @@ const TIMED_OUT: i32 = 124;
 const TEST_BINARIES: [(&str, &str); 5] = [
     ("core", "wukong-core-tests"),
     ("raft", "wukong-raft"),
-    ("link", "wukong-api"),
+    ("link", "wukong-link"),
     ("store", "wukong-store"),
     ("sim", "wukong-sim"),
 ];

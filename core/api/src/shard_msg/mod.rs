@@ -101,7 +101,7 @@ impl ShardMsg {
     /// Visits the [`Delivery`] values (chat messages or events) that this shard message carries. Several shard
     /// messages can share one delivery. The encoder of a link between nodes uses this method to avoid encoding that
     /// delivery repeatedly.
-    pub(crate) fn for_each_delivery(&mut self, mut visit: impl FnMut(&mut Arc<Delivery>)) {
+    pub fn for_each_delivery(&mut self, mut visit: impl FnMut(&mut Arc<Delivery>)) {
         match self {
             Self::Work(Work::Push(push)) => push.deliveries.iter_mut().for_each(visit),
             Self::Work(Work::Deliver { delivery, .. }) => visit(delivery),

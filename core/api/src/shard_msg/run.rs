@@ -187,21 +187,3 @@ fn body_size(delivery: &Delivery) -> usize {
     let stream_no = delivery.subject().map_or(0, |record| record.stream_no.len());
     delivery.size() as usize + stream_no + uids.map(|uid| 1 + uid.len()).sum::<usize>()
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::link::shard_msg::Batch;
-    use wukong_base::ids::ChannelKey;
-    use wukong_store::Record;
-
-    #[test]
-    fn size_of_a_run_includes_long_texts() {
-        let record = Record { stream_no: Text::from("s".repeat(1_000)), ..Record::default() };
-        let delivery = Arc::new(Delivery::message(ChannelKey::default(), record, None));
-        let (conn, mut run) = (ConnRef { shard: ShardAddr::NONE, id: ConnId(1) }, MsgRun::new(RunKind::Deliveries));
-        let msg = ShardMsg::Work(Work::Deliver { conn, delivery, slot: SlotId(0), epoch: Epoch(1) });
-        let bytes = run.append(msg, &mut SpareBoxes::default());
-        assert!(Batch::from_msg(ShardMsg::Run(run)).bytes().len() <= bytes);
-    }
-}

@@ -66,7 +66,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use unauthenticated::UnauthenticatedConns;
 use wukong_api::ids::{Incarnation, LinkClass, NodeId, PeerProcess, StoreId};
-use wukong_api::link::limits::{LINK_BULK_WINDOW, LINK_DATA_WINDOW};
+use wukong_link::limits::{LINK_BULK_WINDOW, LINK_DATA_WINDOW};
 use wukong_proto::hello::HANDSHAKE_MAX;
 
 /// Maximum size in bytes of one message on a stream. A larger message closes the link.
@@ -81,10 +81,10 @@ const BULK_QUEUE_BYTES: usize = SHARD_PAIRS_MAX * LINK_BULK_WINDOW;
 /// Byte limit of a shard message stream's send queue. It must hold all unacknowledged shard messages to one peer
 /// (`SHARD_LINK_WINDOW`), with spare capacity for acknowledgments.
 const SHARD_MSG_QUEUE_BYTES: usize = 64 << 20;
-const _: () = assert!(2 * wukong_api::link::limits::SHARD_LINK_WINDOW <= SHARD_MSG_QUEUE_BYTES);
+const _: () = assert!(2 * wukong_link::limits::SHARD_LINK_WINDOW <= SHARD_MSG_QUEUE_BYTES);
 const _: () = {
     let shards = wukong_proto::hello::SHARDS_MAX as usize;
-    assert!(2 * shards * shards * wukong_api::link::limits::LARGE_RESPONSE_WINDOW_MIN <= SHARD_MSG_QUEUE_BYTES);
+    assert!(2 * shards * shards * wukong_link::limits::LARGE_RESPONSE_WINDOW_MIN <= SHARD_MSG_QUEUE_BYTES);
 };
 /// Timeout for opening a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);

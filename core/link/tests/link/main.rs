@@ -18,7 +18,7 @@ use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 use std::collections::BTreeSet;
 use wukong_api::ids::{Incarnation, LinkClass, SlotId};
-use wukong_api::link::Item;
+use wukong_link::Item;
 
 fn class_number(item: &Item) -> usize {
     LinkClass::ALL.iter().position(|c| *c == item.class()).expect("`LinkClass::ALL` should list every class")

@@ -13,6 +13,11 @@
 //!
 //! The *stored form* of a channel id is the id that the server uses internally. For example, Alice calls her chat with
 //! Bob `bob` and Bob calls it `alice`, but its stored form is `bob@alice` for both.
+#![no_std]
+#![forbid(unsafe_code)]
+#![deny(clippy::alloc_instead_of_core, clippy::std_instead_of_alloc, clippy::std_instead_of_core)]
+
+extern crate alloc;
 
 mod acks;
 mod block;

@@ -6,14 +6,14 @@
 
 use super::codec::{Batch, append};
 use super::{ShardLinkCounters, ShardLinkFault};
-use crate::link::limits;
-use crate::shard_msg::{ShardMsg, WorkClass};
+use crate::limits;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::mem::take;
 use core::time::Duration;
 use serde::{Deserialize, Serialize};
+use wukong_api::shard_msg::{ShardMsg, WorkClass};
 use wukong_base::ids::{LinkClass, ShardAddr};
 use wukong_base::time::Instant;
 use wukong_proto::peer::{FRAME_FORMAT, FRAME_HEADER_BYTES};

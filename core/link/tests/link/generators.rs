@@ -7,12 +7,12 @@ use proptest::option;
 use proptest::prelude::*;
 use std::sync::Arc;
 use wukong_api::ids::{ChannelKey, Epoch, Incarnation, NodeId, Position, SlotId, StoreId};
-use wukong_api::link::bulk_sync::{CopyError, HeadStatus, HeadSummary, LogPart, SyncMsg, SyncRequest, SyncResponse};
-use wukong_api::link::{Group, Item, Ping};
 use wukong_api::raft::config::{Config, Replica};
 use wukong_api::raft::message::{
     Body, Entry, Envelope, Fetch, Item as LogItem, LogSummary, Message, RefuseKind, Snapshot, TransferToken,
 };
+use wukong_link::bulk_sync::{CopyError, HeadStatus, HeadSummary, LogPart, SyncMsg, SyncRequest, SyncResponse};
+use wukong_link::{Group, Item, Ping};
 use wukong_proto::Text;
 
 fn num() -> impl Strategy<Value = u64> {

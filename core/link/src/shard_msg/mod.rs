@@ -22,12 +22,14 @@ pub use codec::{Batch, decode};
 pub use reader::Clocks;
 
 use super::Output;
-use crate::link::limits;
-use crate::shard_msg::{MsgRun, ShardMsg, ShardResponse, WorkClass};
+pub use wukong_api::observation::ShardLinkFault;
+
+use crate::limits;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::Serialize;
 use shard_link::{FrameHeader, ShardLink};
+use wukong_api::shard_msg::{MsgRun, ShardMsg, ShardResponse, WorkClass};
 use wukong_base::counters;
 use wukong_base::ids::{LinkClass, NodeId, PeerProcess, ShardAddr, ShardId};
 use wukong_base::time::Instant;
@@ -48,21 +50,6 @@ const _: () = {
             < limits::SHARD_LINK_QUEUE_MAX
     );
 };
-
-/// The reason why a link can no longer carry shard messages.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ShardLinkFault {
-    /// A frame was lost or duplicated.
-    Gap,
-    /// The send queue or the reassembly buffer exceeded its limit.
-    Overflow,
-    /// The peer did not acknowledge sent data in time.
-    Stall,
-    /// A frame or batch could not be decoded.
-    Unreadable,
-    /// A message was decoded but failed validation. A correct node would not have sent it.
-    Invalid,
-}
 
 /// A complete batch from another node, ready for [`decode`].
 #[derive(Clone, Debug)]

@@ -1,11 +1,11 @@
 //! Limits of the links between nodes.
 
-pub(crate) use crate::limits::*;
+pub(crate) use wukong_api::limits::*;
 
 use core::time::Duration;
 
 /// Flow control window in bytes for Control frames to one shard of a peer (cluster-and-raft 4.21). Raft traffic has
-/// three [link classes](crate::ids::LinkClass): Data (log entries), Bulk (snapshot chunks and bulk sync) and Control
+/// three [link classes](wukong_api::ids::LinkClass): Data (log entries), Bulk (snapshot chunks and bulk sync) and Control
 /// (everything else).
 ///
 /// The windows bound how much a slow peer has to buffer. Control traffic does not normally fill its window: idle groups

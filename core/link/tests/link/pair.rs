@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use wukong_api::ids::{Epoch, Incarnation, LinkClass, NodeId, PeerProcess, ShardId, SlotId, StoreId};
-use wukong_api::link::{Group, Item, Links, Output, WIRE_VERSION};
 use wukong_api::raft::config::Replica;
 use wukong_api::raft::message::{Envelope, Fetch, Message};
 use wukong_api::time::Instant;
+use wukong_link::{Group, Item, Links, Output, WIRE_VERSION};
 
 pub const A: NodeId = NodeId(1);
 pub const B: NodeId = NodeId(2);

@@ -10,11 +10,11 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use std::collections::VecDeque;
 use wukong_api::ids::{Epoch, LinkClass, Position, SlotId};
-use wukong_api::link::Item;
-use wukong_api::link::limits::{
+use wukong_api::raft::message::{Body, Entry, Item as LogItem, Message};
+use wukong_link::Item;
+use wukong_link::limits::{
     LINK_BULK_WINDOW, LINK_CONTROL_WINDOW, LINK_DATA_WINDOW, LINK_FRAME_BYTES, LINK_ITEM_MAX, LINK_PACK_BYTES,
 };
-use wukong_api::raft::message::{Body, Entry, Item as LogItem, Message};
 
 #[derive(Clone, Debug)]
 enum Action {

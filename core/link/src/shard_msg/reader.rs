@@ -4,7 +4,7 @@
 //! Converting in the deserializer ensures that no field is missed. Primitive values are delegated to postcard. Compound
 //! values are handled here, so that their nested values also pass through this deserializer.
 
-use crate::link::limits;
+use crate::limits;
 use postcard::de_flavors::Slice;
 use postcard::{Error, Result};
 use serde::de::{DeserializeSeed, EnumAccess, IntoDeserializer, MapAccess, SeqAccess, VariantAccess, Visitor};

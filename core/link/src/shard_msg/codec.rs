@@ -5,14 +5,14 @@
 //! shard message is followed by a list of *back references*, which map its placeholders to the original deliveries.
 
 use super::reader::{Clocks, take};
-use crate::link::FrameError;
-use crate::link::limits;
-use crate::shard_msg::{Delivery, MsgRun, ShardMsg};
+use crate::FrameError;
+use crate::limits;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use postcard::ser_flavors::{Flavor, Size};
 use serde::Serialize;
+use wukong_api::shard_msg::{Delivery, MsgRun, ShardMsg};
 use wukong_base::encoding::ShortFields;
 use wukong_base::ids::ChannelKey;
 use wukong_store::Record;
@@ -164,7 +164,7 @@ impl Flavor for Append<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shard_msg::WorkClass;
+    use wukong_api::shard_msg::WorkClass;
 
     #[test]
     fn only_an_empty_batch_reuses_a_buffer_and_only_a_small_one() {

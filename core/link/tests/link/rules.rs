@@ -9,7 +9,7 @@
 //!
 //! A link compresses heartbeats and *fetches* (requests for log entries), and calls each of them a *row*. The sender
 //! *offers* (sends in full) a *row list* once, and later refers to that list by its *digest* (a hash). See
-//! `core/api/src/link/pack.rs`.
+//! `core/link/src/pack.rs`.
 
 use super::pair::{
     A, B, CLUSTER, MS, Pair, chunk, envelope, fetch, frames, group_item, heartbeat, links, process, replica,
@@ -17,11 +17,11 @@ use super::pair::{
 use bytes::{BufMut, Bytes, BytesMut};
 use wukong_api::ids::{ChannelKey, Epoch, Incarnation, LinkClass, Position, ShardId, SlotId, StoreId};
 use wukong_api::limits;
-use wukong_api::link::limits::{LINK_DATA_QUEUE_MAX, LINK_DATA_WINDOW, LINK_ITEM_MAX, LINK_STALL_TIMEOUT};
-use wukong_api::link::{FrameError, Group, Item, Links, Output};
 use wukong_api::raft::config::Replica;
 use wukong_api::raft::message::{Body, Entry, Item as LogItem, Message};
 use wukong_api::time::Instant;
+use wukong_link::limits::{LINK_DATA_QUEUE_MAX, LINK_DATA_WINDOW, LINK_ITEM_MAX, LINK_STALL_TIMEOUT};
+use wukong_link::{FrameError, Group, Item, Links, Output};
 use wukong_proto::Text;
 use wukong_proto::peer::{self, Frame, decode_frame, encode_frame};
 

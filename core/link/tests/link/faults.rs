@@ -5,7 +5,7 @@
 //! *fetches* (requests for log entries).
 //!
 //! A link compresses heartbeats and fetches, and calls each of them a *row*. The sender *offers* (sends in full) a list
-//! of rows once, and later refers to that list by its *digest* (a hash). See `core/api/src/link/pack.rs`.
+//! of rows once, and later refers to that list by its *digest* (a hash). See `core/link/src/pack.rs`.
 
 use super::pair::{A, B, CLUSTER, frames, process, replica};
 use bytes::Bytes;
@@ -13,9 +13,9 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use wukong_api::ids::{Epoch, Incarnation, NodeId, Position, ShardId, SlotId};
-use wukong_api::link::{Group, Item, Links, Output};
 use wukong_api::raft::message::{Envelope, Fetch, Message};
 use wukong_api::time::Instant;
+use wukong_link::{Group, Item, Links, Output};
 
 const SLOTS: u16 = 12;
 

@@ -1,12 +1,15 @@
-//! Tests of the order in which shard messages cross a link.
+//! Tests of the order and size of shard messages on a link.
 
 use crate::pair::{A, B, process};
-use wukong_api::ids::{Epoch, Incarnation, ShardAddr, ShardId, SlotId};
+use std::sync::Arc;
+use wukong_api::ids::{ChannelKey, ConnId, ConnRef, Epoch, Incarnation, ShardAddr, ShardId, SlotId};
 use wukong_api::impairment::{Condition, HealthMsg};
-use wukong_api::link::Output;
-use wukong_api::link::shard_msg::{ShardLinks, decode};
-use wukong_api::shard_msg::{Notification, ShardMsg};
+use wukong_api::shard_msg::{Delivery, MsgRun, Notification, RunKind, ShardMsg, SpareBoxes, Work};
+use wukong_api::store::Record;
 use wukong_api::time::Instant;
+use wukong_link::Output;
+use wukong_link::shard_msg::{Batch, ShardLinks, decode};
+use wukong_proto::Text;
 
 #[test]
 fn health_report_overtakes_queued_messages() {
@@ -28,4 +31,14 @@ fn health_report_overtakes_queued_messages() {
         }
     }
     assert_eq!((is_urgent, sender.buffered_bytes()), (vec![true, false, false], 0));
+}
+
+#[test]
+fn size_of_a_run_includes_long_texts() {
+    let record = Record { stream_no: Text::from("s".repeat(1_000)), ..Record::default() };
+    let delivery = Arc::new(Delivery::message(ChannelKey::default(), record, None));
+    let (conn, mut run) = (ConnRef { shard: ShardAddr::NONE, id: ConnId(1) }, MsgRun::new(RunKind::Deliveries));
+    let msg = ShardMsg::Work(Work::Deliver { conn, delivery, slot: SlotId(0), epoch: Epoch(1) });
+    let bytes = run.append(msg, &mut SpareBoxes::default());
+    assert!(Batch::from_msg(ShardMsg::Run(run)).bytes().len() <= bytes);
 }

@@ -7,11 +7,11 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 use std::collections::BTreeMap;
 use wukong_api::ids::{ChannelKey, Epoch, Incarnation, NodeId, Position, ShardId, SlotId};
-use wukong_api::link::limits::LINK_DATA_WINDOW;
-use wukong_api::link::{FrameError, Group, Item, Links};
 use wukong_api::raft::message::{Body, Entry, Envelope, Fetch, Item as LogItem, Message};
 use wukong_api::raft::steady::{Ack, Append, Header};
 use wukong_api::time::Instant;
+use wukong_link::limits::LINK_DATA_WINDOW;
+use wukong_link::{FrameError, Group, Item, Links};
 use wukong_proto::peer::{ItemKind, decode_frame, encode_frame, frame_shard};
 
 const EPOCH: Epoch = Epoch(3);
