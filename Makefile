@@ -5,7 +5,7 @@ SHELL := bash
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
 .PHONY: help setup compilers server run cluster release-server dist-server dist bench web book clean
-.PHONY: check fmt fmt-check clippy tidy doc gate deny
+.PHONY: check fmt fmt-check clippy tidy doc no-std-check deny
 .PHONY: test smoke test-slow test-external test-cluster test-packages test-properties nightly
 .PHONY: simulator sim sim-timed sim-variants sim-runtime determinism exhaustive mutants fuzz fuzz-decoders chaos
 .PHONY: check-macos test-arm64 soak
@@ -97,13 +97,13 @@ clean: ## remove the build artifacts of this clone; keeps the RocksDB library
 
 # --- Lints ------------------------------------------------------------------------------------------------------------
 
-check: setup fmt-check clippy tidy gate deny ## run the static checks: format, clippy, repository rules, no_std gate, licenses
+check: setup fmt-check clippy tidy no-std-check deny ## run the static checks: format, clippy, repository rules, no_std check, licenses
 
 fmt: ## format everything
-	cargo fmt --all && rustfmt --edition 2024 core/gate/src/lib.rs
+	cargo fmt --all && rustfmt --edition 2024 core/no-std-check/src/lib.rs
 
 fmt-check:
-	cargo fmt --all --check && rustfmt --edition 2024 --check core/gate/src/lib.rs
+	cargo fmt --all --check && rustfmt --edition 2024 --check core/no-std-check/src/lib.rs
 
 clippy:
 	cargo clippy $(LOCKED) --workspace --all-targets -- -D warnings
@@ -116,8 +116,8 @@ tidy: ## check the repository rules (tests/tidy)
 doc: setup ## build the API documentation in target/doc; warnings are errors
 	RUSTDOCFLAGS="-D warnings" cargo doc $(LOCKED) --workspace --no-deps --lib --document-private-items
 
-gate: ## check that core and proto build without std
-	@scripts/gate.sh $(ARGS)
+no-std-check: ## check that core and proto build without std
+	@scripts/no-std-check.sh $(ARGS)
 
 deny: ## check the licenses, bans, sources and advisories of third-party crates
 	@scripts/deny.sh

@@ -32,7 +32,7 @@ part_chaos() { run chaos SEED="$first_seed" SECONDS=60; }
 part_soak() { run soak SECONDS=120; }
 part_macos() { run check-macos; }
 part_arm64() { run test-arm64; }
-part_dependencies() { run gate ARGS=--self-test && run deny; }
+part_dependencies() { run no-std-check ARGS=--self-test && run deny; }
 part_book() { run doc book; }
 
 if [ "$*" = --list ]; then

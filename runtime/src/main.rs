@@ -8,5 +8,5 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    wukong_runtime::main(wukong_commit::commit!())
+    wukong_runtime::main(wukong_git_hash::git_hash!())
 }

@@ -17,7 +17,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("core", &["link", "crypto"]),
     ("flight", &["core"]),
     ("core-tests", &["flight"]),
-    ("gate", &["flight"]),
+    ("no-std-check", &["flight"]),
     ("util", &["api"]),
     ("storage", &["util"]),
     ("net", &["util", "link", "client"]),
@@ -27,10 +27,10 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("backup", &["net", "storage"]),
     ("http", &["services", "backup"]),
     ("tools", &["util", "client"]),
-    ("commit", &[]),
+    ("git-hash", &[]),
     // The end-to-end tests are targets of the runtime package, so that cargo builds the server for them. The package
     // therefore depends on `tests`, the crate with the test helpers.
-    ("runtime", &["flight", "http", "tools", "commit", "tests"]),
+    ("runtime", &["flight", "http", "tools", "git-hash", "tests"]),
     ("check", &["api"]),
     ("sim", &["flight", "check", "client"]),
     ("mutants", &[]),

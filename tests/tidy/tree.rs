@@ -41,10 +41,10 @@ pub fn rust_files(dir: &str) -> Vec<File> {
 }
 
 /// Returns the sources of the `no_std` crates in `core/`. Excludes their integration tests and the build check in
-/// `core/gate`.
+/// `core/no-std-check`.
 pub fn core_sources() -> Vec<File> {
     let mut files = rust_files("core/");
-    files.retain(|file| file.path.contains("/src/") && !file.path.starts_with("core/gate/"));
+    files.retain(|file| file.path.contains("/src/") && !file.path.starts_with("core/no-std-check/"));
     files
 }
 
@@ -118,7 +118,7 @@ pub fn metadata() -> &'static Value {
 /// Returns the `cargo metadata` of each crate outside the main workspace. The output lists only direct dependencies, so
 /// cargo does not need to resolve or download anything.
 pub fn separate_workspaces() -> Vec<Value> {
-    ["core/gate/Cargo.toml"]
+    ["core/no-std-check/Cargo.toml"]
         .into_iter()
         .filter(|path| root().join(path).exists())
         .map(|path| {

@@ -12,7 +12,7 @@ use std::process::Command;
 ///
 /// The calling package must be in a direct subdirectory of the repository.
 #[proc_macro]
-pub fn commit(_: TokenStream) -> TokenStream {
+pub fn git_hash(_: TokenStream) -> TokenStream {
     let commit = git(&["rev-parse", "--short=12", "HEAD"]).unwrap_or_else(|| "unknown".to_owned());
     // Cargo recompiles the caller when an included file changes. A commit or a checkout changes one of these files.
     let branch = git(&["symbolic-ref", "HEAD"]);

@@ -1,33 +1,33 @@
 #!/usr/bin/env bash
-# Checks that core and proto build without std (core/gate/src/lib.rs).
+# Checks that core and proto build without std (core/no-std-check/src/lib.rs).
 #
-#     scripts/gate.sh               the gate must build
-#     scripts/gate.sh --self-test   also: the gate must not build when a dependency uses std or has its std feature on
+#     scripts/no-std-check.sh               the crate must build
+#     scripts/no-std-check.sh --self-test   also: the crate must not build if a dependency uses or enables std
 #
-# The script builds a copy of the gate in the target directory, with the versions of our Cargo.lock.
+# The script builds a copy of the crate in the target directory, with the versions of our Cargo.lock.
 set -euo pipefail
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 cd "$root"
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$root/target}"
 
-say() { printf 'gate: %s\n' "$*"; }
-die() { printf 'gate: error: %s\n' "$*" >&2; exit 1; }
+say() { printf 'no-std-check: %s\n' "$*"; }
+die() { printf 'no-std-check: error: %s\n' "$*" >&2; exit 1; }
 
 # Use a fixed directory: cargo stores artifacts per path, so a new path for each run would accumulate them.
-scratch="$CARGO_TARGET_DIR/gate"
+scratch="$CARGO_TARGET_DIR/no-std-check"
 mkdir -p "$scratch"
 exec 9>"$scratch/.lock"
 flock 9
 rm -rf "${scratch:?}"/*
 log="$scratch/log"
 
-# Copies the gate crate to $scratch/$1, with absolute dependency paths and the workspace's Cargo.lock.
+# Copies the crate to $scratch/$1, with absolute dependency paths and the workspace's Cargo.lock.
 copy_gate() {
     local copy="$scratch/$1"
     mkdir -p "$copy"
-    cp -r core/gate/src "$copy/src"
-    sed "s#path = \"\.\./#path = \"$root/core/#" core/gate/Cargo.toml >"$copy/Cargo.toml"
+    cp -r core/no-std-check/src "$copy/src"
+    sed "s#path = \"\.\./#path = \"$root/core/#" core/no-std-check/Cargo.toml >"$copy/Cargo.toml"
     if [ -f Cargo.lock ]; then cp Cargo.lock "$copy/Cargo.lock"; fi
 }
 
@@ -39,7 +39,7 @@ add_dependency() { sed -i "/^\[dependencies\]/a $2" "$scratch/$1/Cargo.toml"; }
 # Checks that copy $1 fails to build because it links std. $2 describes the deliberate violation.
 must_fail() {
     if build "$1"; then
-        die "self-test failed: the gate builds although $2. Fix core/gate; it does not detect std."
+        die "self-test failed: the crate builds although $2. Fix core/no-std-check; it does not detect std."
     fi
     if ! grep -qE 'E0152|duplicate lang item' "$log"; then
         tail -n 40 "$log" >&2
