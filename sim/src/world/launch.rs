@@ -122,7 +122,7 @@ impl<M: SimStateMachine> World<M> {
         self.history.fault_free = self.scenario.faults.iter().all(|f| f.kind == FaultKind::Hook)
             && self.scenario.node.shard_delay.0 == 0
             && !self.has_upgrade()
-            && self.scenario.changes.is_empty();
+            && !self.scenario.may_move_replicas();
         self.history.shard_msg_latency_max = self.scenario.time.shard_msg.1;
         let config = self.shard_config(0, 0);
         self.history.output_buffer_limits = (config.outbound_lagging as u64, config.outbound_max as u64);

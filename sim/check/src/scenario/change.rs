@@ -145,6 +145,12 @@ impl Scenario {
         if self.node.initial == 0 { self.node.nodes } else { self.node.initial }
     }
 
+    /// Returns whether replicas may move: after a change, or because the planner spreads them over the zones.
+    #[must_use]
+    pub fn may_move_replicas(&self) -> bool {
+        !self.changes.is_empty() || !self.node.zones.0.is_empty()
+    }
+
     /// Returns whether the changes may leave the cluster with fewer than three nodes that have replicas.
     pub(super) fn may_have_few_replicas(&self) -> bool {
         let has_one_replica = |change: &Change| change.kind == ChangeKind::Replicas && change.fields.factor == 1;

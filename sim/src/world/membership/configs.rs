@@ -165,7 +165,7 @@ impl<M: SimStateMachine> World<M> {
 
     /// Reads the topologies and the configurations in a batch that node `n` has written.
     pub(in crate::world) fn track_membership(&mut self, n: usize, batch: &WriteBatch) {
-        if self.scenario.changes.is_empty() {
+        if !self.scenario.may_move_replicas() {
             return;
         }
         let mut slots = BTreeSet::new();
