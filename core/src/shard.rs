@@ -232,7 +232,7 @@ impl Shard {
             return;
         }
         self.needs_flush = true;
-        self.ctx.has_injected_backpressure = self.ctx.instruments.inject(Site::WriteQueueFull, None);
+        self.ctx.io.has_injected_backpressure = self.ctx.instruments.inject(Site::WriteQueueFull, None);
         // If work is already queued, handle the input but do not run a turn, and leave that to `poll_output`. For
         // example, the delivery to a large group causes thousands of RECVACK inputs. If each of them ran a turn, the
         // next one would have to wait for a full turn of that delivery.
@@ -252,7 +252,7 @@ impl Shard {
             Input::PeerDown { node, incarnation, end } => self.on_link_disconnected(node, incarnation, end),
             Input::PeerFrame { node, incarnation, frame } => self.on_link_frame(node, incarnation, frame),
             Input::DiskSpace { low } => {
-                self.ctx.set_space_low(low);
+                self.ctx.disk.set_space_low(low);
                 self.report_soon();
             }
             Input::Topology(topology) => self.learn_topology(topology),

@@ -277,7 +277,7 @@ impl Calls {
         if self.pending.len() >= limits::CALLS_MAX {
             return send_response(env.ctx, reply_to, ApiResponse::Refused(Refusal::Busy));
         }
-        if env.ctx.space_low && request.properties().is_write {
+        if env.ctx.disk.space_low && request.properties().is_write {
             env.ctx.counters.overload.space_refusals += 1;
             return send_response(env.ctx, reply_to, ApiResponse::Refused(Refusal::Store(StoreFault::Full)));
         }

@@ -24,7 +24,8 @@ impl Ctx {
     /// Starts to use `level`, and writes its marker. The marker is durable no later than any write that follows.
     pub fn store_feature_level(&mut self, level: u16, waiter: impl Into<PersistWaiter>) {
         self.feature_level = level;
-        self.batch.put(Family::Raft, &levels::marker_key(level, self.config.shard), &[]);
+        let key = levels::marker_key(level, self.config.shard);
+        self.batch().put(Family::Raft, &key, &[]);
         self.persist(waiter, PersistClass::Sync);
     }
 }

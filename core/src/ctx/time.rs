@@ -1,12 +1,13 @@
-//! The clocks that the state machines of a shard read (see [`crate::clock`]), and the state of a timer.
+//! The clocks that the state machines of a shard read (see [`crate::clock`]), and their timers.
 
-use super::Ctx;
+use super::{Ctx, Timer};
 use crate::clock::{AgeClock, NodeClock};
+use crate::config::TimerKind;
 use crate::time::{Instant, Now};
 
 /// The deadline of one timer, which the timer's owner keeps and passes to [`Ctx::arm`]. The default is not armed.
 #[derive(Clone, Copy, Debug)]
-pub struct TimerState(pub(super) Instant);
+pub struct TimerState(Instant);
 
 impl Default for TimerState {
     fn default() -> Self {
@@ -60,5 +61,36 @@ impl Ctx {
     #[inline]
     pub fn age_clock(&self) -> AgeClock {
         self.clock.age_clock(self.now)
+    }
+
+    /// Sets `timer` to fire at `at`, or cancels it if `at` is `NEVER`. `state` must belong to this timer.
+    pub fn arm(&mut self, timer: impl Into<Timer>, state: &mut TimerState, at: Instant) {
+        if state.0 == at {
+            return;
+        }
+        let timer = timer.into();
+        if state.is_armed() {
+            self.timers.remove(&(state.0, timer));
+        }
+        state.0 = at;
+        if state.is_armed() {
+            self.timers.insert((at, timer));
+        }
+    }
+
+    /// Sets `timer` to fire at `at`, unless it is armed for an earlier time.
+    pub fn arm_by(&mut self, timer: impl Into<Timer>, state: &mut TimerState, at: Instant) {
+        self.arm(timer, state, at.min(state.0));
+    }
+
+    /// Returns the deadline and the kind of the earliest timer.
+    pub fn next_timer(&self) -> Option<(Instant, TimerKind)> {
+        self.timers.first().map(|(at, timer)| (*at, timer.kind()))
+    }
+
+    /// Removes and returns the earliest timer if it is due.
+    pub fn pop_due_timer(&mut self) -> Option<Timer> {
+        let (at, _) = *self.timers.first()?;
+        (at <= self.now.mono).then(|| self.timers.pop_first().map(|(_, t)| t))?
     }
 }

@@ -257,9 +257,9 @@ impl HookDispatcher {
         if self.task_scan.is_done() {
             self.backlog_bytes = 0;
         }
-        self.tasks.counts.lost += ctx.full_feeds.remove(&self.config.feed).unwrap_or(0);
+        self.tasks.counts.lost += ctx.hooks.full_feeds.remove(&self.config.feed).unwrap_or(0);
         if self.backlog_bytes > self.config.backlog_bytes_max {
-            ctx.full_feeds.insert(self.config.feed, 0);
+            ctx.hooks.full_feeds.insert(self.config.feed, 0);
         }
     }
 

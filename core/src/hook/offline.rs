@@ -154,7 +154,7 @@ pub fn build_task_changes(
     let mut changes: Vec<HookChange> = chunk_by_feed(ctx, recipients).into_iter().map(to_change).collect();
     changes.retain(|change| {
         let HookChange::Enqueue { task, .. } = change else { return true };
-        let Some(dropped) = ctx.full_feeds.get_mut(&task.feed) else { return true };
+        let Some(dropped) = ctx.hooks.full_feeds.get_mut(&task.feed) else { return true };
         *dropped += seqs.end - seqs.start;
         false
     });

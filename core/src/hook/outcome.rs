@@ -34,8 +34,8 @@ impl HookDispatcher {
         let error = if *result == HookResult::Accepted { Text::EMPTY } else { super::error_text(result) };
         if error.is_empty() != self.error.is_empty() {
             ctx.observe(Observation::FeedHealthChanged { feed: self.config.feed, error: error.clone() });
-            ctx.failing_feeds.retain(|feed| *feed != self.config.feed);
-            ctx.failing_feeds.extend((!error.is_empty()).then_some(self.config.feed));
+            ctx.hooks.failing_feeds.retain(|feed| *feed != self.config.feed);
+            ctx.hooks.failing_feeds.extend((!error.is_empty()).then_some(self.config.feed));
         }
         self.error = error;
         let outcome = if self.error.is_empty() { HookOutcome::Accepted } else { HookOutcome::Failed };

@@ -292,7 +292,7 @@ impl Router {
     pub fn finish_request(&mut self, number: u64, mut result: Result<ShardResponse, RejectReason>) {
         if let Some(InboundRequest { from, id, retry_policy, serving, .. }) = self.inbound_requests.remove(number) {
             if let Some((slot, _)) = serving.filter(|_| result.as_ref().is_ok_and(ShardResponse::is_corruption)) {
-                self.ctx.unreadable_slots.insert(slot);
+                self.unreadable_slots.insert(slot);
             }
             // If the response does not fit into the link's queue, send a rejection instead, which is small. `Busy`
             // tells the requester that the request had no effect. But the request may have run, so `Busy` is used only

@@ -33,7 +33,7 @@ pub use waiters::{CreditRun, RouterRun, RouterTimer};
 
 use crate::config::TimerKind;
 use crate::ctx::Ctx;
-use crate::ids::{ShardAddr, SlotId, SlotLeader, slot_of};
+use crate::ids::{ShardAddr, SlotId, SlotLeader, SlotSet, slot_of};
 use crate::link::shard_msg::ShardLinks;
 use crate::link::{self, Links};
 use crate::map::{Map, hasher};
@@ -62,6 +62,8 @@ pub struct Router {
     held_send_bytes: usize,
     outbound_requests: outbound_requests::OutboundRequests,
     inbound_requests: inbound_requests::InboundRequests,
+    /// The slots in which this shard has failed a leader request because of corrupt data.
+    pub unreadable_slots: SlotSet,
     leases: lease::Leases,
     credit_windows: messaging::CreditWindows,
     /// Deadline for returning pending credit to remote shards. `NEVER` if there is none.
@@ -116,6 +118,7 @@ impl Router {
             held_send_bytes: 0,
             outbound_requests: outbound_requests::OutboundRequests::default(),
             inbound_requests: inbound_requests::InboundRequests::default(),
+            unreadable_slots: SlotSet::default(),
             leases: lease::Leases::default(),
             credit_windows: Vec::new(),
             credit_flush_at: Instant::NEVER,

@@ -18,7 +18,7 @@ impl ShardView<'_> {
         let shard = self.shard;
         let mut counts = InFlightCounts::new();
         counts.extend(shard.ctx.in_flight());
-        counts.extend(shard.ctx.store_in_flight());
+        counts.extend(shard.ctx.io.in_flight());
         counts.extend(shard.conns.in_flight());
         counts.extend(shard.users.in_flight());
         counts.extend(shard.channels.in_flight_counts());

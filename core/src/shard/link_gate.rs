@@ -84,8 +84,8 @@ impl Shard {
         match event {
             CheckEvent::Written => self.store_check.on_written(),
             CheckEvent::Verified(is_verified) => self.slots.set_store_verified(&mut self.ctx, is_verified),
-            CheckEvent::PluginVersion(version) => self.update_settings(|ctx| ctx.linked_plugin_version = version),
-            CheckEvent::SettingsVerified => self.update_settings(|ctx| ctx.are_settings_verified = true),
+            CheckEvent::PluginVersion(version) => self.update_settings(|ctx| ctx.hooks.linked_plugin_version = version),
+            CheckEvent::SettingsVerified => self.update_settings(|ctx| ctx.hooks.are_settings_verified = true),
             CheckEvent::Passed(peer) => {
                 self.link_gate.passed.insert(peer.node, peer);
                 self.open_link_if_passed(peer.node);

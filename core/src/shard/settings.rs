@@ -20,8 +20,9 @@ impl Shard {
 
     /// Tells all shards once this node is known to have all stored hooks.
     pub(super) fn announce_verified_settings(&mut self) {
-        if !self.ctx.are_settings_verified && self.cluster.as_ref().is_some_and(|c| c.has_all_hooks(&self.slots)) {
-            self.update_settings(|ctx| ctx.are_settings_verified = true);
+        if !self.ctx.hooks.are_settings_verified && self.cluster.as_ref().is_some_and(|c| c.has_all_hooks(&self.slots))
+        {
+            self.update_settings(|ctx| ctx.hooks.are_settings_verified = true);
             store_check::notify_shards(&mut self.ctx, CheckEvent::SettingsVerified);
         }
     }

@@ -65,8 +65,8 @@ impl Shard {
     /// Returns whether all writes that started within the grace period have completed. Shutdown does not wait for later
     /// writes, because background work could keep starting new writes for a long time.
     pub(super) fn has_finished_writes(&self) -> bool {
-        self.ctx.is_store_idle()
-            || self.shutdown_flush.first_op_after_grace.is_some_and(|op| self.ctx.has_written_before(op))
+        self.ctx.io.is_idle()
+            || self.shutdown_flush.first_op_after_grace.is_some_and(|op| self.ctx.io.has_written_before(op))
     }
 
     /// Flushes the next batch of channels once the previous batch is on disk.
@@ -74,11 +74,7 @@ impl Shard {
         let Some(deadline) = self.shutdown_deadline else { return };
         let now = self.ctx.now.mono;
         self.channels.close_streams(&mut self.ctx, &mut self.slots);
-        while !self.is_flushed()
-            && now < deadline
-            && now >= self.shutdown_flush.next_pass_at
-            && self.ctx.is_store_idle()
-        {
+        while !self.is_flushed() && now < deadline && now >= self.shutdown_flush.next_pass_at && self.ctx.io.is_idle() {
             if self.shutdown_flush.next_channel == 0 {
                 let appended_at_start = self.ctx.counters.channel.appended_entries;
                 self.shutdown_flush = ShutdownFlush { appended_at_start, ..ShutdownFlush::default() };
@@ -86,15 +82,15 @@ impl Shard {
             let (next_channel, has_pending) =
                 self.channels.flush_for_shutdown(&mut self.ctx, &mut self.slots, self.shutdown_flush.next_channel);
             self.handle_slot_events();
-            if !self.ctx.is_store_idle() {
+            if !self.ctx.io.is_idle() {
                 self.ctx.persist(PersistWaiter::SyncOnly, PersistClass::Sync);
             }
             self.shutdown_flush.next_channel = next_channel.unwrap_or(0);
             // A load (disk read) in flight counts as unfinished work, because it may be recovering a channel whose work
             // was interrupted by a crash. So does a scan for such channels that was queued in this turn.
             let is_scan_queued =
-                self.ctx.queued_loads().any(|waiter| matches!(waiter, LoadWaiter::Slot(SlotLoad::Dirty { .. })));
-            self.shutdown_flush.has_pending |= has_pending || self.ctx.is_loading() || is_scan_queued;
+                self.ctx.io.queued_loads().any(|waiter| matches!(waiter, LoadWaiter::Slot(SlotLoad::Dirty { .. })));
+            self.shutdown_flush.has_pending |= has_pending || self.ctx.io.is_loading() || is_scan_queued;
             if next_channel.is_none() && self.shutdown_flush.has_pending {
                 let at = deadline.min(now + limits::SHUTDOWN_FLUSH_INTERVAL);
                 self.shutdown_flush.next_pass_at = at;
@@ -111,7 +107,7 @@ impl Shard {
         if self.ctx.now.mono < deadline {
             return self.ctx.arm(ShardTimer::Shutdown, &mut self.shutdown_timer, deadline);
         }
-        self.shutdown_flush.first_op_after_grace.get_or_insert(self.ctx.next_op());
+        self.shutdown_flush.first_op_after_grace.get_or_insert(self.ctx.io.next_op());
         self.conns.shut_down(&mut self.ctx, true);
         // The runtime checks whether it can exit only after the shard has handled an input. Set a timer, so that there
         // is an input at the close deadline.

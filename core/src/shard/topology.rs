@@ -189,7 +189,7 @@ impl Shard {
                 zone: config.zone.clone(),
                 revision: state.revision,
                 changed_settings: cluster.changed_settings(),
-                is_space_low: self.ctx.space_low,
+                is_space_low: self.ctx.disk.space_low,
                 has_cluster_state: cluster.has_state(),
                 is_corrupt: self.health.has_found_corruption(),
                 supported_level: config.levels.supported,
@@ -207,7 +207,7 @@ impl Shard {
                 || self.awaits_failing_copy(topology, slot, placement));
         if placement.is_moving() {
             // Full voters take turns, and each turn ends as soon as its pass stalls.
-            let is_stalled = (self.transfers.has_lacked_space(slot) && !self.ctx.has_space_to_collect(slot))
+            let is_stalled = (self.transfers.has_lacked_space(slot) && !self.ctx.disk.has_space_to_collect(slot))
                 || self.awaits_failing_copy(topology, slot, placement);
             return Some(SlotCondition { reached_target, in_sync: Vec::new(), verified, is_stuck, is_stalled });
         }

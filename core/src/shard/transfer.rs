@@ -322,16 +322,16 @@ impl Shard {
     /// Transfers each moving slot to a voter whose entries this node lacks and cannot store, even if it is full too.
     /// If the slot returns, that voter lacks entries too, so this node uses more of its reserve instead.
     fn transfer_for_full_disk(&mut self) {
-        if self.ctx.has_space_for_entries() {
+        if self.ctx.disk.has_space_for_entries() {
             self.transfers.lacked_space.clear();
-            self.ctx.collecting_slots = SlotSet::default();
+            self.ctx.disk.collecting_slots = SlotSet::default();
             return;
         }
         for slot in (0..self.ctx.config.slots).map(SlotId) {
             let placement = self.ctx.config.topology.as_ref().and_then(|topology| topology.placement(slot));
             if !placement.is_some_and(|placement| placement.is_moving()) {
                 self.transfers.lacked_space.remove(&slot);
-                self.ctx.collecting_slots.remove(slot);
+                self.ctx.disk.collecting_slots.remove(slot);
                 continue;
             }
             let is_candidate = |to: Replica| {
@@ -344,9 +344,9 @@ impl Shard {
                 && let Some(to) = self.choose_successor(slot, is_candidate)
             {
                 if !self.transfers.lacked_space.insert(slot) {
-                    self.ctx.collecting_slots.insert(slot);
+                    self.ctx.disk.collecting_slots.insert(slot);
                 }
-                if !self.ctx.has_space_to_collect(slot) {
+                if !self.ctx.disk.has_space_to_collect(slot) {
                     self.start_transfer(slot, to, TransferCause::StalledSync);
                 }
             }

@@ -73,7 +73,7 @@ impl<'a> ShardView<'a> {
     /// no write is pending any more.
     #[must_use]
     pub fn is_flushed(&self) -> bool {
-        self.shard.is_flushed() && self.shard.ctx.is_store_idle() && !self.shard.ctx.halted
+        self.shard.is_flushed() && self.shard.ctx.io.is_idle() && !self.shard.ctx.halted
     }
 
     /// Returns whether a fatal storage error has halted the shard. A halted shard sends no more acks, and the process

@@ -76,7 +76,7 @@ impl Slot {
     /// Passes an input to the Raft group and executes the resulting outputs.
     pub(super) fn step(&mut self, ctx: &mut Router, outcomes: &mut WaiterOutcomes, input: Input) {
         let mut out = core::mem::take(&mut ctx.raft_out);
-        let must_not_lead = !ctx.is_store_verified && self.is_only_voter(ctx);
+        let must_not_lead = !ctx.health.is_store_verified && self.is_only_voter(ctx);
         if let Some(group) = self.group.as_mut().filter(|_| self.phase != SlotPhase::Stopped) {
             // A leader stays, because a change of the plugin settings waits for all leaders.
             let may_lack_hook = ctx.may_lack_hook() && self.id.0 < ctx.config.slots && !group.is_leader();

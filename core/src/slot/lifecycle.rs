@@ -110,7 +110,7 @@ impl Slots {
     /// Handles the completion of the load that the replica of slot `id` queued when it closed.
     pub(super) fn on_closed_load(&mut self, ctx: &Ctx, id: SlotId) {
         if let Some(slot) = self.slots.get_mut(&id.0) {
-            slot.phase = SlotPhase::Deleting(DeletionStage::Draining(ctx.next_op()));
+            slot.phase = SlotPhase::Deleting(DeletionStage::Draining(ctx.io.next_op()));
             self.draining.push(id);
         }
     }
@@ -127,7 +127,7 @@ impl Slots {
                 return false;
             };
             let is_busy =
-                ctx.oldest_load().is_some_and(|op| op < first_later_op) || is_in_use(ctx, *id) || !slot.is_idle();
+                ctx.io.oldest_load().is_some_and(|op| op < first_later_op) || is_in_use(ctx, *id) || !slot.is_idle();
             if !is_busy {
                 slot.overlay.clear();
                 let (from, to) = keys::slot_range(*id);

@@ -91,7 +91,7 @@ impl Slots {
     /// Applies the result of the store check to the replicas that are a quorum by themselves. In an older copy of the
     /// store, such a replica would acknowledge writes that the slot's current voters never get.
     pub fn set_store_verified(&mut self, ctx: &mut Router, is_verified: bool) {
-        ctx.is_store_verified = is_verified;
+        ctx.health.is_store_verified = is_verified;
         let running = self.slots.values().filter(|slot| matches!(slot.phase, SlotPhase::Running | SlotPhase::Serving));
         let ids: Vec<SlotId> = running.filter(|slot| slot.is_only_voter(ctx)).map(|slot| slot.id).collect();
         for id in ids {

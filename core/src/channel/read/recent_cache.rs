@@ -65,7 +65,7 @@ pub(in crate::channel) struct CachedRowIds {
 fn reader_count(ctx: &Ctx) -> u32 {
     let feeds = ctx.config.hooks.feeds.iter().map(|config| config.feed);
     let log_feeds = feeds.filter(|feed| matches!(feed.kind, FeedKind::Stored | FeedKind::Offline));
-    log_feeds.filter(|feed| !ctx.failing_feeds.contains(feed)).count() as u32
+    log_feeds.filter(|feed| !ctx.hooks.failing_feeds.contains(feed)).count() as u32
 }
 
 impl RecentCache {

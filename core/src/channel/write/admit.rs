@@ -280,7 +280,7 @@ impl Channels {
     /// earlier SEND of the same attempt was not accepted, this SEND fails with `OutOfOrder`, and that shard retries it
     /// in a new attempt.
     pub(super) fn accept_send(&mut self, ctx: &mut Router, index: u32, admitted: AdmittedSend) {
-        let space_low = ctx.lacks_space(self.slab[index as usize].slot);
+        let space_low = ctx.disk.lacks_space(self.slab[index as usize].slot);
         // Do not return `OutOfOrder` for a SEND that would be rejected anyway for low disk space or a full write queue.
         // Otherwise only the first SEND of each attempt would be rejected, and all the others would be retried.
         if ctx.is_after_gap(&admitted.event)

@@ -282,7 +282,7 @@ impl Channels {
     fn check_writable(&self, ctx: &mut Ctx, key: &ChannelKey) -> Result<(), SendOutcome> {
         // Activating a channel writes to disk, so reject the SEND now if the disk is nearly full or overloaded. If this
         // replica already leads the channel, let the SEND continue, so that a resend can still be acked as a duplicate.
-        if ctx.space_low && !self.is_leader(key) {
+        if ctx.disk.space_low && !self.is_leader(key) {
             ctx.counters.overload.space_refusals += 1;
             return Err(SendOutcome::Refused(ReasonCode::SYSTEM_ERROR));
         }

@@ -274,7 +274,7 @@ impl Admission {
     /// Queues a SEND for the next append.
     pub fn push_ready(&mut self, ctx: &mut Ctx, admitted: AdmittedSend) {
         self.ready_bytes += admitted.bytes();
-        ctx.ready_bytes += admitted.bytes();
+        ctx.io.ready_bytes += admitted.bytes();
         push_compact(&mut self.ready, admitted);
     }
 
@@ -293,7 +293,7 @@ impl Admission {
         let batch: SmallVec<[AdmittedSend; 2]> = self.ready.drain(..count).collect();
         let batch_bytes = batch.iter().map(AdmittedSend::bytes).sum::<usize>();
         self.ready_bytes -= batch_bytes;
-        ctx.ready_bytes -= batch_bytes;
+        ctx.io.ready_bytes -= batch_bytes;
         batch
     }
 
@@ -322,7 +322,7 @@ impl Admission {
         for event in self.queue.drain(..).chain(self.duplicates.drain(..).map(|(_, e)| e)) {
             ctx.finish_send(&event, outcome);
         }
-        ctx.ready_bytes -= core::mem::take(&mut self.ready_bytes);
+        ctx.io.ready_bytes -= core::mem::take(&mut self.ready_bytes);
         self.dedup_loads_in_flight = 0;
     }
 

@@ -140,7 +140,7 @@ impl Versions {
             }
         }
         let (slot, count) = (env.slot_of(&uid), self.unstored.len().min(limits::STAMPS_PER_COMMAND_MAX));
-        if count == 0 || env.ctx.lacks_space(slot) {
+        if count == 0 || env.ctx.disk.lacks_space(slot) {
             return next(env, (self, false));
         }
         let stamps = Vec::from_iter(self.unstored.drain(..count));

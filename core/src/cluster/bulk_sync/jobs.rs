@@ -167,7 +167,7 @@ impl Jobs {
 /// vain. A move needs the comparison nevertheless, and may be the operator's remedy for the lack of space.
 fn lacks_space_to_compare(env: &SyncEnv, slot: SlotId) -> bool {
     let placement = env.ctx.config.topology.as_ref().and_then(|topology| topology.placement(slot));
-    env.ctx.space_low && !placement.is_some_and(|placement| placement.is_moving())
+    env.ctx.disk.space_low && !placement.is_some_and(|placement| placement.is_moving())
 }
 
 /// Returns whether this replica may store a chunk. The barrier of a move needs complete old voters, so these
@@ -175,8 +175,8 @@ fn lacks_space_to_compare(env: &SyncEnv, slot: SlotId) -> bool {
 fn has_space_for_copy(env: &SyncEnv, slot: SlotId) -> bool {
     let placement = env.ctx.config.topology.as_ref().and_then(|topology| topology.placement(slot));
     let is_old_voter = placement.is_some_and(|placement| placement.moving_from.contains(&env.ctx.replica()));
-    let may_collect = env.slots.leads(slot) && env.ctx.has_space_to_collect(slot);
-    !env.ctx.space_low || (is_old_voter && (env.ctx.has_space_for_entries() || may_collect))
+    let may_collect = env.slots.leads(slot) && env.ctx.disk.has_space_to_collect(slot);
+    !env.ctx.disk.space_low || (is_old_voter && (env.ctx.disk.has_space_for_entries() || may_collect))
 }
 
 /// Returns whether this replica of the slot is running and in the requester's epoch.
@@ -200,7 +200,7 @@ fn advance(env: &mut SyncEnv, slot: SlotId, stage: JobStage, results: Option<Vec
             let bytes_before = env.ctx.batch().bytes();
             let is_written = env.channels.write_copy(env.ctx, env.slots, &mut writer, results);
             let bytes = env.ctx.batch().bytes() - bytes_before;
-            env.ctx.count_entry_bytes(bytes);
+            env.ctx.disk.count_entry_bytes(bytes);
             if is_written {
                 return JobAction::Sync(JobStage::TargetSync(writer));
             }
@@ -229,7 +229,7 @@ fn advance(env: &mut SyncEnv, slot: SlotId, stage: JobStage, results: Option<Vec
             if page.rows.iter().any(|row| row.status == HeadStatus::Unreadable) {
                 env.ctx.report_undecodable_row();
             }
-            if page.upto.is_some() || env.ctx.is_store_idle() {
+            if page.upto.is_some() || env.ctx.io.is_idle() {
                 return respond_with_heads(page);
             }
             // A load also sees writes that are not durable yet. The store syncs only a batch that is not empty, so
@@ -254,7 +254,7 @@ fn advance(env: &mut SyncEnv, slot: SlotId, stage: JobStage, results: Option<Vec
 }
 
 fn advance_row_job(env: &mut SyncEnv, mut job: RowJob, results: Option<Vec<QueryResult>>) -> JobAction {
-    let results = results.filter(|_| !env.ctx.is_write_queue_full() && (job.is_read() || !env.ctx.space_low));
+    let results = results.filter(|_| !env.ctx.is_write_queue_full() && (job.is_read() || !env.ctx.disk.space_low));
     match job.on_loaded(env.ctx, env.slots, env.channels, results.unwrap_or_default()) {
         Some(RowAction::Load(queries)) => JobAction::Load(JobStage::RowLoad(job), queries),
         Some(RowAction::Sync) => JobAction::Sync(JobStage::RowSync(job)),

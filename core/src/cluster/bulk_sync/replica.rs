@@ -324,13 +324,13 @@ impl ReplicaSync {
         self.state = SyncState::OutOfSync;
         let placement = env.ctx.config.topology.as_ref().and_then(|topology| topology.placement(self.slot));
         let is_moving = placement.is_some_and(|placement| placement.is_moving());
-        if is_moving && env.ctx.nodes_without_space.contains(&self.member.node) {
+        if is_moving && env.ctx.disk.nodes_without_space.contains(&self.member.node) {
             active.pass.skip_member_writes(env);
         } else {
             active.pass.has_failed |= active.pass.is_one_way;
         }
         active.has_lacked_leader_space |=
-            is_moving && !env.ctx.has_space_for_entries() && active.pass.waits_for_leader(env);
+            is_moving && !env.ctx.disk.has_space_for_entries() && active.pass.waits_for_leader(env);
     }
 
     fn complete_pass(&mut self, ctx: &mut Ctx) {

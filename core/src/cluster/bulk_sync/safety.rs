@@ -20,7 +20,7 @@ pub(super) struct JobMonitor(BTreeMap<(NodeId, SlotId, u64), OpId>);
 impl JobMonitor {
     /// Records that the job for `from` has started, unless that is known.
     pub fn on_step(&mut self, ctx: &Ctx, from: Requester) {
-        self.0.entry((from.node, from.slot, from.request_id)).or_insert(ctx.next_op());
+        self.0.entry((from.node, from.slot, from.request_id)).or_insert(ctx.io.next_op());
     }
 
     /// Checks that head rows are listed only in the leader's epoch, and are durable before the last page is returned.
@@ -31,7 +31,7 @@ impl JobMonitor {
         assert_eq!(epoch, Some(from.epoch), "a replica lists its head rows outside the leader's epoch");
         assert!(!env.slots.lacks_rows(from.slot), "a replica lists its head rows before it has caught up");
         env.ctx.instruments.claim("lists its head rows", from.slot, || DiskFact::Epoch(from.epoch));
-        let is_synced = first_op.is_none_or(|op| env.ctx.has_written_before(op));
+        let is_synced = first_op.is_none_or(|op| env.ctx.io.has_written_before(op));
         assert!(upto.is_some() || is_synced, "a replica returns its last page of head rows before they are durable");
     }
 }

@@ -195,17 +195,18 @@ impl HealthMonitor {
     /// Called at the end of each turn.
     #[inline]
     pub fn flush(&mut self, ctx: &mut Ctx) {
-        if self.writes.has_resumed(|| ctx.oldest_awaited_write()) || self.reads.has_resumed(|| ctx.oldest_load()) {
+        if self.writes.has_resumed(|| ctx.io.oldest_awaited_write()) || self.reads.has_resumed(|| ctx.io.oldest_load())
+        {
             ctx.arm_by(HealthTimer::Tick, &mut self.timer, ctx.now.mono);
         }
     }
 
     /// Adds the impairments that the monitor detects itself to those that other state machines have raised.
     fn detect(&mut self, ctx: &Ctx) {
-        let mut active = ctx.impairments;
-        active.set(Impairment::WritesHung, self.writes.on_tick(ctx.oldest_awaited_write()));
-        active.set(Impairment::ReadsHung, self.reads.on_tick(ctx.oldest_load()));
-        active.set(Impairment::DiskSpaceLow, ctx.space_low);
+        let mut active = ctx.health.impairments;
+        active.set(Impairment::WritesHung, self.writes.on_tick(ctx.io.oldest_awaited_write()));
+        active.set(Impairment::ReadsHung, self.reads.on_tick(ctx.io.oldest_load()));
+        active.set(Impairment::DiskSpaceLow, ctx.disk.space_low);
         active.set(Impairment::LinkDown, self.link_down_ticks >= limits::LINK_DOWN_TICKS);
         active.set(Impairment::ShardStalled, self.shards.iter().any(|shard| shard.age > limits::SHARD_STALLED_TICKS));
         self.detected.on_tick(active);
@@ -299,8 +300,8 @@ impl HealthMonitor {
             || (own.condition.active.contains(Impairment::LinkDown) && self.peers.has_no_quorum);
         let status = HealthStatus { condition: own.condition, withdrawn };
         let full = self.peers.iter().filter(|report| report.own.condition.active.contains(Impairment::DiskSpaceLow));
-        ctx.nodes_without_space = full.map(|report| report.own.node).collect();
-        ctx.slots_without_space = Self::slots_without_space(ctx, slots);
+        ctx.disk.nodes_without_space = full.map(|report| report.own.node).collect();
+        ctx.disk.slots_without_space = Self::slots_without_space(ctx, slots);
         let previous = core::mem::replace(&mut self.status, status);
         if !self.is_reporter(ctx) {
             return;
@@ -314,11 +315,11 @@ impl HealthMonitor {
 
     /// Returns the slots that have no quorum without the other nodes that are low on disk space.
     fn slots_without_space(ctx: &Ctx, slots: &Slots) -> SlotSet {
-        let has_space = |node| !ctx.nodes_without_space.contains(&node);
+        let has_space = |node| !ctx.disk.nodes_without_space.contains(&node);
         let lacks_quorum =
             |slot: &SlotId| slots.membership(*slot).is_some_and(|m| !m.has_quorum(|v| has_space(v.node)));
         let mut found = SlotSet::default();
-        if !ctx.nodes_without_space.is_empty() {
+        if !ctx.disk.nodes_without_space.is_empty() {
             (0..ctx.config.slots).map(SlotId).filter(lacks_quorum).for_each(|slot| found.insert(slot));
         }
         found

@@ -4,7 +4,7 @@
 //! On each new link, both nodes send the [`StoreVersions`] that they know, and each node compares them with its own.
 //! The shards use the link only after both stores have passed (`shard/link_gate.rs`). A store that fails records this
 //! durably and never passes again. Without links, it cannot vote, acknowledge, respond or lead in a Raft group that has
-//! other voters. The only voter of a slot needs no link, so it leads only while `Ctx::is_store_verified` is set.
+//! other voters. The only voter of a slot needs no link, so it leads only while `health.is_store_verified` is set.
 //!
 //! The check also runs on a link to a store that the topology does not admit. Such a link stays closed, and the two
 //! nodes exchange their topologies, so that a node with a stale topology learns of a new member or of its retirement.
@@ -131,7 +131,7 @@ impl StoreCheck {
             versions.accept_rollback(ctx.system_now().wall.0);
         }
         if versions.is_rolled_back && is_corrupt {
-            ctx.impairments.set(Impairment::StoreUnverified, true);
+            ctx.health.impairments.set(Impairment::StoreUnverified, true);
             ctx.observe(Observation::StoreVersionsCorrupt);
         } else if versions.is_rolled_back {
             report_rollback(ctx, None);
@@ -404,6 +404,6 @@ pub fn notify_shards(ctx: &mut Router, event: CheckEvent) {
 }
 
 fn report_rollback(ctx: &mut Ctx, witness: Option<NodeId>) {
-    ctx.impairments.set(Impairment::StoreRolledBack, true);
+    ctx.health.impairments.set(Impairment::StoreRolledBack, true);
     ctx.observe(Observation::StoreRolledBack { witness });
 }
