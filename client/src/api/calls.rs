@@ -5,11 +5,12 @@
 
 use serde_json::Value;
 use wukong_proto::ReasonCode;
-use wukong_types::channels::{
-    ChangeListRequest, ChannelParam, ChannelSettings, CreateChannelRequest, SetListRequest, SubscribersRequest,
-};
+use wukong_types::ChannelParam;
 use wukong_types::conversations::{ConversationItem, ConversationParam, SyncConversationsRequest};
 use wukong_types::input::{Base64, RequiredUids, StartSeq, Uids};
+use wukong_types::members::{
+    ChangeListRequest, ChannelSettings, CreateChannelRequest, SetListRequest, SubscribersRequest,
+};
 use wukong_types::messages::{
     self, FlagsParam, MessageFlags, MessageRange, SendMessageRequest, SendOutcome, SyncMessagesRequest,
 };

@@ -4,8 +4,9 @@ use std::str::FromStr;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use wukong_types::conversations::{ConversationItem, ConversationListResponse, MessagePreview};
-use wukong_types::updates::{MessageUpdatesResponse, RevisionFields};
+use wukong_types::conversations::ConversationItem;
+use wukong_types::conversations::list::{ConversationListResponse, MessagePreview};
+use wukong_types::messages::updates::{MessageUpdatesResponse, RevisionFields};
 use wukong_types::{ChannelRef, messages};
 
 use super::{ApiError, Changes, Conversation, ConversationPage};

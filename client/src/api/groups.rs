@@ -2,12 +2,15 @@
 
 use wukong_proto::Text;
 use wukong_types::ChannelRef;
-use wukong_types::groups::{
-    BlockRequest, BlockedUsersRequest, ChangeMembersRequest, CreateGroupRequest, GroupMembersRequest,
-    GroupMembersResponse, GroupParam, ListGroupsRequest, ListGroupsResponse, OnlineUsersRequest, Profile,
-    ProfileChange, ProfilesRequest, ProfilesResponse, SetProfileRequest, SetRoleRequest, UidsResponse,
-};
 use wukong_types::input::{List, RequiredUids};
+use wukong_types::members::groups::{
+    ChangeMembersRequest, CreateGroupRequest, GroupMembersRequest, GroupMembersResponse, GroupParam, ListGroupsRequest,
+    ListGroupsResponse, SetRoleRequest,
+};
+use wukong_types::members::profiles::{
+    BlockRequest, BlockedUsersRequest, OnlineUsersRequest, Profile, ProfileChange, ProfilesRequest, ProfilesResponse,
+    SetProfileRequest, UidsResponse,
+};
 
 use super::{ApiError, UserApi};
 use crate::message::Channel;

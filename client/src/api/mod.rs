@@ -14,7 +14,7 @@ mod user_types;
 pub use types::{ChannelFlags, Conversation, HistoryRange, Page, SendOptions, Token};
 pub use user::UserApi;
 pub use user_types::{Changes, ConversationPage, Edit, SettingsChange};
-pub use wukong_types::conversations::{MessageReader as Reader, ReceiptsResponse as Readers};
+pub use wukong_types::receipts::{MessageReader as Reader, ReceiptsResponse as Readers};
 pub use wukong_types::users::OnlineDevice;
 
 use bytes::Bytes;

@@ -1,18 +1,22 @@
 //! A client for the client API (`docs/guide/client-api.md`), which an app calls with its user's own token.
 
 use serde::Serialize;
-use wukong_types::conversations::{
-    ConversationSettingsResponse, ListConversationsRequest, MarkReadRequest, ReceiptsRequest,
-    RetryConversationsRequest, SetConversationSettingsRequest, SetUnreadRequest, SyncConversationSettingsRequest,
+use wukong_types::conversations::SetUnreadRequest;
+use wukong_types::conversations::list::{ListConversationsRequest, RetryConversationsRequest};
+use wukong_types::conversations::settings::{
+    ConversationSettingsResponse, SetConversationSettingsRequest, SyncConversationSettingsRequest,
 };
 use wukong_types::input::{Base64, List, MessageIdParam};
 use wukong_types::messages;
+use wukong_types::messages::search::SearchFilter;
+use wukong_types::messages::updates::{
+    MessageTarget, MessageUpdatesRequest, UpdateMessageRequest, UpdateMessageResponse,
+};
 use wukong_types::notifications::{
     Mention, MentionsResponse, NotificationConfig, RegisterDeviceRequest, UnregisterDeviceRequest,
 };
 use wukong_types::reactions::{ReactRequest, ReactionsRequest, ReactionsResponse};
-use wukong_types::search::SearchFilter;
-use wukong_types::updates::{MessageTarget, MessageUpdatesRequest, UpdateMessageRequest, UpdateMessageResponse};
+use wukong_types::receipts::{MarkReadRequest, ReceiptsRequest};
 use wukong_types::users::{RenewSessionRequest, RenewSessionResponse};
 
 use super::calls::conversation;

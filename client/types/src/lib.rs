@@ -6,21 +6,19 @@
 #![forbid(unsafe_code)]
 #![allow(missing_docs, reason = "the OpenAPI document does not describe names that explain themselves")]
 
-pub mod channels;
 pub mod cluster;
 pub mod conversations;
-pub mod events;
 pub mod files;
-pub mod groups;
 pub mod hooks;
 pub mod input;
+pub mod members;
 pub mod messages;
 pub mod notifications;
 pub mod reactions;
-pub mod search;
-pub mod updates;
+pub mod receipts;
 pub mod users;
 
+use input::{InvalidRequest, Required};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use utoipa::openapi::{ArrayBuilder, ObjectBuilder, Ref, RefOr, Schema};
@@ -44,6 +42,28 @@ pub struct ErrorBody<'a> {
     pub msg: Cow<'a, str>,
     /// The HTTP status code. With HTTP 400, a few routes report another value, as upstream WuKongIM does.
     pub status: u16,
+}
+
+/// A channel.
+#[derive(Clone, Default, Serialize, Deserialize, ToSchema)]
+pub struct ChannelParam {
+    /// The channel ID. For a person channel, the other user's uid.
+    pub channel_id: Required,
+    /// The channel type: 1 person, 2 group, 3 to 255 other group types.
+    #[schema(minimum = 1)]
+    pub channel_type: u8,
+}
+
+impl ChannelParam {
+    pub fn new(id: &str, channel_type: u8) -> Self {
+        Self { channel_id: id.into(), channel_type }
+    }
+
+    /// Rejects a `channel_type` that is missing or 0.
+    pub fn require_type(self) -> Result<Self, InvalidRequest> {
+        let reason = "channel_type is required and must be an integer from 1 to 255";
+        if self.channel_type == 0 { Err(InvalidRequest(reason.to_owned())) } else { Ok(self) }
+    }
 }
 
 /// A channel in a response.

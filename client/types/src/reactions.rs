@@ -1,6 +1,6 @@
 //! Reactions to messages (http-api 4.15).
 
-use crate::channels::ChannelParam;
+use crate::ChannelParam;
 use crate::input::{MessageIdParam, Required};
 use serde::{Deserialize, Serialize};
 

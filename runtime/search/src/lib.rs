@@ -33,7 +33,7 @@ pub use find::{Hits, Matches};
 pub use formats::visit_formats;
 pub use index::Index;
 pub use query::Query;
-pub use wukong_types::search::{ROUTE, Status};
+pub use wukong_types::messages::search::{ROUTE, Status};
 
 use cluster::ClusterIndexes;
 use rusqlite::Connection;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-pub use wukong_types::search::{MATCH_COUNT_MAX, PAGE_SIZE_DEFAULT, PAYLOAD_TYPES_MAX, QUERY_FIELDS_MAX};
+pub use wukong_types::messages::search::{MATCH_COUNT_MAX, PAGE_SIZE_DEFAULT, PAYLOAD_TYPES_MAX, QUERY_FIELDS_MAX};
 
 const MIB: usize = 1024 * 1024;
 

@@ -19,7 +19,7 @@ use std::time::Duration;
 use wukong_api::api::hooks::{ListChannels, ReadHookState, ReplayChannel};
 use wukong_api::ids::{ChannelKey, Receiver, ShardId, SlotId};
 use wukong_net::concurrent::{self, StreamExt};
-use wukong_types::search::Status;
+use wukong_types::messages::search::Status;
 use wukong_util::sync::lock;
 
 impl Search {

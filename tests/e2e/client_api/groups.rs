@@ -2,7 +2,7 @@
 
 use super::{backend, basic, bearer, call, call_as, client_addr, options, outcome};
 use serde_json::{Value, json};
-use wukong_client::types::groups::ProfileChange;
+use wukong_client::types::members::profiles::ProfileChange;
 use wukong_client::{Channel, Login, UserApi};
 use wukong_tests::support::{Server, jwt, openapi};
 

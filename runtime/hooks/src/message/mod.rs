@@ -22,7 +22,8 @@ use wukong_api::ids::channel_type;
 use wukong_api::rng::RngStream;
 use wukong_api::store::Record;
 use wukong_proto::Text;
-use wukong_types::conversations::{ConversationItem, ConversationSettings};
+use wukong_types::conversations::ConversationItem;
+use wukong_types::conversations::settings::ConversationSettings;
 use wukong_types::messages::{Header, Message, Page};
 
 /// Creates the JSON form of `record`, without stream fields. `stored_id` is the channel id as stored, such as

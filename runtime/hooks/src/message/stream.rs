@@ -11,8 +11,8 @@ use std::borrow::Cow;
 use wukong_api::store::events::{Lane, LaneStatus, MessageEvents};
 use wukong_api::tables::messages::events::FINISH_LANE;
 use wukong_proto::events::parse_text;
-use wukong_types::events::{EventMeta, EventRow, EventRowPayload, LaneSummary, SyncHint};
 use wukong_types::messages::Message;
+use wukong_types::messages::events::{EventMeta, EventRow, EventRowPayload, LaneSummary, SyncHint};
 
 /// Returns the lane's snapshot as raw JSON, or `None` if it is empty or is not valid JSON.
 fn snapshot(lane: &Lane) -> Option<&RawValue> {

@@ -7,7 +7,7 @@ use wukong_api::api::Events;
 use wukong_api::ids::ChannelKey;
 use wukong_api::store::Record;
 use wukong_api::store::updates::{DELETED_VERSION, RECALLED_PAYLOAD, Revision};
-use wukong_types::updates::{MessageUpdate, RevisionFields};
+use wukong_types::messages::updates::{MessageUpdate, RevisionFields};
 
 /// Creates the JSON form of a revision.
 #[must_use]

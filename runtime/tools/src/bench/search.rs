@@ -21,7 +21,7 @@ use super::phase::new_latency;
 use super::report::{Report, latency_json, latency_row};
 use super::target::Target;
 use wukong_types::input::List;
-use wukong_types::search::{
+use wukong_types::messages::search::{
     MATCH_COUNT_MAX, PAGE_SIZE_DEFAULT, ROUTE, SearchFilter, SearchHit, SearchRequest, SearchResponse, Status,
 };
 

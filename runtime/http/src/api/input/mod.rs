@@ -26,7 +26,8 @@ use wukong_api::limits;
 // `wukong_types` repeats these limits, because it does not depend on the core.
 const _: () = assert!(LIST_CHANGE_MAX == limits::LIST_CHANGE_MAX && FIND_MESSAGES_MAX == limits::FIND_MESSAGES_MAX);
 const _: () = assert!(wukong_types::cluster::REMOVED_NODES_MAX == limits::BOOTSTRAP_NODES_MAX);
-const _: () = assert!(wukong_types::conversations::CHANNELS_MAX == wukong_api::api::ConversationPage::CHANNELS_MAX);
+const _: () =
+    assert!(wukong_types::conversations::list::CHANNELS_MAX == wukong_api::api::ConversationPage::CHANNELS_MAX);
 
 /// The first two bytes of gzip data.
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];

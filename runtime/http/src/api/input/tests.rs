@@ -96,7 +96,8 @@ fn strict_body_accepts_only_declared_fields() {
 
 #[test]
 fn written_request_is_read_back() {
-    use wukong_types::channels::{ChannelParam, ChannelSettings, CreateChannelRequest};
+    use wukong_types::ChannelParam;
+    use wukong_types::members::{ChannelSettings, CreateChannelRequest};
     let settings = ChannelSettings { channel: ChannelParam::new("g", 2), ban: true, ..Default::default() };
     let body = to_json(&CreateChannelRequest { settings, subscribers: List::new(&["ann"]), reset: 0 });
     assert!(body["channel_id"] == "g" && body["subscribers"][0] == "ann", "{body}");

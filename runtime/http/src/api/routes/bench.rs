@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 use wukong_api::api::{ChangeList, ListChange, RequestSpec, SetChannel};
 use wukong_api::store::lists::ListKind;
 use wukong_net::concurrent;
-use wukong_types::channels::ChannelSettings;
 use wukong_types::cluster::ClientAddresses;
+use wukong_types::members::ChannelSettings;
 use wukong_types::users::SetTokenRequest;
 
 const VERSION: &str = "bench/v1";

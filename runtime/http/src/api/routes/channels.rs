@@ -9,7 +9,7 @@ use wukong_api::config::HistoryVisibility;
 use wukong_api::ids::channel_type;
 use wukong_api::store::lists::ChannelFlags;
 use wukong_api::store::lists::ListKind::{self, Allowed, Denied, Members};
-use wukong_types::channels::{
+use wukong_types::members::{
     ChangeListRequest, ChannelSettings, CreateChannelRequest, SetListRequest, SubscribersRequest,
 };
 

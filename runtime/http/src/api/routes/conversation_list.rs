@@ -16,10 +16,12 @@ use wukong_api::api::{
 use wukong_api::ids::{ChannelKey, channel};
 use wukong_api::store::Record;
 use wukong_hooks::message::update::revision_fields;
-use wukong_types::conversations::{
-    ConversationListItem, ConversationListResponse, ConversationParam, ConversationSettings, ListConversationsRequest,
-    MessagePreview, RetryConversationsRequest, UnreadTotalResponse, ViewerParam,
+use wukong_types::conversations::ConversationParam;
+use wukong_types::conversations::list::{
+    ConversationListItem, ConversationListResponse, ListConversationsRequest, MessagePreview,
+    RetryConversationsRequest, UnreadTotalResponse, ViewerParam,
 };
+use wukong_types::conversations::settings::ConversationSettings;
 
 const NANOS_PER_MS: u64 = 1_000_000;
 const CONVERSATION_EXAMPLE: &str = r#"{"uid":"ann","channel_id":"group1","channel_type":2}"#;

@@ -8,7 +8,7 @@ use wukong_api::api::{
     SyncConversationSettings, SyncReadState,
 };
 use wukong_api::ids::ChannelKey;
-use wukong_types::conversations::{
+use wukong_types::conversations::settings::{
     ConversationSettings, ConversationSettingsItem, ConversationSettingsResponse, ReadStateItem, ReadStateResponse,
     SetConversationSettingsRequest, SyncConversationSettingsRequest,
 };

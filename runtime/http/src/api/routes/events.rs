@@ -5,7 +5,7 @@
 use super::prelude::*;
 use wukong_api::api::{EventRequest, EventSync, LanePage};
 use wukong_hooks::message::stream::event_row;
-use wukong_types::events::EventRow;
+use wukong_types::messages::events::EventRow;
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Messages":

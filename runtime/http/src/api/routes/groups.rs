@@ -6,7 +6,7 @@ use super::profiles::{parse_patch, profiles_of};
 use wukong_api::api::{ChangeGroup, CreateGroup, GroupOp, MemberPage, ReadMembers, Role, UserChannels};
 use wukong_api::ids::{ChannelKey, channel_type};
 use wukong_types::ChannelRef;
-use wukong_types::groups::{
+use wukong_types::members::groups::{
     ChangeMembersRequest, CreateGroupRequest, GroupMember, GroupMembersRequest, GroupMembersResponse, GroupParam,
     LeaveGroupRequest, ListGroupsRequest, ListGroupsResponse, SetRoleRequest,
 };

@@ -67,7 +67,7 @@ mod prelude {
     pub(super) use serde::{Deserialize, Serialize};
     pub(super) use utoipa::ToSchema;
     pub(super) use wukong_proto::Text;
-    pub(super) use wukong_types::channels::ChannelParam;
+    pub(super) use wukong_types::ChannelParam;
 }
 
 use prelude::*;

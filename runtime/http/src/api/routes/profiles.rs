@@ -15,7 +15,7 @@ use wukong_api::ids::channel::{check_uid, person_key};
 use wukong_api::ids::{ChannelKey, channel_type};
 use wukong_api::store::lists::{ChannelRecord, ListKind};
 use wukong_net::concurrent;
-use wukong_types::groups::{
+use wukong_types::members::profiles::{
     BlockRequest, BlockedUsersRequest, GroupInfo, OnlineUsersRequest, Profile, ProfileChange, ProfilesRequest,
     ProfilesResponse, SetProfileRequest, UidsResponse,
 };

@@ -5,7 +5,7 @@ use super::conversations::upsert;
 use super::prelude::*;
 use crate::api::streaming;
 use wukong_api::api::{MarkRead, ReadReceipts, UserReceipt};
-use wukong_types::conversations::{MarkReadRequest, MessageReader, ReceiptsRequest, ReceiptsResponse};
+use wukong_types::receipts::{MarkReadRequest, MessageReader, ReceiptsRequest, ReceiptsResponse};
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Conversations":

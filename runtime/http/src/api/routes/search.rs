@@ -8,7 +8,7 @@ use wukong_api::ids::access;
 use wukong_hooks::message::{for_viewer, message_with_events};
 use wukong_proto::events::is_json;
 use wukong_search::{CONTENT_FIELD, Error, Hits, ROUTE, Search, limits};
-use wukong_types::search::{SearchFilter, SearchHit, SearchRequest, SearchResponse};
+use wukong_types::messages::search::{SearchFilter, SearchHit, SearchRequest, SearchResponse};
 
 /// The error message for a search request while search is disabled.
 pub(super) const DISABLED_MESSAGE: &str =

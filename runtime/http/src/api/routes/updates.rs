@@ -7,7 +7,7 @@ use wukong_api::api::{AuthorRule, ChangeCursor, MessageChange, ReadUpdates, Upda
 use wukong_api::ids::channel_type;
 use wukong_api::store::Record;
 use wukong_hooks::message::update::{mark_deleted, revision_fields, update_json};
-use wukong_types::updates::{
+use wukong_types::messages::updates::{
     DeletedSeqs, MessageTarget, MessageUpdatesRequest, MessageUpdatesResponse, MessageVersion, UpdateMessageRequest,
     UpdateMessageResponse,
 };

@@ -1,13 +1,17 @@
 //! Stored messages (http-api 2.7), and the outcome of a send. Webhooks use the same form of a message.
 
-use crate::channels::ChannelParam;
-use crate::events::{EventMeta, SyncHint};
+pub mod events;
+pub mod search;
+pub mod updates;
+
+use crate::ChannelParam;
 use crate::input::{Base64, Required, StartSeq, Uids};
 use crate::is_zero;
 use crate::reactions::ReactionCount;
-use crate::updates::RevisionFields;
+use events::{EventMeta, SyncHint};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
+use updates::RevisionFields;
 use wukong_proto::{Flags, ReasonCode, Text};
 
 /// The flags of a message, each 0 or 1.

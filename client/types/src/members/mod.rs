@@ -1,29 +1,11 @@
 //! Channels and their member, deny and allow lists (http-api 6).
 
-use crate::input::{InvalidRequest, Required, RequiredUids, Uids};
+pub mod groups;
+pub mod profiles;
+
+use crate::ChannelParam;
+use crate::input::{Required, RequiredUids, Uids};
 use serde::{Deserialize, Serialize};
-
-/// A channel.
-#[derive(Clone, Default, Serialize, Deserialize, utoipa::ToSchema)]
-pub struct ChannelParam {
-    /// The channel ID. For a person channel, the other user's uid.
-    pub channel_id: Required,
-    /// The channel type: 1 person, 2 group, 3 to 255 other group types.
-    #[schema(minimum = 1)]
-    pub channel_type: u8,
-}
-
-impl ChannelParam {
-    pub fn new(id: &str, channel_type: u8) -> Self {
-        Self { channel_id: id.into(), channel_type }
-    }
-
-    /// Rejects a `channel_type` that is missing or 0.
-    pub fn require_type(self) -> Result<Self, InvalidRequest> {
-        let reason = "channel_type is required and must be an integer from 1 to 255";
-        if self.channel_type == 0 { Err(InvalidRequest(reason.to_owned())) } else { Ok(self) }
-    }
-}
 
 /// A channel with all its flags. An omitted flag other than `send_ban` is false.
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]

@@ -1,9 +1,9 @@
 //! Edited, recalled and deleted messages (http-api 4.11 to 4.13).
 
-use crate::channels::ChannelParam;
-use crate::events::EventMeta;
+use super::Header;
+use super::events::EventMeta;
+use crate::ChannelParam;
 use crate::input::{Base64, MessageIdParam, Required};
-use crate::messages::Header;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 

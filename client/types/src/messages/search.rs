@@ -1,7 +1,7 @@
 //! The route, limits, requests and responses of message search.
 
+use super::Message;
 use crate::input::{List, Required, Texts};
-use crate::messages::Message;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
