@@ -8,7 +8,7 @@ use super::error;
 use super::limits::{PAGE_SIZE_MAX, REACTIONS_IN_ERROR_MAX, RECENT_MESSAGES_MAX, SEARCH_PAGE_SIZE_MAX};
 use crate::api::input::{AnyJson, Body};
 use crate::api::route::Route;
-use crate::api::routes::{call_shard, client_routes, select, sessions};
+use crate::api::routes::{call_shard, client_routes, select, users::sessions};
 use crate::api::{Api, HttpError};
 use axum::extract::{FromRequest, Request};
 use axum::http::StatusCode;

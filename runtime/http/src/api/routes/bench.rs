@@ -1,8 +1,8 @@
 //! The `/bench/v1` routes, which load generators use to create users and channels in batches (http-api 18.4). They are
 //! served only if `bench.apiEnable` is set.
 
-use super::channels::split_settings;
 use super::cluster::client_addresses;
+use super::members::split_settings;
 use super::prelude::*;
 use super::users::token_request;
 use crate::api::body_budget::BODY_BYTES_MAX;

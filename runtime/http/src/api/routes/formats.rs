@@ -1,7 +1,9 @@
 //! The formats of the HTTP routes, the console and monitoring, for the golden files.
 
+use super::hooks::{self, plugins};
+use super::node;
 use super::rpc::ApiRpc;
-use super::{connections, hook_calls, hooks, node, plugins};
+use super::users::connections;
 use crate::auth::StoredState;
 use crate::jwt::jwks_file::StoredJwks;
 use wukong_api::status::SlotReport;
@@ -23,7 +25,7 @@ pub fn visit_formats(visitor: &mut impl FormatVisitor) {
     visitor.json::<StepDetails>("StepDetails");
     visitor.response::<()>("CloseConn");
     visitor.response::<hooks::ReceiverStates>("Hooks");
-    visitor.response::<Vec<hook_calls::HookCall>>("HookCalls");
+    visitor.response::<Vec<hooks::calls::HookCall>>("HookCalls");
     visitor.response::<Vec<wukong_hooks::notifications::PushServiceStatus>>("Notifications");
     // A query without slots returns null. Otherwise the type depends on the query.
     visitor.response::<()>("Inspect");

@@ -2,7 +2,7 @@
 //! (docs/operations/console.md).
 
 use super::cluster::{remote_node, wait_for_leaders};
-use super::lookups::{format_cursor, parse_cursor};
+use super::members::lookups::{format_cursor, parse_cursor};
 use super::prelude::*;
 use super::rpc::ApiRpc;
 use super::{UserParam, page_size};

@@ -3,50 +3,29 @@
 
 mod backup;
 mod bench;
-mod channels;
 mod clock;
 mod cluster;
-mod cluster_changes;
-mod cluster_compat;
-mod cluster_progress;
-mod cluster_status;
-mod cluster_upgrade;
-mod connections;
-mod conversation_list;
-mod conversation_settings;
 mod conversations;
-mod dead_letters;
 mod docs;
-mod events;
 mod files;
 mod formats;
-mod groups;
-mod hook_calls;
 mod hooks;
 mod import;
 mod inspect;
-mod lookups;
+mod members;
+mod messages;
 mod node;
 mod notifications;
-mod plugins;
 pub(super) mod probes;
-mod profiles;
 mod reactions;
-mod reads;
 mod receipts;
-mod replication;
 mod restore;
 mod retention;
 mod rpc;
-mod search;
-mod send_ban;
-mod sends;
-pub(super) mod sessions;
 mod stats;
 mod timeline;
 mod unsupported;
-mod updates;
-mod users;
+pub(super) mod users;
 
 pub(super) use cluster::{client_routes, slot_leaders};
 pub use formats::visit_formats;
@@ -101,37 +80,37 @@ pub fn openapi_document(with_bench: bool) -> String {
 /// Returns the routes of a node with the given features.
 pub(super) fn select(with_search: bool, with_bench: bool) -> Vec<Route> {
     let groups = [
-        sends::routes(),
-        reads::routes(),
-        updates::routes(),
-        events::routes(),
+        messages::send::routes(),
+        messages::routes(),
+        messages::updates::routes(),
+        messages::events::routes(),
         files::routes(),
         import::routes(),
-        search::routes(with_search),
-        channels::routes(),
-        lookups::routes(),
-        send_ban::routes(),
-        groups::routes(),
-        profiles::routes(),
+        messages::search::routes(with_search),
+        members::routes(),
+        members::lookups::routes(),
+        members::send_ban::routes(),
+        members::groups::routes(),
+        members::profiles::routes(),
         conversations::routes(),
-        conversation_list::routes(),
-        conversation_settings::routes(),
+        conversations::list::routes(),
+        conversations::settings::routes(),
         notifications::routes(),
         receipts::routes(),
         reactions::routes(),
         users::routes(),
-        connections::routes(),
+        users::connections::routes(),
         inspect::routes(),
         retention::routes(),
         hooks::routes(),
-        hook_calls::routes(),
-        dead_letters::routes(),
-        plugins::routes(),
+        hooks::calls::routes(),
+        hooks::dead_letters::routes(),
+        hooks::plugins::routes(),
         cluster::routes(),
-        cluster_status::routes(),
-        cluster_changes::routes(),
-        cluster_upgrade::routes(),
-        cluster_compat::routes(),
+        cluster::status::routes(),
+        cluster::changes::routes(),
+        cluster::upgrade::routes(),
+        cluster::compat::routes(),
         clock::routes(),
         probes::routes(),
         node::routes(),

@@ -1,9 +1,9 @@
 //! Routes that report a node's statistics and settings in upstream's format (http-api 11).
 
 use super::cluster::{client_addresses, remote_node};
-use super::connections::{Connection, ConnzQuery, ROWS_DEFAULT, ROWS_MAX, local_connections};
 use super::prelude::*;
 use super::rpc::ApiRpc;
+use super::users::connections::{Connection, ConnzQuery, ROWS_DEFAULT, ROWS_MAX, local_connections};
 use crate::api::metrics::shard_totals;
 use std::time::{Duration, Instant};
 use wukong_services::metrics::ProcessStats;

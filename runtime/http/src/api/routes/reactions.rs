@@ -1,7 +1,7 @@
 //! Routes for reactions (http-api 4.14, 4.15).
 
+use super::messages::updates::parse_cursor;
 use super::prelude::*;
-use super::updates::parse_cursor;
 use crate::api::client::Actor;
 use crate::api::streaming;
 use std::collections::BTreeMap;

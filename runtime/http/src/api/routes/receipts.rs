@@ -1,6 +1,6 @@
 //! Routes that mark messages as read, and that list the readers of a message (http-api 7.8, 7.9).
 
-use super::conversation_list::{decode_cursor, encode_cursor};
+use super::conversations::list::{decode_cursor, encode_cursor};
 use super::conversations::upsert;
 use super::prelude::*;
 use crate::api::streaming;

@@ -4,8 +4,8 @@
 //! a misspelled `dry_run` field would delete data.
 
 use super::clock;
+use super::messages::MessageLists;
 use super::prelude::*;
-use super::reads::MessageLists;
 use wukong_api::api::retention::{Deletion, Selection, SetRule};
 use wukong_api::api::{Authorize, ChannelLocator};
 use wukong_api::ids::{ChannelKey, access, channel};

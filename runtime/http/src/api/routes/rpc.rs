@@ -3,11 +3,11 @@
 //! Each feature (backup, cluster, plugins, search) defines its own RPC enum, and this module dispatches all of them. It
 //! also defines `ApiRpc`, the enum for the HTTP routes.
 
-use super::connections::{self, ConnzQuery};
+use super::hooks::{self, plugins};
+use super::messages::search;
 use super::node::{self, VarzQuery};
-use super::{
-    Api, HttpError, backup, cluster, hook_calls, hooks, inspect, notifications, plugins, search, stats, timeline,
-};
+use super::users::connections::{self, ConnzQuery};
+use super::{Api, HttpError, backup, cluster, inspect, notifications, stats, timeline};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -150,7 +150,7 @@ async fn dispatch_api(api: &Api, request: ApiRpc) -> Result<Bytes, HttpError> {
             connections::close_local_conn(api, &uid, conn_id, kick).await.map(encode_ok)?
         }
         ApiRpc::Hooks => encode_ok(hooks::ReceiverStates::collect_local(api).await?),
-        ApiRpc::HookCalls => encode_ok(hook_calls::local_calls(api)),
+        ApiRpc::HookCalls => encode_ok(hooks::calls::local_calls(api)),
         ApiRpc::Notifications => encode_ok(notifications::local_status(api)),
         ApiRpc::Inspect(slots, inspection) => encode_ok(inspect::inspector(api)?.handle(slots, inspection).await?),
         ApiRpc::Slots => encode_ok(inspect::inspector(api)?.slot_reports().await?),

@@ -2,12 +2,12 @@
 //!
 //! The events of a message are grouped into *lanes*. A lane is one stream of updates, identified by its `event_key`.
 
-use super::prelude::*;
+use crate::api::routes::prelude::*;
 use wukong_api::api::{EventRequest, EventSync, LanePage};
 use wukong_hooks::message::stream::event_row;
 use wukong_types::messages::events::EventRow;
 
-pub(super) fn routes() -> Vec<Route> {
+pub fn routes() -> Vec<Route> {
     routes! { "Messages":
         append_event.example(
             r#"{"channel_id":"group1","channel_type":2,"client_msg_no":"n1","from_uid":"ann","event_id":"e1",

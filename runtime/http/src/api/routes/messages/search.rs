@@ -1,6 +1,6 @@
 //! Routes that search a user's messages and manage the search index (docs/guide/search.md).
 
-use super::prelude::*;
+use crate::api::routes::prelude::*;
 use crate::api::streaming::{self, ResponseReservation};
 use axum::http::StatusCode;
 use std::collections::BTreeSet;
@@ -11,10 +11,10 @@ use wukong_search::{CONTENT_FIELD, Error, Hits, ROUTE, Search, limits};
 use wukong_types::messages::search::{SearchFilter, SearchHit, SearchRequest, SearchResponse};
 
 /// The error message for a search request while search is disabled.
-pub(super) const DISABLED_MESSAGE: &str =
+pub const DISABLED_MESSAGE: &str =
     "search is disabled; start the server with --search or set search.on in the configuration";
 
-pub(super) fn routes(is_enabled: bool) -> Vec<Route> {
+pub fn routes(is_enabled: bool) -> Vec<Route> {
     routes! { "Search":
         // If built-in search is disabled, requests reach the generic route of plugins, so that upstream's search plugin
         // can serve them.
@@ -34,7 +34,7 @@ impl From<Error> for HttpError {
     }
 }
 
-pub(super) fn search(api: &Api) -> Result<&Search, HttpError> {
+pub fn search(api: &Api) -> Result<&Search, HttpError> {
     api.search.as_deref().ok_or_else(|| HttpError {
         cause: Some((StatusCode::FORBIDDEN, "search_disabled")),
         ..HttpError::new(DISABLED_MESSAGE)

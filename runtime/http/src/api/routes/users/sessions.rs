@@ -1,6 +1,6 @@
 //! The route that renews the JWT of a connection (semantics 3.9.7). Only the client API serves it.
 
-use super::prelude::*;
+use crate::api::routes::prelude::*;
 use crate::api::user_auth::describe_rejection;
 use wukong_api::api::RequestSpec;
 use wukong_api::api::auth::{JwtClaims, RenewSession, RenewalResult};

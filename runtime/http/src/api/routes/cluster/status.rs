@@ -1,11 +1,11 @@
 //! Serves `/cluster/status` (docs/operations/cluster.md, "Monitor a cluster").
 
-use super::clock;
-use super::cluster::{client_addresses, process_info, slot_leaders};
-use super::cluster_progress::change_progress;
-use super::inspect::collect_slot_reports;
-use super::prelude::*;
+use super::progress::change_progress;
 use super::replication::Replication;
+use super::{client_addresses, process_info, slot_leaders};
+use crate::api::routes::clock;
+use crate::api::routes::inspect::collect_slot_reports;
+use crate::api::routes::prelude::*;
 use wukong_api::error::Refusal;
 use wukong_api::ids::NodeId;
 use wukong_api::status::{ClusterReport, MemberState, SlotReport};
@@ -16,12 +16,12 @@ use wukong_types::cluster::{
     ChangeProgress, ClusterMember, ClusterSlot, ClusterStatus, NodeDetails, NodeStatus, SlotLeader, StoredClusterState,
 };
 
-pub(super) fn routes() -> Vec<Route> {
+pub fn routes() -> Vec<Route> {
     routes! { "Cluster": get_cluster_status.console(&[Read(Cluster)]) }
 }
 
 /// The state of one node.
-pub(super) struct NodeSnapshot {
+pub struct NodeSnapshot {
     /// The node id.
     pub id: NodeId,
     /// The node's record in the topology. `None` on a standalone node.
@@ -45,7 +45,7 @@ impl NodeSnapshot {
 }
 
 /// The state of the whole cluster, as this node has collected it.
-pub(super) struct ClusterSnapshot {
+pub struct ClusterSnapshot {
     /// This node's view of the cluster slot. `None` on a standalone node.
     pub report: Option<ClusterReport>,
     /// The nodes of the topology, in ascending order of id.
@@ -106,7 +106,7 @@ fn node_details(info: ProcessInfo) -> NodeDetails {
 }
 
 /// Returns the name of `state` in the API.
-pub(super) const fn membership_name(state: NodeState) -> &'static str {
+pub const fn membership_name(state: NodeState) -> &'static str {
     match state {
         NodeState::Joining => "joining",
         NodeState::Active => "active",

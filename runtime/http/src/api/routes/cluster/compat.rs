@@ -1,10 +1,10 @@
 //! Upstream's routes for nodes and slots (http-api 16.1, 16.3).
 
-use super::cluster::wait_for_leaders;
-use super::cluster_changes::{parse_node_id, submit};
-use super::cluster_progress::sorted_ids;
-use super::cluster_status::{ClusterSnapshot, NodeSnapshot, membership_name};
-use super::prelude::*;
+use super::changes::{parse_node_id, submit};
+use super::progress::sorted_ids;
+use super::status::{ClusterSnapshot, NodeSnapshot, membership_name};
+use super::wait_for_leaders;
+use crate::api::routes::prelude::*;
 use axum::extract::Path;
 use wukong_api::api::{ChangeError, ClusterChange, TransferSlot};
 use wukong_api::ids::{NodeId, SlotId};
@@ -13,7 +13,7 @@ use wukong_api::store::topology::{NodeState, Topology};
 use wukong_types::cluster::{UpstreamSlot, UpstreamSlotList};
 use wukong_util::limits::SLOTS;
 
-pub(super) fn routes() -> Vec<Route> {
+pub fn routes() -> Vec<Route> {
     routes! { "Cluster":
         list_nodes,
         list_simple_nodes,

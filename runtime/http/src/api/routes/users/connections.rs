@@ -1,9 +1,9 @@
 //! Routes that list a node's client connections (http-api 11.3) and close them (http-api 9).
 
-use super::cluster::{remote_node, slot_leaders};
-use super::prelude::*;
-use super::rpc::ApiRpc;
 use crate::api::metrics::shard_totals;
+use crate::api::routes::cluster::{remote_node, slot_leaders};
+use crate::api::routes::prelude::*;
+use crate::api::routes::rpc::ApiRpc;
 use std::cmp::Ordering;
 use wukong_api::api::CloseConn;
 use wukong_api::ids::{ConnId, ConnRef, ShardAddr, slot_of};
@@ -16,11 +16,11 @@ use wukong_util::limits::SLOTS;
 use wukong_util::time_format::{format_duration, rfc3339};
 
 /// The default number of connections in a response.
-pub(super) const ROWS_DEFAULT: usize = 20;
+pub const ROWS_DEFAULT: usize = 20;
 /// The maximum of `offset + limit` in a request for connections.
-pub(super) const ROWS_MAX: usize = 100_000;
+pub const ROWS_MAX: usize = 100_000;
 
-pub(super) fn routes() -> Vec<Route> {
+pub fn routes() -> Vec<Route> {
     routes! { "Users":
         list_connections.example("limit=5").console(&[Read(Users)]),
         kick_connection.audit(Audit::Always).example(r#"{"uid":"ann","conn_id":1}"#),
@@ -129,7 +129,7 @@ fn device_name(flag: u8) -> String {
 
 /// A client connection. The counters named `in_*` and `out_*` count the traffic from and to the client.
 #[derive(Serialize, Deserialize, ToSchema)]
-pub(super) struct Connection {
+pub struct Connection {
     id: u64,
     /// `id` as a decimal string, which JavaScript does not round.
     id_str: String,
@@ -165,7 +165,7 @@ pub(super) struct Connection {
 
 /// Selects a page of connections.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
-pub(super) struct ConnzQuery {
+pub struct ConnzQuery {
     /// The ID of the node whose connections are listed. By default, the node that receives the request.
     pub node_id: u64,
     /// The maximum number of connections. Default: 20.
@@ -181,7 +181,7 @@ pub(super) struct ConnzQuery {
 }
 
 /// Returns the connections of this node that `query` selects. `query.limit` must not be 0.
-pub(super) async fn local_connections(api: &Api, query: &ConnzQuery) -> Result<Vec<Connection>, HttpError> {
+pub async fn local_connections(api: &Api, query: &ConnzQuery) -> Result<Vec<Connection>, HttpError> {
     let row_count = query.offset.saturating_add(query.limit);
     if row_count > ROWS_MAX {
         return Err(HttpError::new(format!("offset + limit must be at most {ROWS_MAX}; filter by uid instead")));
@@ -221,7 +221,7 @@ pub(super) async fn local_connections(api: &Api, query: &ConnzQuery) -> Result<V
 }
 
 #[derive(Serialize, Deserialize, ToSchema)]
-pub(super) struct ConnectionPage {
+pub struct ConnectionPage {
     connections: Vec<Connection>,
     /// The current time in RFC 3339 format.
     now: String,
@@ -232,8 +232,8 @@ pub(super) struct ConnectionPage {
 }
 
 /// Builds the `/connz` response for this node.
-pub(super) async fn local_connz(api: &Api, mut query: ConnzQuery) -> Result<ConnectionPage, HttpError> {
-    query.limit = super::page_size(query.limit, ROWS_DEFAULT, usize::MAX);
+pub async fn local_connz(api: &Api, mut query: ConnzQuery) -> Result<ConnectionPage, HttpError> {
+    query.limit = crate::api::routes::page_size(query.limit, ROWS_DEFAULT, usize::MAX);
     let (connections, total) = (local_connections(api, &query).await?, shard_totals(api).await.sockets);
     let now = rfc3339(unix_time().as_millis() as u64);
     Ok(ConnectionPage { connections, now, total, offset: query.offset, limit: query.limit })
@@ -284,7 +284,7 @@ async fn close_conn(api: &Api, body: CloseConnectionRequest, kick: bool) -> Hand
 }
 
 /// Closes the connection `id` on this node, if it exists and belongs to `uid`.
-pub(super) async fn close_local_conn(api: &Api, uid: &str, id: i64, kick: bool) -> Result<(), HttpError> {
+pub async fn close_local_conn(api: &Api, uid: &str, id: i64, kick: bool) -> Result<(), HttpError> {
     let rows = collect_rows(api, |conn_uid| conn_uid == uid, "id", ROWS_MAX).await?;
     let found = rows.iter().find(|row| i64::try_from(row.id()) == Ok(id));
     if let Some(row) = found {

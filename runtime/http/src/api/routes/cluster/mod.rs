@@ -1,5 +1,12 @@
 //! Routes for client address discovery (http-api 10) and leadership transfer (docs/operations/cluster.md).
 
+pub(super) mod changes;
+pub(super) mod compat;
+mod progress;
+mod replication;
+pub(super) mod status;
+pub(super) mod upgrade;
+
 use super::clock;
 use super::prelude::*;
 use super::probes::check_readiness;

@@ -3,8 +3,8 @@
 //! Each route responds when its change is recorded. The moves follow in the background. The routes reject unknown
 //! fields, because a request with a misspelled `dry_run` or `cancel` would otherwise remove a node.
 
-use super::cluster_progress::sorted_ids;
-use super::prelude::*;
+use super::progress::sorted_ids;
+use crate::api::routes::prelude::*;
 use std::time::Duration;
 use tokio::time::timeout;
 use wukong_api::api::{ChangeCluster, ChangeError, ChangeResponse, ClusterChange, SlotMove};
@@ -19,7 +19,7 @@ use wukong_util::limits::SLOTS;
 /// Maximum time that a response waits for this node to learn of the change.
 const TOPOLOGY_WAIT: Duration = Duration::from_secs(2);
 
-pub(super) fn routes() -> Vec<Route> {
+pub fn routes() -> Vec<Route> {
     // The console forwards only the routes that neither retire a store nor reduce the number of replicas.
     routes! { "Cluster":
         remove_nodes.audit(Audit::Always).example(r#"{"node_ids":[1004,1005],"dry_run":true}"#),

@@ -1,13 +1,13 @@
 //! Serves `/cluster/upgrade` (docs/operations/upgrading.md).
 
-use super::cluster_status::ClusterSnapshot;
-use super::prelude::*;
+use super::status::ClusterSnapshot;
+use crate::api::routes::prelude::*;
 use std::sync::Arc;
 use wukong_api::api::{ChangeCluster, ChangeResponse, ClusterChange};
 use wukong_api::error::Refusal;
 use wukong_types::cluster::{UpgradeRequest, UpgradeResult};
 
-pub(super) fn routes() -> Vec<Route> {
+pub fn routes() -> Vec<Route> {
     routes! { "Cluster": upgrade_cluster.audit(Audit::Always).example(r#"{"dry_run":true}"#) }
 }
 

@@ -1,7 +1,7 @@
 //! Routes that manage dead letters (docs/guide/hooks.md). A *dead letter* holds hook events that the server has stopped
 //! retrying. It is kept until an operator retries or drops it.
 
-use super::prelude::*;
+use crate::api::routes::prelude::*;
 use wukong_api::api::RequestSpec;
 use wukong_api::api::hooks::{DeadLetterItems, DropDeadLetter, ListDeadLetters, ReadDeadLetter, RetryDeadLetter};
 use wukong_api::error::Refusal;
@@ -22,7 +22,7 @@ const BULK_PAGES_MAX: usize = 100;
 /// The maximum number of slots that one request reads concurrently. Each can return 512 KiB at a time.
 const CONCURRENT_SLOTS_MAX: usize = 16;
 
-pub(super) fn routes() -> Vec<Route> {
+pub fn routes() -> Vec<Route> {
     routes! { "Hooks":
         list_dead_letters.example("limit=20").console(&[Read(Hooks)]),
         // A single dead letter includes the messages that were not delivered.
@@ -149,7 +149,7 @@ async fn list_dead_letters(
     api: ApiState,
     Query(query): Query<DeadLettersQuery>,
 ) -> HandlerResult<Paged<DeadLetterSummary>> {
-    let limit = super::page_size(query.limit, PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX);
+    let limit = crate::api::routes::page_size(query.limit, PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX);
     let after = parse_optional_id(&api, &query.after)?;
     let page = read_page(&api, after, limit, |id, dead_letter| summarize(&api, id, dead_letter)).await?;
     Ok(Json::new(&Paged { items: page.dead_letters, next: format_cursor(page.next) }))

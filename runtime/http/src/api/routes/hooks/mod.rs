@@ -4,6 +4,10 @@
 //! - A *feed* is the stream of events of one kind for one receiver. An *item* is one event of a feed.
 //! - An *interceptor* is a receiver that checks each message before the server accepts the message.
 
+pub(super) mod calls;
+pub(super) mod dead_letters;
+pub(super) mod plugins;
+
 use super::prelude::*;
 use super::rpc::ApiRpc;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,6 +1,6 @@
 //! Describes the unfinished changes and the moves of a cluster for `/cluster/status` (docs/operations/runbook.md).
 
-use super::prelude::*;
+use crate::api::routes::prelude::*;
 use wukong_api::ids::{NodeId, SlotId};
 use wukong_api::raft::config::Replica;
 use wukong_api::status::{ClusterReport, MoveProgress, MoveStage, MoveWait, SlotReport};

@@ -1,9 +1,9 @@
 //! Routes for profiles, blocking and the online query (http-api 6.12).
 
-use super::channels::parse_history;
-use super::conversation_settings::settings_of;
-use super::prelude::*;
+use super::parse_history;
 use crate::api::client::ClientFeature;
+use crate::api::routes::conversations::settings::settings_of;
+use crate::api::routes::prelude::*;
 use std::collections::BTreeSet;
 use wukong_api::api::{
     BlockUsers, ChangeGroup, ChangeList, GroupOp, GroupPatch, ListChange, OnlineStatus, ProfilePatch, ProfileView,
@@ -23,7 +23,7 @@ use wukong_types::members::profiles::{
 /// Maximum number of concurrent shard calls of one request.
 const READS_MAX: usize = 4;
 
-pub(super) fn routes() -> Vec<Route> {
+pub fn routes() -> Vec<Route> {
     routes! { "Users":
         get_profiles.coded_errors().example(r#"{"channels":[{"channel_id":"ann","channel_type":1}]}"#),
         set_profile.coded_errors().example(r#"{"login_uid":"ann","name":"Ann"}"#),

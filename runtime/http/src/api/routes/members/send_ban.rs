@@ -1,13 +1,13 @@
 //! Routes that read and change the send ban of a user or a channel (http-api 6.11).
 
-use super::UserParam;
-use super::prelude::*;
-use super::updates::parse_decimal;
+use crate::api::routes::UserParam;
+use crate::api::routes::messages::updates::parse_decimal;
+use crate::api::routes::prelude::*;
 use wukong_api::api::{ReadChannel, SetSendBan};
 use wukong_api::error::{ErrorCode, Refusal};
 use wukong_api::ids::{ChannelKey, channel, channel_type};
 
-pub(super) fn routes() -> Vec<Route> {
+pub fn routes() -> Vec<Route> {
     routes! { "Channels":
         get_user_send_ban.example("uid=eve").coded_errors(),
         set_user_send_ban.example(r#"{"uid":"eve","send_ban":1}"#).coded_errors().console(&[Write(Users)]),
@@ -25,7 +25,7 @@ struct SendBan {
     #[schema(nullable = false)]
     uid: Option<String>,
     #[serde(flatten)]
-    channel: Option<super::ChannelRef>,
+    channel: Option<crate::api::routes::ChannelRef>,
     /// 1 if sending is banned, otherwise 0.
     send_ban: u8,
     /// The number of times that `send_ban` has changed, as a decimal string.
@@ -44,7 +44,7 @@ type SendBanResult = HandlerResult<SendBanResponse>;
 fn to_response(key: &ChannelKey, send_ban: bool, version: u64) -> Json<SendBanResponse> {
     let (uid, channel) = match key.kind {
         channel_type::PERSON => (Some(key.id.to_string()), None),
-        channel_type => (None, Some(super::ChannelRef { channel_id: key.id.to_string(), channel_type })),
+        channel_type => (None, Some(crate::api::routes::ChannelRef { channel_id: key.id.to_string(), channel_type })),
     };
     let data = SendBan { uid, channel, send_ban: send_ban.into(), send_ban_version: version.to_string() };
     Json::new(&SendBanResponse { status: 200, data })

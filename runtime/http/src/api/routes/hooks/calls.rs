@@ -1,17 +1,17 @@
 //! Routes that list recent calls to hook receivers and send test events to webhooks (docs/guide/hooks.md). A hook
 //! receiver is a webhook, a plugin or the search index.
 
-use super::prelude::*;
-use super::rpc::ApiRpc;
+use crate::api::routes::prelude::*;
+use crate::api::routes::rpc::ApiRpc;
 use wukong_hooks::CallRecord;
 
-pub(super) fn routes() -> Vec<Route> {
+pub fn routes() -> Vec<Route> {
     routes! { "Hooks": list_hook_calls.console(&[Read(Hooks)]), test_webhooks.console(&[Write(Hooks)]) }
 }
 
 /// A completed call to a receiver.
 #[derive(Serialize, Deserialize, ToSchema)]
-pub(super) struct HookCall {
+pub struct HookCall {
     node_id: u64,
     /// The time at which the call ended, in Unix milliseconds.
     at_ms: u64,
@@ -39,7 +39,7 @@ fn describe_call(api: &Api, call: CallRecord) -> HookCall {
 }
 
 /// Returns this node's recent hook calls.
-pub(super) fn local_calls(api: &Api) -> Vec<HookCall> {
+pub fn local_calls(api: &Api) -> Vec<HookCall> {
     api.hooks.hub.iter().flat_map(|hub| hub.recent_calls()).map(|call| describe_call(api, call)).collect()
 }
 

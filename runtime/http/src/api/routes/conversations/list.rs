@@ -1,10 +1,10 @@
 //! The conversation routes of upstream WuKongIM v3: the paged list, activation, and the binding of command channels
 //! (http-api 7.10 to 7.12). Also the total of unread messages (7.15).
 
-use super::ChannelRef;
-use super::conversation_settings::settings_of;
-use super::conversations::{shorten_agent_id, upsert};
-use super::prelude::*;
+use super::settings::settings_of;
+use super::{shorten_agent_id, upsert};
+use crate::api::routes::ChannelRef;
+use crate::api::routes::prelude::*;
 use crate::api::streaming;
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
@@ -26,7 +26,7 @@ use wukong_types::conversations::settings::ConversationSettings;
 const NANOS_PER_MS: u64 = 1_000_000;
 const CONVERSATION_EXAMPLE: &str = r#"{"uid":"ann","channel_id":"group1","channel_type":2}"#;
 
-pub(super) fn routes() -> Vec<Route> {
+pub fn routes() -> Vec<Route> {
     routes! { "Conversations":
         list_conversations.coded_errors().example(r#"{"uid":"ann","limit":50}"#),
         retry_conversations
@@ -40,13 +40,13 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 /// Encodes the position of the next page as opaque text. `None` becomes the empty string.
-pub(super) fn encode_cursor(position: Option<impl Serialize>) -> Result<String, HttpError> {
+pub fn encode_cursor(position: Option<impl Serialize>) -> Result<String, HttpError> {
     let bytes = position.map(|position| postcard::to_allocvec(&position)).transpose().map_err(HttpError::new)?;
     Ok(URL_SAFE_NO_PAD.encode(bytes.unwrap_or_default()))
 }
 
 /// Decodes the result of [`encode_cursor`].
-pub(super) fn decode_cursor<T: DeserializeOwned>(cursor: &str) -> Result<Option<T>, HttpError> {
+pub fn decode_cursor<T: DeserializeOwned>(cursor: &str) -> Result<Option<T>, HttpError> {
     if cursor.is_empty() {
         return Ok(None);
     }

@@ -3,8 +3,8 @@
 //!
 //! To read a user's own lists and flags, the caller passes the uid as `channel_id` and 1 as `channel_type`.
 
-use super::prelude::*;
-use super::{ChannelRef, page_size};
+use crate::api::routes::prelude::*;
+use crate::api::routes::{ChannelRef, page_size};
 use crate::api::streaming::{self, ResponseReservation};
 use wukong_api::api::{self, ListPage, ReadChannel, ReadList, UserChannels};
 use wukong_api::error::Refusal;
@@ -24,7 +24,7 @@ const FULL_LIST_ATTEMPTS: usize = 5;
 /// maximum length.
 const ENTRY_BYTES: usize = 200;
 
-pub(super) fn routes() -> Vec<Route> {
+pub fn routes() -> Vec<Route> {
     let page = "channel_id=group1&channel_type=2&limit=10";
     routes! { "Channels":
         get_channel.example("channel_id=group1&channel_type=2").console(&[Read(Channels)]),
@@ -36,12 +36,12 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 /// Returns the cursor for the page that follows the given channel.
-pub(super) fn format_cursor(id: &str, kind: u8) -> String {
+pub fn format_cursor(id: &str, kind: u8) -> String {
     format!("{kind}-{id}")
 }
 
 /// Returns the channel id and type in a cursor, or `None` if the cursor is empty.
-pub(super) fn parse_cursor(after: &str) -> Result<Option<(&str, u8)>, HttpError> {
+pub fn parse_cursor(after: &str) -> Result<Option<(&str, u8)>, HttpError> {
     match after.split_once('-').and_then(|(kind, id)| Some((id, kind.parse().ok()?))) {
         None if !after.is_empty() => Err(HttpError::new("after must be the `next` value of the previous page")),
         cursor => Ok(cursor),

@@ -1,5 +1,10 @@
 //! Routes that read the messages of a channel (http-api 4.5 to 4.10), including the batch read of http-api 18.2.
 
+pub(super) mod events;
+pub(super) mod search;
+pub(super) mod send;
+pub(super) mod updates;
+
 use super::prelude::*;
 use crate::api::streaming::{self, ResponseReservation};
 use std::collections::{BTreeMap, BTreeSet};

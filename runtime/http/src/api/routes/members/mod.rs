@@ -2,6 +2,11 @@
 //!
 //! The routes use upstream's names for these lists: subscribers, blacklist and whitelist.
 
+pub(super) mod groups;
+pub(super) mod lookups;
+pub(super) mod profiles;
+pub(super) mod send_ban;
+
 use super::prelude::*;
 use wukong_api::api::ListChange::{self, Add, Remove, Set};
 use wukong_api::api::{ChangeList, Disband, ReadChannel, SetChannel};

@@ -3,6 +3,9 @@
 //! A *system account* is a user who is exempt from rate limits and from the member, deny and allow lists of channels
 //! (semantics 9.8). The routes use upstream's name, "system uid".
 
+pub(super) mod connections;
+pub(in crate::api) mod sessions;
+
 use super::prelude::*;
 use wukong_api::api::{ChangeSystemUids, OnlineStatus, QuitDevices, SetToken, SystemUids};
 use wukong_api::error::Refusal;

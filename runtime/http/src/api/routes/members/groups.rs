@@ -1,8 +1,8 @@
 //! Routes for groups with roles (http-api 6.12).
 
-use super::page_size;
-use super::prelude::*;
 use super::profiles::{parse_patch, profiles_of};
+use crate::api::routes::page_size;
+use crate::api::routes::prelude::*;
 use wukong_api::api::{ChangeGroup, CreateGroup, GroupOp, MemberPage, ReadMembers, Role, UserChannels};
 use wukong_api::ids::{ChannelKey, channel_type};
 use wukong_types::ChannelRef;
@@ -14,7 +14,7 @@ use wukong_types::members::groups::{
 /// Maximum number of a user's channels, of any type, that one page of `/group/list` examines.
 const SCANNED_MAX: u32 = 1_000;
 
-pub(super) fn routes() -> Vec<Route> {
+pub fn routes() -> Vec<Route> {
     routes! { "Channels":
         create_group.coded_errors().example(r#"{"login_uid":"ann","request_id":"r1","uids":["bob"],"name":"Team"}"#),
         add_group_members.coded_errors().example(r#"{"channel_id":"group1","channel_type":2,"uids":["cat"]}"#),

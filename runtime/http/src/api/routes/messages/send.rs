@@ -3,7 +3,7 @@
 //! A *command* is a message with the `sync_once` flag. It is meant for the client application, not for the user. Unless
 //! `no_persist` is also set, `/message/sync` returns the command until it is acknowledged.
 
-use super::prelude::*;
+use crate::api::routes::prelude::*;
 use crate::api::streaming;
 use axum::http::StatusCode;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use wukong_types::messages::{FlagsParam, Message, SendMessageRequest, SendOutcom
 /// The default number of commands in a `/message/sync` response.
 const COMMAND_LIMIT_DEFAULT: u32 = 200;
 
-pub(super) fn routes() -> Vec<Route> {
+pub fn routes() -> Vec<Route> {
     routes! { "Messages":
         send_message.example(
             r#"{"channel_id":"group1","channel_type":2,"from_uid":"ann","payload":"aGVsbG8=","client_msg_no":"n1"}"#

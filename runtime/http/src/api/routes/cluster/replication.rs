@@ -8,7 +8,7 @@ use wukong_types::cluster::NodeReplication;
 use wukong_util::limits::SLOTS;
 
 /// The latest report of each slot, and the state of the nodes.
-pub(super) struct Replication {
+pub struct Replication {
     /// One report for each slot whose leader has responded.
     reports: Vec<SlotReport>,
     /// The nodes that are ready, and the leaving ones that would be.
@@ -118,7 +118,7 @@ impl Replication {
 
 #[cfg(test)]
 mod tests {
-    use super::super::cluster_progress::tests::new_cluster;
+    use super::super::progress::tests::new_cluster;
     use super::*;
     use wukong_api::ids::StoreId;
     use wukong_api::store::levels::FEATURE_LEVEL;

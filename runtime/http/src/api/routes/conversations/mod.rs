@@ -1,13 +1,16 @@
 //! Routes that list a user's conversations and move the user's read cursors (http-api 7). A conversation is a user's
 //! view of one channel, with its unread count and recent messages.
 
-use super::conversation_settings::settings_of;
+pub(super) mod list;
+pub(super) mod settings;
+
 use super::prelude::*;
 use super::{ChannelRef, UserParam};
 use crate::api::client::Actor;
 use crate::api::streaming;
 use axum::http::HeaderValue;
 use axum::response::IntoResponse;
+use settings::settings_of;
 use wukong_api::api::{
     ChannelLocator, Conversation, ConversationChannels, ConversationState, ConversationSync, CursorMove, LastMessage,
     MoveCursor, RequestSpec, SyncByChannels,

@@ -3,12 +3,12 @@
 //! `plugin_no` is upstream's name for the id of a plugin. A *binding* makes a user a bot: the plugin receives the
 //! messages that are sent to that user.
 
-use super::NodeParam;
-use super::cluster::remote_node;
-use super::prelude::*;
-use super::rpc::ApiRpc;
 use crate::api::input::RawBody;
 use crate::api::response;
+use crate::api::routes::NodeParam;
+use crate::api::routes::cluster::remote_node;
+use crate::api::routes::prelude::*;
+use crate::api::routes::rpc::ApiRpc;
 use crate::auth::Resource;
 use axum::extract::Path;
 use axum::http::request::Parts;
@@ -34,7 +34,7 @@ const STATUS_NOT_CONNECTED: u8 = 3;
 const HOP_BY_HOP_HEADERS: [&str; 6] =
     ["connection", "content-length", "keep-alive", "trailer", "transfer-encoding", "upgrade"];
 
-pub(super) fn routes() -> Vec<Route> {
+pub fn routes() -> Vec<Route> {
     let binding = r#"{"plugin_no":"wk.plugin.example","uid":"helper"}"#;
     routes! { "Plugins":
         list_plugins.example("type=ai").console(&[Read(Resource::Plugins)]),
@@ -54,7 +54,7 @@ fn not_found() -> HttpError {
     HttpError::with_status(StatusCode::NOT_FOUND.as_u16(), "plugin not found")
 }
 
-pub(super) fn plugins(api: &Api) -> Result<&Arc<Plugins>, HttpError> {
+pub fn plugins(api: &Api) -> Result<&Arc<Plugins>, HttpError> {
     api.plugins.as_ref().ok_or_else(not_found)
 }
 
@@ -86,7 +86,7 @@ async fn list_plugin_files(api: ApiState, Query(query): Query<NodeParam>) -> Han
 
 /// An installed plugin. Fields that are empty or 0, except `status`, are omitted, as in upstream WuKongIM.
 #[derive(Serialize, Deserialize, ToSchema)]
-pub(super) struct Plugin {
+pub struct Plugin {
     node_id: u64,
     /// The plugin number (the plugin's ID), such as `wk.plugin.example`.
     no: String,
@@ -122,7 +122,7 @@ pub(super) struct Plugin {
 
 /// Lists this node's plugins. If `kind` is `"ai"`, includes only the plugins that can serve bots, which means that they
 /// implement the `Receive` hook.
-pub(super) fn local_plugins(api: &Api, kind: &str) -> Vec<Plugin> {
+pub fn local_plugins(api: &Api, kind: &str) -> Vec<Plugin> {
     let all = api.plugins.iter().flat_map(|plugins| plugins.list());
     let matching = all.filter(|status| kind != "ai" || status.plugin.info.has_method("Receive"));
     matching.map(|status| describe_plugin(api.node_id, status)).collect()
@@ -183,7 +183,9 @@ async fn call_plugin(
     // A request for the search route reaches this handler only if built-in search is disabled. If no plugin serves the
     // route either, the error explains how to enable search.
     let not_found_error = || match parts.uri.path() {
-        wukong_search::ROUTE => HttpError { msg: super::search::DISABLED_MESSAGE.to_owned(), ..not_found() },
+        wukong_search::ROUTE => {
+            HttpError { msg: crate::api::routes::messages::search::DISABLED_MESSAGE.to_owned(), ..not_found() }
+        }
         _ => not_found(),
     };
     let reason = match api

@@ -1,8 +1,8 @@
 //! Routes for a user's settings of conversations, and the user's change feeds (http-api 7.13, 7.14, 7.16).
 
-use super::conversations::shorten_agent_id;
-use super::prelude::*;
-use super::updates::parse_cursor;
+use super::shorten_agent_id;
+use crate::api::routes::messages::updates::parse_cursor;
+use crate::api::routes::prelude::*;
 use wukong_api::api::{
     ConversationSettingsRow, NotifyLevel, ReadConversationSettings, SetConversationSettings, SettingsPatch,
     SyncConversationSettings, SyncReadState,
@@ -13,7 +13,7 @@ use wukong_types::conversations::settings::{
     SetConversationSettingsRequest, SyncConversationSettingsRequest,
 };
 
-pub(super) fn routes() -> Vec<Route> {
+pub fn routes() -> Vec<Route> {
     routes! { "Conversations":
         set_conversation_settings
             .coded_errors()
@@ -43,7 +43,7 @@ fn settings_json(row: ConversationSettingsRow) -> ConversationSettings {
 }
 
 /// Returns the settings of each of the user's `channels`, or `None` where they were never changed.
-pub(super) async fn settings_of(
+pub async fn settings_of(
     api: &Api,
     uid: &Text,
     channels: Vec<ChannelKey>,

@@ -1,7 +1,7 @@
 //! Routes that edit and recall messages, and that report these changes to devices (http-api 4.11 to 4.13).
 
-use super::prelude::*;
 use crate::api::client::Actor;
+use crate::api::routes::prelude::*;
 use crate::api::streaming;
 use wukong_api::api::{AuthorRule, ChangeCursor, MessageChange, ReadUpdates, UpdateMessage, UpdatePage};
 use wukong_api::ids::channel_type;
@@ -16,7 +16,7 @@ const UPDATE_EXAMPLE: &str = r#"{"channel_id":"group1","channel_type":2,"message
     "expected_version":"0","expected_content_epoch":"0","request_id":"edit-1","payload":"aGVsbG8="}"#;
 const RECALL_EXAMPLE: &str = r#"{"channel_id":"group1","channel_type":2,"message_id":"1783445566778899456"}"#;
 
-pub(super) fn routes() -> Vec<Route> {
+pub fn routes() -> Vec<Route> {
     routes! { "Messages":
         update_message.example(UPDATE_EXAMPLE).coded_errors(),
         recall_message.example(RECALL_EXAMPLE).coded_errors().console(&[Write(Messages)]),
@@ -24,7 +24,7 @@ pub(super) fn routes() -> Vec<Route> {
     }
 }
 
-pub(super) fn parse_decimal(name: &str, value: &str) -> Result<u64, HttpError> {
+pub fn parse_decimal(name: &str, value: &str) -> Result<u64, HttpError> {
     let error = |_| HttpError::new(format!("{name} must be a decimal string such as \"0\", not \"{value:.40}\""));
     value.parse().map_err(error)
 }
@@ -71,7 +71,7 @@ async fn recall_message(api: ApiState, Body(body): Body<MessageTarget>) -> Handl
 }
 
 /// Parses the cursor of a change feed in the request field `field`. An empty one is `None`.
-pub(super) fn parse_cursor(field: &str, text: &str) -> Result<Option<ChangeCursor>, HttpError> {
+pub fn parse_cursor(field: &str, text: &str) -> Result<Option<ChangeCursor>, HttpError> {
     let invalid = || HttpError::new(format!("{field} \"{text:.40}\" is invalid; omit it to get a new one"));
     (!text.is_empty()).then(|| ChangeCursor::parse(text).ok_or_else(invalid)).transpose()
 }
