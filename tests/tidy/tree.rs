@@ -40,11 +40,12 @@ pub fn rust_files(dir: &str) -> Vec<File> {
     text_files().iter().filter(|f| f.path.starts_with(dir) && f.path.ends_with(".rs")).cloned().collect()
 }
 
-/// Returns the sources of the `no_std` crates in `core/`. Excludes their integration tests and the build check in
-/// `core/no-std-check`.
+/// Returns the sources of the `no_std` crates in `core/`. Excludes their integration tests, `core/testkit` and the
+/// build check in `core/no-std-check`.
 pub fn core_sources() -> Vec<File> {
     let mut files = rust_files("core/");
-    files.retain(|file| file.path.contains("/src/") && !file.path.starts_with("core/no-std-check/"));
+    let is_excluded = |path: &str| path.starts_with("core/testkit/") || path.starts_with("core/no-std-check/");
+    files.retain(|file| file.path.contains("/src/") && !is_excluded(&file.path));
     files
 }
 

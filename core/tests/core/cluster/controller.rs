@@ -3,13 +3,14 @@
 use super::interrupted_work::has_rows;
 use super::leases::call_all;
 use super::members::accept_hook_calls;
-use super::state::{cluster_report, initial_state};
+use super::state::cluster_report;
 use super::*;
+use std::collections::BTreeSet;
 use wukong_core::api::{
     ChangeCluster, ChangeError, ChangeList, ChangeResponse, ClusterChange, ConversationChannels, ListChange,
 };
 use wukong_core::config::FeedConfig;
-use wukong_core::ids::{FeedKind, Receiver, slot_of};
+use wukong_core::ids::{FeedKind, Receiver, StoreId, slot_of};
 use wukong_core::status::MemberState;
 use wukong_core::store::lists::ListKind;
 use wukong_core::store::topology::{NodeState, RetireReason};

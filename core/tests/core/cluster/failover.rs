@@ -2,6 +2,7 @@
 //!
 //! Node 0 is the first leader of slot 0. All times are simulated. Network transfers and disk syncs take no time.
 
+use super::hidden_channels::hide_channels;
 use super::leases::{slot_leader, sum_counter, three_node_cluster, wait_until};
 use super::{Cluster, TICK, replica};
 use crate::support::SECOND;
@@ -139,7 +140,7 @@ fn failover_writes_no_slot_entry_per_channel() {
 fn pushes_by_lagging_new_leader() -> usize {
     // Bulk sync would also find these few channels in time, and so hide a missing request for the dirty lists.
     let mut c = Cluster::with_config(3, 1, |config| config.page_sizes.dirty = 2);
-    c.hides_channels = true;
+    c.frame_filter = Some(hide_channels);
     c.advance(2 * SECOND);
     c.log_in(0, 100, "alice");
     for i in 0..9 {

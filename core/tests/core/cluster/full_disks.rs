@@ -167,7 +167,7 @@ fn full_voter_that_is_behind_does_not_count_for_the_new_majority() {
 fn planner_moves_replicas_from_full_nodes_to_new_ones() {
     let mut c = Cluster::with_config(3, 1, |config| {
         (config.slots, config.state, config.topology) =
-            (4, Some(super::state::initial_state(3)), Some(super::bootstrap_topology(3, 4)));
+            (4, Some(super::initial_state(3)), Some(super::bootstrap_topology(3, 4)));
     });
     c.advance(3 * SECOND);
     write_channels(&mut c, 0, 20, 1);

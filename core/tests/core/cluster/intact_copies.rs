@@ -3,7 +3,6 @@
 use super::bulk_sync::{QUIESCE_WAIT, chat_with, message};
 use super::leases::call_all;
 use super::moves::{SLOT, start, start_with_history, wait_for_stage};
-use super::operator::node_ids;
 use super::{Cluster, replica};
 use crate::support::SECOND;
 use crate::updates::recall;
@@ -19,6 +18,7 @@ use wukong_core::store::redaction::REDACTED_PAYLOAD;
 use wukong_core::store::rows::{ChannelHead, LogIdentity, RowFormat};
 use wukong_core::store::topology::{Blocker, NodeState, Warning};
 use wukong_core::store::{Family, keys};
+use wukong_testkit::node_ids;
 
 const MESSAGES: usize = 6;
 const CHANNELS: usize = 3;

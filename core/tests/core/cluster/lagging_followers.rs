@@ -2,6 +2,7 @@
 //! nor its leaders, and must catch up later.
 
 use super::failover::{MS, OK};
+use super::hidden_channels::hide_channels;
 use super::leases::{call_all, sum_counter, three_node_cluster, wait_until};
 use super::{Cluster, TICK};
 use crate::support::SECOND;
@@ -15,7 +16,7 @@ use wukong_core::store::Family;
 #[test]
 fn returning_node_catches_up_one_page_of_channels_at_a_time() {
     let mut c = Cluster::with_config(3, 1, |config| config.page_sizes.peer_up = 4);
-    c.hides_channels = true;
+    c.frame_filter = Some(hide_channels);
     c.advance(2 * SECOND);
     c.log_in(0, 1, "alice");
     c.partition(0, 2);

@@ -7,16 +7,18 @@
 //! This file also defines helpers that the other cluster tests share.
 
 use super::members::{publish, without};
-use super::{Cluster, TICK, replica};
+use super::{Cluster, replica};
 use crate::support::{Node, SECOND, config, group_send, transient_send};
 use bytes::Bytes;
 use wukong_core::Counters;
 use wukong_core::Input;
 use wukong_core::api::{ApiRequest, ApiResponse, ChangeList, ChangeSystemUids, ListChange};
 use wukong_core::ids::channel::compose;
-use wukong_core::ids::{CallId, ChannelKey, Incarnation, SlotId, slot_of};
+use wukong_core::ids::{ChannelKey, Incarnation, SlotId, slot_of};
 use wukong_core::store::lists::ListKind;
 use wukong_proto::ReasonCode;
+
+pub use wukong_testkit::{call_all, wait_until};
 
 /// Starts three nodes and runs them for 7 s, so that all elections are over.
 pub fn three_node_cluster(slots: u16, shards: u8) -> Cluster {
@@ -33,29 +35,6 @@ pub fn slot_leader(c: &Cluster, slot: SlotId) -> Option<usize> {
 /// Sums the selected counter over all running shards.
 pub fn sum_counter(c: &Cluster, select: fn(&Counters) -> u64) -> u64 {
     c.nodes.iter().flatten().flat_map(|node| node.shards.iter().flatten()).map(|s| select(s.view().counters())).sum()
-}
-
-/// Advances time until `poll` returns a value. Panics after 12 s of simulated time.
-pub fn wait_until<T>(c: &mut Cluster, mut poll: impl FnMut(&mut Cluster) -> Option<T>) -> T {
-    for _ in 0..12 * SECOND / TICK {
-        c.run_until_idle();
-        if let Some(value) = poll(c) {
-            return value;
-        }
-        c.advance(TICK);
-    }
-    panic!("condition not met within 12 s of simulated time");
-}
-
-/// Starts all calls at once and waits for their responses, which are returned in completion order.
-pub fn call_all(c: &mut Cluster, node_index: usize, requests: Vec<ApiRequest>) -> Vec<ApiResponse> {
-    let request_count = requests.len();
-    for (number, request) in (1..).zip(requests) {
-        c.node(node_index).feed(0, Input::Call { call: CallId(number), request });
-    }
-    wait_until(c, |c| {
-        (c.node(node_index).responses.len() == request_count).then(|| std::mem::take(&mut c.node(node_index).responses))
-    })
 }
 
 fn apply_change(c: &mut Cluster, node_index: usize, request: ApiRequest) {

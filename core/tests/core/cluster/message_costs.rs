@@ -15,8 +15,8 @@ const CHANNELS: u64 = 40;
 const SENDER: u64 = 1;
 
 /// The numbers of Raft messages that the nodes have sent.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct RaftTraffic {
+#[derive(Default)]
+struct RaftTraffic {
     /// Messages of channel groups, including each one that a block or its acknowledgment stands for.
     channel_messages: u64,
     /// Copies of slot log entries.
@@ -25,7 +25,7 @@ pub struct RaftTraffic {
 
 impl RaftTraffic {
     /// Counts the messages in `frame`, unless it carries shard messages.
-    pub fn count(&mut self, frame: &Bytes) {
+    fn count(&mut self, frame: &Bytes) {
         for item in peer::decode_frame(frame).into_iter().flat_map(|frame| frame.items) {
             let mut weight = usize::MAX;
             match &item.kind {
@@ -80,6 +80,7 @@ struct Fixture {
 impl Fixture {
     fn new() -> Self {
         let mut cluster = Cluster::new(3, 1);
+        cluster.frame_log = Some(Vec::new());
         cluster.advance(6 * SECOND);
         let leader = cluster.wait_for_leader();
         cluster.log_in(leader, SENDER, "alice");
@@ -98,8 +99,9 @@ impl Fixture {
 
     fn totals(&self) -> [u64; 5] {
         let sum = |count: fn(&crate::support::Node) -> u64| self.cluster.nodes.iter().flatten().map(count).sum();
-        let RaftTraffic { channel_messages, slot_entries } = self.cluster.raft_traffic;
-        [sum(|n| n.rows_written), sum(|n| n.queries), sum(|n| n.syncs), channel_messages, slot_entries]
+        let mut traffic = RaftTraffic::default();
+        self.cluster.frame_log.iter().flatten().for_each(|frame| traffic.count(frame));
+        [sum(|n| n.rows_written), sum(|n| n.queries), sum(|n| n.syncs), traffic.channel_messages, traffic.slot_entries]
     }
 
     /// Returns the cost per message of `rounds` calls of [`Self::send_round`].

@@ -1,16 +1,17 @@
 //! Tests the barrier that a moving slot passes before it releases its old voters (cluster-and-raft 4.18, R4).
 
 use super::bulk_sync::{QUIESCE_WAIT, chat_with, transfer, write_channels};
+use super::hidden_channels::hide_channels;
 use super::moves::{
     HISTORY_CHANNELS, SLOT, assert_moved, progress, send_until_moved, start, start_with_history, wait_for_stage,
 };
-use super::operator::node_ids;
 use super::{Cluster, replica};
 use crate::support::SECOND;
 use wukong_core::Input;
 use wukong_core::api::ClusterChange;
 use wukong_core::status::{MoveStage, MoveWait};
 use wukong_core::store::{Family, keys};
+use wukong_testkit::node_ids;
 
 /// Starts a cluster in which only the last voter is running and has the messages. The voters `absent` have missed
 /// them, and the first of these leads. The other voters are down. One more node has no replica.
@@ -21,7 +22,7 @@ fn start_with_one_reachable_copy(factor: u8, absent: &[usize]) -> Cluster {
     let mut c = start(holder + 2, factor, |config| {
         (config.sync_rate, config.page_sizes.sync_heads) = (32 << 10, 2);
     });
-    c.hides_channels = true;
+    c.frame_filter = Some(hide_channels);
     absent.iter().for_each(|n| c.crash(*n));
     c.advance(4 * SECOND);
     write_channels(&mut c, holder, HISTORY_CHANNELS, 1);

@@ -5,8 +5,7 @@
 use super::bulk_sync::{assert_same_data, message, transfer, write_channels};
 use super::failover::MS;
 use super::leases::{call_all, slot_leader, sum_counter, wait_until};
-use super::operator::node_ids;
-use super::{Cluster, replica, state};
+use super::{Cluster, replica};
 use crate::events::{Producer, delta, event, lane_text};
 use crate::support::SECOND;
 use wukong_core::api::{ApiRequest, ApiResponse, ClusterChange, EventRequest, MessageSync, TransferSlot};
@@ -15,6 +14,7 @@ use wukong_core::status::{MoveProgress, MoveStage, MoveWait};
 use wukong_core::store::topology::Topology;
 use wukong_core::{Input, ShardConfig};
 use wukong_proto::ReasonCode;
+use wukong_testkit::node_ids;
 
 pub const SLOT: SlotId = SlotId(0);
 /// The number of idle channels that [`start_with_history`] writes.
@@ -26,7 +26,7 @@ pub fn start(nodes: usize, factor: u8, configure: impl FnOnce(&mut ShardConfig))
     let members: Vec<_> = (0..nodes).map(|n| (replica(n), format!("n{n}"))).collect();
     let mut c = Cluster::with_config(nodes, 1, |config| {
         (config.state, config.topology) =
-            (Some(state::initial_state(nodes)), Some(Topology::bootstrap(&members, 1, factor)));
+            (Some(super::initial_state(nodes)), Some(Topology::bootstrap(&members, 1, factor)));
         configure(config);
     });
     c.advance(3 * SECOND);

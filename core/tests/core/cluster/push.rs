@@ -317,7 +317,7 @@ fn busy_slot_with_one_voter_accepts_pushes() {
     for nodes in [1, 3] {
         let mut c = Cluster::with_config(nodes, 1, |config| {
             let members: Vec<_> = (0..nodes).map(|n| (super::replica(n), format!("n{n}"))).collect();
-            config.state = Some(super::state::initial_state(nodes));
+            config.state = Some(super::initial_state(nodes));
             config.topology = Some(Topology::bootstrap(&members, 1, 1));
         });
         c.advance(7 * SECOND);

@@ -8,6 +8,7 @@
 //! To print the results for more channels:
 //! `QUIESCED_CHANNELS=10000 cargo test -p wukong-core-tests reading_quiesced_channels -- --nocapture`
 
+use super::hidden_channels::hide_channels;
 use super::leases::{call_all, slot_leader, sum_counter, three_node_cluster, wait_until};
 use super::{Cluster, TICK};
 use crate::support::SECOND;
@@ -140,7 +141,7 @@ pub fn restart_led_by(c: &mut Cluster, winner: usize, other: usize) {
 fn cluster_with_quiesced_channel() -> (Cluster, usize) {
     // Bulk sync would repair a new leader's stale log before the test can read from it.
     let mut c = Cluster::new(3, 1);
-    c.hides_channels = true;
+    c.frame_filter = Some(hide_channels);
     c.advance(7 * SECOND);
     let first_leader = c.wait_for_leader();
     send_to_channels(&mut c, first_leader, 0..1);

@@ -4,7 +4,9 @@
 //! version of the topology to the nodes. The controller's changes fail, because the cluster slot lacks these versions.
 
 use super::*;
+use std::collections::BTreeSet;
 use wukong_core::api::TransferSlot;
+use wukong_core::raft::config::Replica;
 use wukong_core::store::replica::{ReplicaState, StoredReplica};
 use wukong_core::store::rows::HardState;
 use wukong_core::store::topology::{SlotPlacement, SlotTarget};

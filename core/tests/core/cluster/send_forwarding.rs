@@ -4,6 +4,7 @@
 //! In these tests, `owner` is the index of the node that holds Alice's connection.
 
 use super::bulk_sync::transfer;
+use super::hidden_channels::hide_channels;
 use super::leases::{slot_leader, sum_counter, three_node_cluster};
 use super::{Cluster, Family, Record, SlotId, TICK};
 use crate::support::{SECOND, send_frame};
@@ -245,7 +246,7 @@ fn payloads_acked_after_truncation() -> Vec<String> {
         .for_each(|(node, disk)| *disk = node.take().expect("the node must be running").disk);
     c.partitions.clear();
     // Background repairs would commit "x" before the resend arrives.
-    c.hides_channels = true;
+    c.frame_filter = Some(hide_channels);
     (0..3).for_each(|n| c.start(n));
     send_x(&mut c);
     while sum_counter(&c, |counters| counters.channel.dedup_hits) == 0 {

@@ -5,17 +5,11 @@
 use super::*;
 use crate::support::connect_frame_with_flag;
 use core::time::Duration;
-use wukong_core::bootstrap::{ClusterIdentity, ClusterJoinError, HOOK_NOT_SET, HOOK_REMOVED, HOOK_SET, Member};
+use wukong_core::bootstrap::{ClusterIdentity, ClusterJoinError, HOOK_NOT_SET, HOOK_REMOVED, HOOK_SET};
 use wukong_core::config::HookConfig;
 use wukong_core::slot::cluster::ClusterReport;
 use wukong_core::store::cluster::ClusterState;
 use wukong_proto::{Frame, Text};
-
-pub fn initial_state(nodes: usize) -> ClusterState {
-    let member = |n| Member { node: replica(n).node, store: replica(n).store, addr: format!("n{n}") };
-    let identity = ClusterIdentity { cluster: 42, members: (0..nodes).map(member).collect() };
-    ClusterState::new(identity, 1, [("search.on".into(), "false".into())].into())
-}
 
 /// Returns the state of a three-node cluster with one changed setting and the given settings revision.
 fn revised_state(revision: u64) -> ClusterState {

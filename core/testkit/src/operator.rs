@@ -1,21 +1,74 @@
-//! Helpers that change the members of a [`Cluster`] through its controller, as an operator would.
+//! Steps of scripted cluster tests that wait for their result: logins, calls, and the changes that an operator makes
+//! through the controller.
 
-use super::leases::call_all;
-use super::{Cluster, TICK, replica};
-use crate::support::{Disk, SECOND};
-use wukong_core::api::{ApiResponse, ChangeCluster, ChangeError, ChangeResponse, ClusterChange};
-use wukong_core::ids::{NodeId, SlotId, StoreId};
+use crate::clients::Clients;
+use crate::cluster::{Cluster, TICK, replica};
+use crate::node::SECOND;
+use wukong_core::Input;
+use wukong_core::api::{ApiRequest, ApiResponse, ChangeCluster, ChangeError, ChangeResponse, ClusterChange};
+use wukong_core::ids::{CallId, NodeId, SlotId, StoreId};
 use wukong_core::raft::config::Replica;
 use wukong_core::state_machine::StateMachine;
 use wukong_core::status::{ClusterReport, SlotReport};
+use wukong_core::store::MemoryStore;
 use wukong_core::store::topology::Topology;
+use wukong_proto::ReasonCode;
 
 /// Returns the ids of the nodes with these indexes.
 pub fn node_ids(nodes: &[usize]) -> Vec<NodeId> {
     nodes.iter().map(|n| replica(*n).node).collect()
 }
 
-impl Cluster {
+/// Advances time until `poll` returns a value. Panics after 12 s of simulated time.
+pub fn wait_until<T>(c: &mut Cluster<Clients>, mut poll: impl FnMut(&mut Cluster<Clients>) -> Option<T>) -> T {
+    for _ in 0..12 * SECOND / TICK {
+        c.run_until_idle();
+        if let Some(value) = poll(c) {
+            return value;
+        }
+        c.advance(TICK);
+    }
+    panic!("condition not met within 12 s of simulated time");
+}
+
+/// Starts all calls at once and waits for their responses, which are returned in completion order.
+pub fn call_all(c: &mut Cluster<Clients>, node_index: usize, requests: Vec<ApiRequest>) -> Vec<ApiResponse> {
+    let request_count = requests.len();
+    for (number, request) in (1..).zip(requests) {
+        c.node(node_index).feed(0, Input::Call { call: CallId(number), request });
+    }
+    wait_until(c, |c| {
+        (c.node(node_index).responses.len() == request_count).then(|| std::mem::take(&mut c.node(node_index).responses))
+    })
+}
+
+impl Cluster<Clients> {
+    /// Logs in and waits for a successful CONNACK.
+    pub fn log_in(&mut self, n: usize, conn: u64, uid: &str) {
+        self.node(n).connect(0, conn, uid, "dev");
+        for _ in 0..1_000 {
+            self.run_until_idle();
+            if let [wukong_proto::Frame::ConnAck(ack)] = &self.node(n).take_frames(conn)[..] {
+                return assert_eq!(ack.reason, ReasonCode::SUCCESS);
+            }
+            self.advance(TICK);
+        }
+        panic!("{uid}: timed out waiting for the CONNACK");
+    }
+
+    /// Sends a message with `msg_no` as its payload and waits for the SENDACK. Returns (reason, seq, message id).
+    pub fn send_acked(&mut self, node_index: usize, conn: u64, to: &str, msg_no: &str) -> (ReasonCode, u64, i64) {
+        self.node(node_index).send(conn, to, msg_no, msg_no);
+        for _ in 0..2_400 {
+            self.run_until_idle();
+            if let Some(ack) = self.node(node_index).take_acks(conn).first() {
+                return *ack;
+            }
+            self.advance(TICK);
+        }
+        panic!("{msg_no}: timed out waiting for the SENDACK");
+    }
+
     /// Returns the report of the newest leader of `slot`, or `None` if no running node leads it.
     pub fn slot_report(&self, slot: SlotId) -> Option<SlotReport> {
         let shards = self.nodes.iter().flatten().flat_map(|node| node.shards.iter().flatten());
@@ -86,7 +139,8 @@ impl Cluster {
     pub fn wipe(&mut self, n: usize) {
         // The ids up to 7 are those that `replica` assigns.
         let last_id = self.stores.iter().map(|store| store.0).fold(7, u128::max);
-        (self.disks[n], self.stores[n]) = (Disk::default(), StoreId(last_id + 1));
+        self.disks[n] = MemoryStore::default();
+        self.stores[n] = StoreId(last_id + 1);
     }
 
     /// Admits the empty store of node `n` and starts the node. It is either wiped, or the first node that the cluster
@@ -94,7 +148,7 @@ impl Cluster {
     pub fn join(&mut self, n: usize) {
         if n == self.nodes.len() {
             self.nodes.push(None);
-            self.disks.push(Disk::default());
+            self.disks.push(MemoryStore::default());
             self.stores.push(replica(n).store);
             self.topologies.push(None);
             self.incarnations.push(0);
