@@ -11,7 +11,7 @@ use wukong_core::api::{
 use wukong_core::ids::ShardAddr;
 use wukong_core::ids::{ChannelKey, ConnId, ConnRef};
 use wukong_core::store::lists::{ChannelFlags, ListKind};
-use wukong_proto::{Flags, Setting};
+use wukong_proto::{Actor, Flags, Setting};
 
 pub fn channel(f: &mut FuzzInput<'_>) -> ChannelKey {
     ChannelKey { id: f.name(), kind: channel_type(f) }
@@ -36,7 +36,7 @@ pub fn payload(f: &mut FuzzInput<'_>) -> Bytes {
 }
 
 pub fn channel_locator(f: &mut FuzzInput<'_>) -> ChannelLocator {
-    ChannelLocator { login_uid: f.name(), channel_id: f.name(), channel_type: channel_type(f) }
+    ChannelLocator::new(Actor::from_login_uid(f.name()), f.name(), channel_type(f))
 }
 
 fn send(f: &mut FuzzInput<'_>) -> SendRequest {
@@ -87,7 +87,7 @@ fn event(f: &mut FuzzInput<'_>) -> EventRequest {
 
 fn message_sync(f: &mut FuzzInput<'_>) -> MessageSync {
     MessageSync {
-        login_uid: f.name(),
+        actor: Actor::from_login_uid(f.name()),
         channel_id: f.name(),
         channel_type: channel_type(f),
         start: f.number(),
@@ -204,7 +204,7 @@ pub fn api_request(f: &mut FuzzInput<'_>) -> ApiRequest {
         }),
         21 | 22 => ApiRequest::AppendEvent(Box::new(event(f))),
         _ => ApiRequest::EventSync(Box::new(EventSync {
-            login_uid: Default::default(),
+            actor: Actor::Backend,
             from_uid: f.name(),
             channel_id: f.name(),
             channel_type: channel_type(f),

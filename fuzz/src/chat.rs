@@ -54,7 +54,8 @@ fn credential(f: &mut FuzzInput<'_>) -> Credential {
 /// Generates a request that may be invalid. `received` holds the `(message_id, message_seq)` of recent RECVs.
 pub fn request(f: &mut FuzzInput<'_>, ids: ResponseIds, received: &[(i64, u64)]) -> ApiRequest {
     let locator = channel_locator(f);
-    let ChannelLocator { login_uid: uid, channel_id, channel_type } = locator.clone();
+    let ChannelLocator { actor, channel_id, channel_type } = locator.clone();
+    let uid = actor.login_uid().clone();
     match f.below(10) {
         0 | 1 => {
             let message_id = received.get(usize::from(f.u8())).map_or(ids.message_id, |(id, _)| *id);

@@ -8,6 +8,7 @@
 //! - [`events`] parses and builds the JSON of message events, such as the parts of a streamed text.
 //! - [`hello`] defines the handshake between two nodes, and [`peer`] defines the frames that follow it.
 //! - [`cursor`] reads the big-endian integers and strings of frames.
+//! - [`Actor`] is the party for which an API request is made. The API's types and the core share it.
 //!
 //! This crate performs no I/O, reads no clock and has no business logic. No function panics on untrusted input. A
 //! citation such as "wire-protocol 2.1" refers to a section of the document with that name in `docs/spec`.
@@ -15,6 +16,7 @@
 #![forbid(unsafe_code)]
 extern crate alloc;
 
+mod actor;
 mod body;
 pub mod codes;
 pub mod content;
@@ -31,6 +33,7 @@ pub mod mentions;
 pub mod peer;
 pub mod text;
 
+pub use actor::{Actor, Uid};
 pub use codes::{Flags, FrameKind, ReasonCode, Setting};
 pub use decode::{Decoder, Violation, decode_one};
 pub use detect::{Detection, ForeignProtocol, Protocol, detect};

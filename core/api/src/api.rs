@@ -8,8 +8,8 @@
 //!
 //! A channel id has one of two forms. The *client form* is the id as a user writes it, for example the other user's uid
 //! for a person channel. The *stored form* is the same for all users, for example `bob@alice`. Unless a field says
-//! otherwise, an id is in client form if the request also has a `login_uid`, `uid` or `from_uid`. All other ids are in
-//! stored form.
+//! otherwise, an id is in client form if the request also has a `uid`, a `from_uid` or a user as its actor. All other
+//! ids are in stored form.
 //!
 //! The requests use these concepts:
 //!

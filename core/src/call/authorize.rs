@@ -3,40 +3,55 @@
 //! Some actions also depend on the lists or bans of users, which are in other slots. The call loads them first.
 
 use super::step::Step;
-use super::{CORRUPT, CallEnv, Execute, NOT_A_MEMBER, StepResult, resolve_channel, respond, wait};
+use super::{CORRUPT, CallEnv, Execute, NOT_A_MEMBER, StepResult, respond, wait};
 use crate::api::{Authorize, Floor};
 use crate::error::Refusal;
 use crate::ids::{ChannelKey, access, kind};
 use crate::shard_msg::{
     Access, AccessCheck, CheckRequester, ContactCheckRequest, ReadJob, ReadKind, ReadResponse, Reader, ShardRequest,
 };
-use crate::store::access::{AccessError, Action, Actor, Contact, authorize};
+use crate::store::access::{AccessError, Action, Contact, authorize};
 use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
-use wukong_proto::Text;
+use wukong_proto::{Actor, Text};
 
 impl CallEnv<'_> {
-    /// Builds a read of `channel` that the user `viewer` makes to perform `action`. If `viewer` is empty or the
-    /// system uid, the actor is the backend.
+    /// Builds a read of `channel` that `actor` makes to perform `action`. The system uid reads as the backend.
     pub(crate) fn job_for(
         &self,
         action: Action,
         part: u32,
         channel: ChannelKey,
-        viewer: &Text,
+        actor: &Actor,
         kind: ReadKind,
     ) -> ReadJob {
-        let viewer = if access::is_backend(viewer) { Text::EMPTY } else { viewer.clone() };
-        let actor = if viewer.is_empty() { Actor::Backend } else { Actor::User(&viewer) };
+        let viewer = if access::has_backend_rights(actor) { Actor::Backend } else { actor.clone() };
         let is_left_to_backend = !self.ctx.config.membership_check && matches!(action, Action::Read | Action::Moderate);
-        let access = match authorize(actor, &self.ctx.config.access_input(&channel), action) {
+        let access = match authorize(&viewer, &self.ctx.config.access_input(&channel), action) {
             Err(AccessError::Rejected(reason)) => Access::Denied(reason),
             Err(_) if !is_left_to_backend => Access::Unchecked(AccessCheck::new(action)),
             _ => Access::Granted,
         };
         let reply_to = self.ctx.local_address(Reader::Call { call: self.call, part });
         ReadJob { viewer, access, ..ReadJob::new(reply_to, channel, kind) }
+    }
+
+    /// Builds the read of [`Self::job_for`] for a call that works on the rows of the user `uid`, and has no actor.
+    pub(crate) fn user_job(
+        &self,
+        action: Action,
+        part: u32,
+        channel: ChannelKey,
+        uid: &Text,
+        kind: ReadKind,
+    ) -> ReadJob {
+        self.job_for(action, part, channel, &Actor::from_login_uid(uid.clone()), kind)
+    }
+
+    /// Returns the actor whose right to send applies to `actor`. A system account has the rights of the backend.
+    pub(crate) fn sending_actor(&self, actor: Actor) -> Actor {
+        if actor.uid().is_some_and(|uid| self.ctx.is_system_uid(uid)) { Actor::Backend } else { actor }
     }
 
     /// Reads a channel with the data from the users' slots that the action of `job` needs. `next` gets the response,
@@ -55,18 +70,19 @@ impl CallEnv<'_> {
     /// Requests the data from the users' slots that `jobs` need. Returns the number of requests.
     fn start_lookups(&mut self, jobs: &mut [ReadJob]) -> usize {
         let mut pending = 0;
-        for job in jobs.iter_mut().filter(|job| !job.viewer.is_empty()) {
+        for job in jobs {
+            let Actor::User(viewer) = &job.viewer else { continue };
             let Access::Unchecked(check) = &mut job.access else { continue };
-            let counterpart = kind::counterpart(&job.channel, &job.viewer).filter(|_| check.action.uses_contact());
+            let counterpart = kind::counterpart(&job.channel, viewer).filter(|_| check.action.uses_contact());
             if counterpart.is_some_and(|uid| self.ctx.is_system_uid(uid)) {
                 check.contact = Some(Contact::SystemAccount);
             } else if let Some(counterpart) = counterpart {
-                self.check_contact(counterpart, &job.viewer, false);
+                self.check_contact(counterpart, viewer, false);
                 pending += 1;
             }
             // No connection has checked the bans of an edit's author.
             if check.action == Action::Edit {
-                self.check_contact(&job.viewer, &job.viewer, true);
+                self.check_contact(viewer, viewer, true);
                 pending += 1;
             }
         }
@@ -107,7 +123,7 @@ fn send_after_lookups(
         if found.unreadable || found.retry_later {
             return next(env, Err(if found.unreadable { CORRUPT } else { Refusal::Busy }));
         }
-        let job = jobs.iter_mut().find(|job| job.viewer == uid).ok_or_else(|| env.unexpected_result())?;
+        let job = jobs.iter_mut().find(|job| job.viewer.is_user(&uid)).ok_or_else(|| env.unexpected_result())?;
         match (&mut job.access, found.ban_reason()) {
             (access, Some(reason)) if found.is_ban_check => *access = Access::Denied(reason),
             (Access::Unchecked(check), _) if !found.is_ban_check => check.contact = Some(found.contact()),
@@ -119,9 +135,8 @@ fn send_after_lookups(
 
 impl Execute for Authorize {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
-        let locator = &self.locator;
-        let channel = resolve_channel(&locator.login_uid, &locator.channel_id, locator.channel_type)?;
-        let job = env.job_for(self.action, 0, channel, &locator.login_uid, ReadKind::END);
+        let channel = self.locator.resolve()?;
+        let job = env.job_for(self.action, 0, channel, &self.locator.actor, ReadKind::END);
         env.authorize(job, |_, read| if read.is_outsider() { Err(NOT_A_MEMBER) } else { respond(Floor(read.floor)) })
     }
 }

@@ -49,7 +49,7 @@ use alloc::collections::VecDeque;
 use bytes::Bytes;
 use list_order::{ListHold, ListOrder, ordered_change};
 use step::{Continuation, NextAction, Pending};
-use wukong_proto::{ReasonCode, Text};
+use wukong_proto::{Actor, ReasonCode, Text};
 
 #[derive(Clone, Debug)]
 struct PendingCall {
@@ -173,9 +173,9 @@ impl CallEnv<'_> {
         wait::INTERCEPTED
     }
 
-    /// Builds a read of the messages of `channel` that the user `viewer` may see (decisions D21). If `viewer` is empty
-    /// or the system uid, no message is hidden. `part` distinguishes the concurrent reads of one call.
-    pub(crate) fn read_job(&self, part: u32, channel: ChannelKey, viewer: &Text, kind: ReadKind) -> ReadJob {
+    /// Builds a read of the messages of `channel` that `viewer` may see (decisions D21). No message is hidden from
+    /// the backend. `part` distinguishes the concurrent reads of one call.
+    pub(crate) fn read_job(&self, part: u32, channel: ChannelKey, viewer: &Actor, kind: ReadKind) -> ReadJob {
         self.job_for(Action::Read, part, channel, viewer, kind)
     }
 
@@ -187,7 +187,7 @@ impl CallEnv<'_> {
 
     /// Reads the last seq of `channel`, without messages.
     pub(crate) fn read_end(&mut self, channel: ChannelKey) -> Pending<Box<ReadResponse>> {
-        self.read(self.read_job(0, channel, &Text::EMPTY, ReadKind::END))
+        self.read(self.read_job(0, channel, &Actor::Backend, ReadKind::END))
     }
 
     /// Starts a read whose response the call gets from [`wait::ANY_READ`].

@@ -6,12 +6,12 @@
 
 use crate::ctx::Ctx;
 use crate::ids::{ChannelKey, channel, slot_of};
-use crate::store::access::{AccessError, AccessInput, Action, Actor, ListEntries, authorize};
+use crate::store::access::{AccessError, AccessInput, Action, ListEntries, authorize};
 use crate::store::lists::{ChannelRecord, ListEntryRow, ListKind};
 use crate::store::rows::CorruptRow;
 use crate::store::{Family, Query, QueryResult, keys};
 use alloc::vec::Vec;
-use wukong_proto::{ReasonCode, Text};
+use wukong_proto::{Actor, ReasonCode, Text};
 
 /// The generation of each list, indexed by [`ListKind`]. An empty list has 0, and is not read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -57,7 +57,7 @@ pub(super) struct AccessRows {
 }
 
 impl AccessRows {
-    /// Returns the floor or the rejection of each of `uids`. An empty uid is the backend.
+    /// Returns the floor or the rejection of each of `uids`, which are [`Actor::login_uid`]s.
     ///
     /// # Errors
     ///
@@ -71,7 +71,7 @@ impl AccessRows {
         let record = self.record.as_ref();
         let decide = |(position, uid): (usize, &Text)| {
             let input = AccessInput { record: Some(record), entries: self.entries.get(position).copied(), ..input };
-            match authorize(if uid.is_empty() { Actor::Backend } else { Actor::User(uid) }, &input, action) {
+            match authorize(&Actor::from_login_uid(uid.clone()), &input, action) {
                 Ok(floor) => Ok(Ok(floor)),
                 Err(AccessError::Rejected(reason)) => Ok(Err(reason)),
                 Err(AccessError::NeedsEntries) => Err(ListGenerations::of(record)),

@@ -10,7 +10,7 @@ use super::members::groups::require_no_send_ban;
 use crate::api::{CheckFile, CreateFile, CreatedFile, FileCandidates, FileState, FileTimeouts, RemoveFile, ScanFiles};
 use crate::call::rows::{RawGet, Scan};
 use crate::call::step::Step;
-use crate::call::{CORRUPT, CallEnv, Execute, StepResult, limits, live_generation, resolve_channel, respond};
+use crate::call::{CORRUPT, CallEnv, Execute, StepResult, limits, live_generation, respond};
 use crate::clock::AgeClock;
 use crate::error::{ErrorCode, Refusal};
 use crate::ids::{ChannelKey, SlotId, channel};
@@ -26,7 +26,7 @@ use crate::tables::files::{
 use alloc::boxed::Box;
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
-use wukong_proto::{ReasonCode, Text};
+use wukong_proto::{Actor, ReasonCode, Text};
 
 /// The number of new links at which a search ends its page, so that they fit in one command.
 const LINKS_PER_PAGE: usize = 256;
@@ -40,17 +40,17 @@ const FILES_PER_SCAN: u32 = 64;
 
 impl Execute for CreateFile {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
-        let uid = self.locator.login_uid.clone();
         if self.locator.channel_id.is_empty() {
+            let uid = self.locator.actor.login_uid().clone();
             let own = channel::person_key(&uid);
             return require_no_send_ban(env, &uid, move |env, ()| charge_and_create(env, self, own, 0, 0));
         }
-        let channel = resolve_channel(&uid, &self.locator.channel_id, self.locator.channel_type)?;
+        let channel = self.locator.resolve()?;
         let slot = env.led_slot_of(&channel.id)?;
         // The generation is loaded first, so that the last seq cannot belong to an earlier log.
         env.load(table::generation_row::get(slot, &channel)).while_leading(slot).then(move |env, row| {
-            let (actor, generation) =
-                (if env.ctx.is_system_uid(&uid) { Text::EMPTY } else { uid }, live_generation(row));
+            let actor = env.sending_actor(self.locator.actor.clone());
+            let generation = live_generation(row);
             // Like an edit, an upload needs the right to send, and no connection has checked the user's bans.
             let job = env.job_for(Action::Edit, 0, channel.clone(), &actor, ReadKind::END);
             env.authorize(job, move |env, read| match read.denial {
@@ -70,7 +70,9 @@ fn charge_and_create(
     scanned_to: u64,
 ) -> StepResult {
     let CreateFile { locator, is_avatar, random, size, daily_quota, content_type, name } = request;
-    let (slot, uploader, now_ms) = (env.led_slot_of(&channel.id)?, locator.login_uid, env.ctx.steady_ms());
+    let slot = env.led_slot_of(&channel.id)?;
+    let uploader = locator.actor.login_uid().clone();
+    let now_ms = env.ctx.steady_ms();
     let charge = FileCommand::Charge { uid: uploader.clone(), bytes: size, bytes_max: daily_quota, now_ms };
     env.propose_at_leader(env.slot_of(&uploader), Command::Files(charge)).then(move |env, _| {
         let (id, timestamp_ms) = (file_id(slot, random), env.ctx.now.wall.0);
@@ -185,7 +187,7 @@ impl CheckCall {
     /// Extends `found` by one page of the log, commits it if needed, and checks the file again.
     fn search_page(self, env: &mut CallEnv<'_>, info: FileInfo, mut found: FoundLinks) -> StepResult {
         let kind = ReadKind::Log { generation: found.generation, from: found.scanned.1, to: u64::MAX };
-        env.read(env.read_job(0, found.channel.clone(), &Text::EMPTY, kind)).then(move |env, read| {
+        env.read(env.read_job(0, found.channel.clone(), &Actor::Backend, kind)).then(move |env, read| {
             let last = if read.full { read.scanned.1 } else { read.last };
             let mut seen = BTreeSet::new();
             let links = read.records.iter().flat_map(|record| FileLink::find(self.slot, record, &record.payload));

@@ -24,7 +24,7 @@ use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use wukong_proto::Text;
+use wukong_proto::{Actor, Text};
 
 /// A stored message that was withheld from a lagging connection.
 #[derive(Clone, Copy, Debug)]
@@ -234,7 +234,8 @@ impl Conns {
         let reply_to = ctx.local_address(Reader::Lagging { conn: id });
         // The connection reads only messages that were already pushed to it, so only later edits need permission.
         let access = Access::for_recipients(&channel, Action::Read, [&conn.uid]);
-        let job = ReadJob { viewer: conn.uid.clone(), access, ..ReadJob::new(reply_to, channel, kind) };
+        let viewer = Actor::from_login_uid(conn.uid.clone());
+        let job = ReadJob { viewer, access, ..ReadJob::new(reply_to, channel, kind) };
         ctx.send_to_leader(ctx.leader_for_key(&job.channel.id), ShardRequest::Read(Box::new(job)));
     }
 

@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::{ChannelKey, ConnRef, Epoch, Feed, FeedKind};
-use wukong_proto::Text;
+use wukong_proto::{Actor, Text};
 
 /// An ordered range of items that are pending for one feed: the positions `delivered_to + 1..=pending_to`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,8 +68,8 @@ oneof!(TaskSubject {
 pub struct MemberChange {
     /// The group.
     pub channel: ChannelKey,
-    /// The user who made the change. Empty for the backend.
-    pub actor: Text,
+    /// The party that made the change.
+    pub actor: Actor,
     /// The kind of the change.
     pub action: MemberAction,
     /// The affected users.

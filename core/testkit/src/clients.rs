@@ -11,7 +11,9 @@ use wukong_core::store::{Family, keys};
 use wukong_core::tables::Command;
 use wukong_core::tables::channel::ChannelCommand;
 use wukong_core::{CloseCause, CloseReason, Input, Output, Transport};
-use wukong_proto::{Connect, Decoder, Flags, Frame, ReasonCode, Send, Setting, Text, encode_connect, encode_send};
+use wukong_proto::{
+    Actor, Connect, Decoder, Flags, Frame, ReasonCode, Send, Setting, Text, encode_connect, encode_send,
+};
 
 /// The client side of a connection.
 #[derive(Clone)]
@@ -205,11 +207,10 @@ impl Node<Clients> {
     /// Returns the messages between `uid` and `peer` as (seq, payload).
     pub fn history(&mut self, uid: &str, peer: &str) -> Vec<(u64, String)> {
         let query = MessageSync {
-            login_uid: uid.into(),
             channel_id: peer.into(),
             channel_type: 1,
             limit: 10_000,
-            ..MessageSync::default()
+            ..MessageSync::new(Actor::from_login_uid(uid))
         };
         match self.call(query) {
             ApiResponse::Messages(page) => {

@@ -9,7 +9,7 @@ use wukong_core::ids::{ChannelKey, ConnId, NodeId, ShardId, slot_of};
 use wukong_core::shard_msg::{ShardMsg, ShardResponse};
 use wukong_core::store::{Family, keys};
 use wukong_core::{Input, ShardConfig};
-use wukong_proto::ReasonCode;
+use wukong_proto::{Actor, ReasonCode};
 
 fn count_successes(acks: &[(ReasonCode, u64, i64)]) -> usize {
     acks.iter().filter(|a| a.0 == ReasonCode::SUCCESS).count()
@@ -147,10 +147,9 @@ fn shards_pushing_to_each_other_do_not_deadlock() {
 fn message_sync_rejects_oversized_login_uid() {
     let mut n = Node::new(config(1));
     let query = MessageSync {
-        login_uid: "x".repeat(70_000).as_str().into(),
         channel_id: "bob".into(),
         channel_type: 1,
-        ..MessageSync::default()
+        ..MessageSync::new(Actor::from_login_uid("x".repeat(70_000)))
     };
     assert!(matches!(n.call(query), ApiResponse::Refused(_)));
 }
@@ -185,7 +184,7 @@ fn message_sync_at_u64_max_returns_empty_page() {
     n.send(1, "bob", "n1", "x");
     for pull_up in [false, true] {
         let query = MessageSync {
-            login_uid: "bob".into(),
+            actor: Actor::from_login_uid("bob"),
             channel_id: "alice".into(),
             channel_type: 1,
             start: u64::MAX,
@@ -454,13 +453,12 @@ fn pagination_continues_past_pages_of_expired_messages() {
     let (mut next_seq, mut seqs) = (1, Vec::new());
     loop {
         let query = MessageSync {
-            login_uid: "bob".into(),
             channel_id: "alice".into(),
             channel_type: 1,
             start: next_seq,
             limit: 2,
             pull_up: true,
-            ..MessageSync::default()
+            ..MessageSync::new(Actor::from_login_uid("bob"))
         };
         let ApiResponse::Messages(page) = n.call(query) else { panic!("expected a Messages response") };
         seqs.extend(page.messages.iter().map(|m| m.seq));
@@ -481,7 +479,7 @@ fn message_sync_pages_respect_bounds_in_both_directions() {
     n.advance(1);
     let mut page = |start, end, limit, pull_up| {
         let query = MessageSync {
-            login_uid: "bob".into(),
+            actor: Actor::from_login_uid("bob"),
             channel_id: "alice".into(),
             channel_type: 1,
             start,

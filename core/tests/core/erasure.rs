@@ -15,7 +15,7 @@ use wukong_core::store::lists::ListKind;
 use wukong_core::store::retention::RetentionRule;
 use wukong_core::store::{Family, Query, keys};
 use wukong_core::{Input, ShardConfig, limits};
-use wukong_proto::{Flags, ReasonCode};
+use wukong_proto::{Actor, Flags, ReasonCode};
 
 const ALICE: u64 = 1;
 const BOB: u64 = 2;
@@ -317,8 +317,9 @@ fn read_past_expired_pages_reports_deleted_prefix() {
     (1..=6).for_each(|i| _ = send(&mut n, &format!("m{i}"), 1));
     delete(&mut n, Selection::Range { from: 1, to: 1 }, false);
     n.idle_for_secs(2);
-    let (login_uid, channel_id) = ("bob".into(), "alice".into());
-    let page = n.request(MessageSync { login_uid, channel_id, channel_type: 1, limit: 2, ..MessageSync::default() });
+    let actor = Actor::from_login_uid("bob");
+    let channel_id = "alice".into();
+    let page = n.request(MessageSync { channel_id, channel_type: 1, limit: 2, ..MessageSync::new(actor) });
     assert_eq!((page.messages.len(), page.deleted_to), (0, 1));
 }
 
@@ -345,10 +346,9 @@ fn erasure_deletes_the_messages_that_were_addressed_to_the_user_alone() {
     assert_eq!(run_deletion(&mut n, Deletion::new(group.clone(), Selection::Sender("eve".into()))).count, 0);
     run_deletion(&mut n, Deletion::new(group, Selection::User("eve".into())));
     let page = n.request(MessageSync {
-        login_uid: "____system".into(),
         channel_id: "g".into(),
         channel_type: 2,
-        ..MessageSync::default()
+        ..MessageSync::new(Actor::from_login_uid("____system"))
     });
     assert_eq!(Vec::from_iter(page.messages.iter().map(|record| record.seq)), [3, 4, 5, 6]);
 }

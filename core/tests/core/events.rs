@@ -13,7 +13,7 @@ use wukong_core::error::Refusal;
 use wukong_core::limits;
 use wukong_core::store::events::{Lane, LaneStatus, MessageEvents};
 use wukong_proto::events::parse_text;
-use wukong_proto::{Frame, Setting, Text};
+use wukong_proto::{Actor, Frame, Setting, Text};
 
 /// Builds an event for the message "m" from `bot` to Alice.
 pub(super) fn event(kind: &str, id: &str, payload: &str) -> EventRequest {
@@ -69,10 +69,9 @@ impl Producer for Node {
     /// Returns the message's events as Alice syncs them. Asserts that message sync and conversation sync agree.
     fn sync_message_events(&mut self) -> MessageEvents {
         let query = MessageSync {
-            login_uid: "alice".into(),
             channel_id: "bot".into(),
             channel_type: 1,
-            ..MessageSync::default()
+            ..MessageSync::new(Actor::from_login_uid("alice"))
         };
         let ApiResponse::Messages(page) = self.call(query) else { panic!("expected a Messages response") };
         let conversation_query = ConversationSync { uid: "alice".into(), msg_count: 1, ..ConversationSync::default() };
@@ -193,9 +192,9 @@ fn first_page_of_event_sync_has_lanes_with_only_deltas() {
     for key in ["k1", "k2"] {
         n.append_event(EventRequest { event_key: key.into(), ..event("custom", "1", "{}") }).unwrap();
     }
-    let (first, more) = n.sync_lanes(EventSync { limit: 1, ..EventSync::default() });
+    let (first, more) = n.sync_lanes(EventSync { limit: 1, ..EventSync::new(Actor::Backend) });
     assert_eq!((first.len(), lane_text(&first[0]), more), (2, Some("a".into()), true));
-    let (rest, more) = n.sync_lanes(EventSync { after_seq: first[1].seq, limit: 1, ..EventSync::default() });
+    let (rest, more) = n.sync_lanes(EventSync { after_seq: first[1].seq, limit: 1, ..EventSync::new(Actor::Backend) });
     assert_eq!((rest.len(), rest[0].seq, more), (1, 2, false));
 }
 
@@ -209,14 +208,14 @@ fn private_events_are_filtered_before_page_limit() {
         n.append_event(e).unwrap();
     }
     let keys = |(lanes, more): (Vec<Lane>, bool)| (lanes.iter().map(|l| l.key.to_string()).collect::<Vec<_>>(), more);
-    let two_per_page = EventSync { limit: 2, ..EventSync::default() };
+    let two_per_page = EventSync { limit: 2, ..EventSync::new(Actor::Backend) };
     assert_eq!(keys(n.sync_lanes(two_per_page.clone())), (vec!["k0".into(), "k3".into()], false));
     assert_eq!(
         keys(n.sync_lanes(EventSync { include_private: true, ..two_per_page.clone() })),
         (vec!["k0".into(), "k1".into()], true)
     );
     assert_eq!(keys(n.sync_lanes(EventSync { after_seq: 1, ..two_per_page })), (vec!["k3".into()], false));
-    let single_lane = EventSync { event_key: "k3".into(), ..EventSync::default() };
+    let single_lane = EventSync { event_key: "k3".into(), ..EventSync::new(Actor::Backend) };
     assert_eq!(keys(n.sync_lanes(single_lane)), (vec!["k3".into()], false));
 }
 

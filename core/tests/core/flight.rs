@@ -20,7 +20,7 @@ use wukong_flight::{
     Encoder, Header, ItemReader, OutputHash, RecordedInput, RecorderKey, Recording, RecordingError, RecordingItem,
     ReplayError, ReplayEvent, ReplaySummary, replay,
 };
-use wukong_proto::Text;
+use wukong_proto::{Actor, Text};
 
 const KEY: RecorderKey = RecorderKey([9; 32]);
 
@@ -294,7 +294,7 @@ fn sample_inputs() -> Vec<Input> {
             kick: true,
         })),
         call(ApiRequest::MessageSync(MessageSync {
-            login_uid: Text::from("a"),
+            actor: Actor::from_login_uid("a"),
             channel_id: Text::from("b"),
             channel_type: 1,
             start: u64::MAX,
@@ -335,7 +335,7 @@ fn sample_inputs() -> Vec<Input> {
             after_seq: 7,
             limit: 8,
             include_private: true,
-            ..EventSync::default()
+            ..EventSync::new(Actor::Backend)
         }))),
         Input::PeerUp {
             peer: PeerProcess {

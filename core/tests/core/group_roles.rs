@@ -22,7 +22,7 @@ use wukong_core::store::hooks::MemberAction;
 use wukong_core::store::keys::table;
 use wukong_core::store::lists::{ChannelFlags, ListKind};
 use wukong_proto::hints::{Hint, HintTopic};
-use wukong_proto::{Frame, ReasonCode, Text};
+use wukong_proto::{Actor, Frame, ReasonCode, Text};
 
 /// The members of a new [`Team`], each followed by the number of the role.
 const INITIAL: &str = "ann1 bob2 cat0 dan0";
@@ -64,7 +64,7 @@ impl Team {
     }
 
     fn change(&self, actor: &str, op: GroupOp, names: &str) -> ApiRequest {
-        ChangeGroup { actor: actor.into(), channel: self.key.clone(), op, uids: uids(names) }.into()
+        ChangeGroup { actor: Actor::from_login_uid(actor), channel: self.key.clone(), op, uids: uids(names) }.into()
     }
 
     fn call(&mut self, actor: &str, op: GroupOp, names: &str) -> ApiResponse {
@@ -94,7 +94,7 @@ impl Team {
     }
 
     fn members(&mut self) -> String {
-        let read = ReadMembers { viewer: Text::EMPTY, channel: self.key.clone(), after: Text::EMPTY, limit: 1_000 };
+        let read = ReadMembers { viewer: Actor::Backend, channel: self.key.clone(), after: Text::EMPTY, limit: 1_000 };
         let page = self.n.request(read);
         let entries = page.list.entries.iter().map(|e| format!("{}{}", e.uid, page.record.role_of(&e.uid) as u8));
         Vec::from_iter(entries).join(" ")
@@ -242,11 +242,15 @@ fn only_admins_send_to_an_announcement_group() {
 fn outsider_reads_nothing_and_joins_without_history() {
     let mut t = Team::new();
     t.send("ann");
-    let members = ReadMembers { viewer: "eve".into(), channel: t.key.clone(), after: Text::EMPTY, limit: 1 };
+    let members =
+        ReadMembers { viewer: Actor::from_login_uid("eve"), channel: t.key.clone(), after: Text::EMPTY, limit: 1 };
     assert_eq!(t.n.call(members), refused(ChannelNotAccessible));
-    assert_eq!(t.n.call(ReadProfile { viewer: "eve".into(), channel: t.key.clone() }), refused(ChannelNotAccessible));
+    assert_eq!(
+        t.n.call(ReadProfile { viewer: Actor::from_login_uid("eve"), channel: t.key.clone() }),
+        refused(ChannelNotAccessible)
+    );
     t.apply("bob", Add, "eve");
-    let locator = ChannelLocator { login_uid: "eve".into(), channel_id: t.key.id.clone(), channel_type: 2 };
+    let locator = ChannelLocator::new(Actor::from_login_uid("eve"), t.key.id.clone(), 2);
     assert_eq!(t.n.request(Authorize { locator, action: Action::Read }).0, 1);
 }
 
@@ -284,7 +288,8 @@ fn blocks_and_bans_prevent_invitations() {
     t.n.request(BlockUsers { uid: "eve".into(), uids: uids("bob") });
     assert_eq!(t.call("bob", Add, "eve fay"), refused(ErrorCode::UserNotReachable));
     assert_eq!(t.n.call(create("bob", "own", "eve")), refused(ErrorCode::UserNotReachable));
-    let views = ["ann", "bob"].map(|uid| t.n.request(ReadProfile { viewer: uid.into(), channel: key(("eve", 1)) }));
+    let views = ["ann", "bob"]
+        .map(|uid| t.n.request(ReadProfile { viewer: Actor::from_login_uid(uid), channel: key(("eve", 1)) }));
     assert_eq!(views.map(|view| view.is_reachable), [true, false]);
     t.n.request(SetChannel { channel: key(("bob", 1)), flags: ChannelFlags { send_ban: true, ..<_>::default() } });
     assert_eq!(t.call("bob", Add, "fay"), ApiResponse::Refused(Refusal::Reason(ReasonCode::SEND_BAN)));
@@ -298,7 +303,9 @@ fn visitor_creates_no_group_and_sees_no_status() {
     let mut n = node();
     let refusal = ApiResponse::Refused(Refusal::Reason(ReasonCode::NOT_ALLOW_SEND));
     assert_eq!(n.call(create("v___vstr", "spam", "ann")), refusal);
-    assert!(!n.request(ReadProfile { viewer: "v___vstr".into(), channel: key(("ann", 1)) }).is_reachable);
+    assert!(
+        !n.request(ReadProfile { viewer: Actor::from_login_uid("v___vstr"), channel: key(("ann", 1)) }).is_reachable
+    );
 }
 
 #[test]
@@ -312,7 +319,7 @@ fn profile_is_merged_durable_and_erased() {
     n.request(set(None, Some("")));
     assert!(matches!(n.call(set(Some("x".repeat(129).as_str()), None)), ApiResponse::Refused(Refusal::Invalid(_))));
     let mut n = n.crash_and_restart();
-    let profile = n.request(ReadProfile { viewer: "bob".into(), channel: key(("ann", 1)) }).profile;
+    let profile = n.request(ReadProfile { viewer: Actor::from_login_uid("bob"), channel: key(("ann", 1)) }).profile;
     assert_eq!((profile.name.as_str(), profile.avatar.as_str()), ("Ann", ""));
     erase(&mut n, &RowSubject::User("ann".into()));
     n.advance(SECOND);
@@ -424,8 +431,8 @@ fn send_ban_prevents_a_new_name_or_avatar() {
     n.request(set_profile("Ann", "https://host/a"));
     n.request(SetChannel { channel: key(("ann", 1)), flags: ChannelFlags { send_ban: true, ..<_>::default() } });
     assert_eq!(n.call(set_profile("Spam", "")), banned);
-    let mut file = CreateFile { is_avatar: true, size: 1, daily_quota: 9, ..<_>::default() };
-    (file.locator.login_uid, file.content_type) = ("ann".into(), "image/png".into());
+    let upload = CreateFile::new(ChannelLocator::new(Actor::from_login_uid("ann"), "", 0));
+    let file = CreateFile { is_avatar: true, size: 1, daily_quota: 9, content_type: "image/png".into(), ..upload };
     assert_eq!(n.call(file), banned);
     n.request(set_profile("Ann", ""));
     n.request(SetUserProfile { by_backend: true, ..set_profile("Banned", "") });

@@ -17,7 +17,7 @@ use wukong_core::limits;
 use wukong_core::store::Family;
 use wukong_core::store::keys::{self, table};
 use wukong_core::store::lists::{ChannelFlags, ListKind};
-use wukong_proto::{Flags, Frame, ReasonCode, Send, Setting, Text};
+use wukong_proto::{Actor, Flags, Frame, ReasonCode, Send, Setting, Text};
 
 const GROUP: u8 = 2;
 
@@ -513,7 +513,7 @@ fn messages_are_found_by_seq_id_and_client_msg_no() {
     let mut n = node_with_group(2);
     n.send_acked(1, "g", GROUP, "one", ORDINARY);
     n.send_acked(2, "g", GROUP, "two", ORDINARY);
-    let locator = ChannelLocator { login_uid: "alice".into(), channel_id: "g".into(), channel_type: GROUP };
+    let locator = ChannelLocator::new(Actor::from_login_uid("alice"), "g", GROUP);
     let mut find = |seqs: &[u64], ids: &[i64], msg_nos: &[&str]| {
         let request = ApiRequest::FindMessages(FindMessages {
             locator: locator.clone(),
@@ -579,12 +579,8 @@ fn transient_messages_are_authorized_and_not_stored() {
     assert_eq!(n.send_acked(1, "g", GROUP, "t", Flags::NO_PERSIST), (ReasonCode::SUCCESS, 0));
     assert_eq!(n.take_messages(2), [("g".to_owned(), "alice".to_owned(), 0)]);
     assert_eq!(n.send_acked(3, "g", GROUP, "t", Flags::NO_PERSIST).0, ReasonCode::SUBSCRIBER_NOT_EXIST);
-    let sync = MessageSync {
-        login_uid: "alice".into(),
-        channel_id: "g".into(),
-        channel_type: GROUP,
-        ..MessageSync::default()
-    };
+    let sync =
+        MessageSync { channel_id: "g".into(), channel_type: GROUP, ..MessageSync::new(Actor::from_login_uid("alice")) };
     let ApiResponse::Messages(page) = n.call(sync) else { panic!() };
     assert_eq!(page.messages.len(), 0);
 }

@@ -10,7 +10,7 @@ use wukong_core::ids::{ChannelKey, FeedKind, Receiver, channel};
 use wukong_core::store::Record;
 use wukong_core::store::lists::ChannelFlags;
 use wukong_core::{Input, ShardConfig, limits};
-use wukong_proto::{Flags, ReasonCode};
+use wukong_proto::{Actor, Flags, ReasonCode};
 
 fn person_channel() -> ChannelKey {
     ChannelKey { id: channel::compose("ann", "bob"), kind: 1 }
@@ -30,7 +30,7 @@ fn import_request(seqs: RangeInclusive<u64>) -> ApiRequest {
 /// Returns the imported records, looked up by message id. Clears `epoch` and `extras`, so that the records can be
 /// compared with the results of `old_record`.
 fn stored_records(n: &mut Node) -> Vec<Record> {
-    let locator = ChannelLocator { channel_id: person_channel().id, channel_type: 1, ..ChannelLocator::default() };
+    let locator = ChannelLocator::new(Actor::Backend, person_channel().id, 1);
     let find = ApiRequest::FindMessages(FindMessages {
         locator,
         seqs: vec![],

@@ -8,7 +8,7 @@ use wukong_core::api::{
 use wukong_core::ids::ChannelKey;
 use wukong_core::limits;
 use wukong_core::store::lists::ListKind;
-use wukong_proto::{Flags, ReasonCode, Setting, Text};
+use wukong_proto::{Actor, Flags, ReasonCode, Setting, Text};
 
 const GROUP: u8 = 2;
 const PICTURE_BYTES: usize = 600_000;
@@ -189,8 +189,7 @@ fn message_lookup_returns_messages_up_to_byte_limit() {
     let (count, bytes_max) = (40, limits::SYNC_BYTES_MAX as usize);
     let mut n = node_with_groups(1);
     (0..count).for_each(|_| send(&mut n, 0, PICTURE_BYTES, SendRequest::default()));
-    let at =
-        ChannelLocator { channel_id: group_id(0).as_str().into(), channel_type: GROUP, ..ChannelLocator::default() };
+    let at = ChannelLocator::new(Actor::Backend, group_id(0).as_str(), GROUP);
     let (mut seqs, mut calls): (Vec<u64>, _) = ((1..=count).rev().collect(), 0);
     while !seqs.is_empty() {
         let request = ApiRequest::FindMessages(FindMessages {

@@ -18,7 +18,7 @@ use wukong_core::store::lists::ChannelFlags;
 use wukong_core::tables::notifications::TargetCommand;
 use wukong_core::tables::users::logouts::hash;
 use wukong_core::tables::{Command, Outcome};
-use wukong_proto::{Flags, ReasonCode};
+use wukong_proto::{Actor, Flags, ReasonCode};
 
 const GROUP: Chat<'static> = ("g", 2);
 const DELAY_MS: u32 = 5_000;
@@ -102,7 +102,7 @@ fn quit(n: &mut Node, flag: u8) {
 }
 
 fn recall(n: &mut Node, message_id: i64) {
-    let locator = ChannelLocator { login_uid: "ann".into(), channel_id: "g".into(), channel_type: 2 };
+    let locator = ChannelLocator::new(Actor::from_login_uid("ann"), "g", 2);
     n.request(UpdateMessage { locator, message_id, change: MessageChange::Recall, author_rule: None });
 }
 

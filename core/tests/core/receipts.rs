@@ -17,7 +17,7 @@ use wukong_core::store::rows::RowFormat;
 use wukong_core::tables::owners::Tally;
 use wukong_core::tables::receipts::ReceiptRow;
 use wukong_proto::hints::{Hint, HintTopic};
-use wukong_proto::{Frame, ReasonCode, Text};
+use wukong_proto::{Actor, Frame, ReasonCode, Text};
 
 /// A channel as a user names it: the id and the type.
 pub type Chat<'a> = (&'a str, u8);
@@ -80,8 +80,8 @@ fn mark(uid: &str, (id, channel_type): Chat<'_>, seq: u64) -> MarkRead {
 }
 
 fn query(uid: &str, (id, channel_type): Chat<'_>, seq: u64) -> ReadReceipts {
-    let locator = ChannelLocator { login_uid: uid.into(), channel_id: id.into(), channel_type };
-    ReadReceipts { locator, seq, ..ReadReceipts::default() }
+    let locator = ChannelLocator::new(Actor::from_login_uid(uid), id, channel_type);
+    ReadReceipts { seq, ..ReadReceipts::new(locator) }
 }
 
 /// Returns the readers as `uid:read_seq`, from pages of two readers.

@@ -11,7 +11,7 @@ use wukong_core::error::Refusal;
 use wukong_core::ids::{ChannelKey, slot_of};
 use wukong_core::store::lists::ListKind;
 use wukong_core::store::retention::RetentionRule;
-use wukong_proto::{Flags, Setting, Text};
+use wukong_proto::{Actor, Flags, Setting, Text};
 
 const ALICE: u64 = 1;
 const BOB: u64 = 2;
@@ -73,8 +73,7 @@ fn append(n: &mut Node, e: EventRequest) -> Result<(), Refusal> {
 
 /// Returns the texts of all lanes in the history of `uid`.
 fn synced_texts(n: &mut Node, uid: &str) -> Vec<String> {
-    let query =
-        MessageSync { login_uid: uid.into(), channel_id: "g".into(), channel_type: 2, ..MessageSync::default() };
+    let query = MessageSync { channel_id: "g".into(), channel_type: 2, ..MessageSync::new(Actor::from_login_uid(uid)) };
     let ApiResponse::Messages(page) = n.call(query) else { panic!("expected messages") };
     page.events.values().flat_map(|events| &events.lanes).filter_map(lane_text).map(|text| text.to_string()).collect()
 }
@@ -145,9 +144,9 @@ fn messages_with_same_client_msg_no_have_separate_events() {
     assert_eq!(synced_texts(&mut n, "bob"), ["public"]);
 
     append(&mut n, in_group("other", event("stream.close", "4", ""))).unwrap();
-    assert!(matches!(sync_texts(&mut n, EventSync::default()), Err(Refusal::Invalid(_))));
+    assert!(matches!(sync_texts(&mut n, EventSync::new(Actor::Backend)), Err(Refusal::Invalid(_))));
     let of_other =
-        |login_uid: &str| EventSync { login_uid: login_uid.into(), from_uid: "other".into(), ..EventSync::default() };
+        |login_uid: &str| EventSync { from_uid: "other".into(), ..EventSync::new(Actor::from_login_uid(login_uid)) };
     assert_eq!(sync_texts(&mut n, of_other("alice")), Ok(vec!["secret".to_owned()]));
     assert_eq!(sync_texts(&mut n, of_other("bob")), Ok(Vec::new()));
 
@@ -168,7 +167,11 @@ fn event_without_sender_is_rejected_if_two_users_wrote_to_the_same_person() {
         n.append_event(EventRequest { from_uid: "bot".into(), ..event("stream.close", "2", "") }).map(drop),
         Ok(())
     );
-    assert_eq!(lane_text(&n.sync_lanes(EventSync::default()).0[0]), None, "the delta belongs to the other message");
+    assert_eq!(
+        lane_text(&n.sync_lanes(EventSync::new(Actor::Backend)).0[0]),
+        None,
+        "the delta belongs to the other message"
+    );
 }
 
 #[test]
@@ -177,7 +180,10 @@ fn command_message_receives_events() {
     send(&mut n, SendRequest { flags: Flags::SYNC_ONCE, ..message("bot", &[]) });
     append(&mut n, in_group("bot", delta("1", "a"))).unwrap();
     append(&mut n, in_group("bot", event("stream.close", "2", ""))).unwrap();
-    assert_eq!((pushed_counts(&mut n), sync_texts(&mut n, EventSync::default())), ([2, 2], Ok(vec!["a".to_owned()])));
+    assert_eq!(
+        (pushed_counts(&mut n), sync_texts(&mut n, EventSync::new(Actor::Backend))),
+        ([2, 2], Ok(vec!["a".to_owned()]))
+    );
 }
 
 #[test]
@@ -197,8 +203,8 @@ fn lane_stays_private_from_its_first_private_event() {
     let pushed: Vec<String> = take_events(&mut n, BOB).into_iter().map(|(kind, ..)| kind).collect();
     assert_eq!((pushed, synced_texts(&mut n, "bob").len()), (vec!["stream.finish".to_owned()], 0));
     let private =
-        |login_uid: &str| EventSync { login_uid: login_uid.into(), include_private: true, ..EventSync::default() };
-    assert_eq!(sync_texts(&mut n, EventSync::default()), Ok(Vec::new()));
+        |login_uid: &str| EventSync { include_private: true, ..EventSync::new(Actor::from_login_uid(login_uid)) };
+    assert_eq!(sync_texts(&mut n, EventSync::new(Actor::Backend)), Ok(Vec::new()));
     assert_eq!(sync_texts(&mut n, private("bob")), Ok(Vec::new()));
     assert_eq!(sync_texts(&mut n, private("")), Ok(vec!["ad".to_owned()]));
 }
@@ -218,7 +224,7 @@ fn assert_gone(n: &mut Node, refusal: &Refusal) {
     for e in [delta("3", "c"), event("stream.close", "4", "")] {
         assert_eq!(append(n, in_group("bot", e)).as_ref(), Err(refusal));
     }
-    assert_eq!(sync_texts(n, EventSync { include_private: true, ..EventSync::default() }), Ok(Vec::new()));
+    assert_eq!(sync_texts(n, EventSync { include_private: true, ..EventSync::new(Actor::Backend) }), Ok(Vec::new()));
     assert_eq!((pushed_counts(n), synced_texts(n, "bob").len()), ([0, 0], 0));
 }
 
@@ -263,9 +269,12 @@ fn expired_or_missing_message_does_not_make_event_sync_ambiguous() {
     for user in 0..20 {
         send(&mut n, SendRequest { expire: 2, ..message(&format!("u{user}"), &[]) });
     }
-    assert!(matches!(sync_texts(&mut n, EventSync::default()), Err(Refusal::Invalid(_))));
-    assert_eq!(sync_texts(&mut n, EventSync { from_uid: "pruned".into(), ..EventSync::default() }), Ok(Vec::new()));
+    assert!(matches!(sync_texts(&mut n, EventSync::new(Actor::Backend)), Err(Refusal::Invalid(_))));
+    assert_eq!(
+        sync_texts(&mut n, EventSync { from_uid: "pruned".into(), ..EventSync::new(Actor::Backend) }),
+        Ok(Vec::new())
+    );
     n.idle_for_secs(4);
-    assert_eq!(sync_texts(&mut n, EventSync::default()), Ok(vec!["kept".to_owned()]));
+    assert_eq!(sync_texts(&mut n, EventSync::new(Actor::Backend)), Ok(vec!["kept".to_owned()]));
     assert!(matches!(append(&mut n, in_group("", delta("3", "?"))), Err(Refusal::Invalid(_))));
 }

@@ -5,6 +5,7 @@ use crate::support::{Node, config};
 use wukong_core::Input;
 use wukong_core::api::{ApiRequest, ApiResponse, EventSync};
 use wukong_core::store::events::LaneStatus::{self, Cancelled, Closed, Error, Open};
+use wukong_proto::Actor;
 
 /// Returns a node on which the message "m" has the open text "ab".
 fn node_with_open_stream() -> Node {
@@ -79,7 +80,7 @@ fn every_ending_is_accepted_after_crash_and_marks_text() {
         let response = n.call(ApiRequest::AppendEvent(event(&format!("stream.{end}"), "3", "").into()));
         assert!(matches!(&response, ApiResponse::Event(e) if e.incomplete), "{end}: {response:?}");
         assert_eq!(main_lane(&mut n), (status, String::new(), true));
-        assert!(n.sync_lanes(EventSync::default()).0.iter().all(|lane| lane.incomplete));
+        assert!(n.sync_lanes(EventSync::new(Actor::Backend)).0.iter().all(|lane| lane.incomplete));
     }
 }
 

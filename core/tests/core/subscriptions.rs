@@ -7,7 +7,7 @@ use wukong_core::api::{ApiResponse, ChangeList, ListChange, MessageSync, SendReq
 use wukong_core::ids::ChannelKey;
 use wukong_core::store::Family;
 use wukong_core::store::lists::{ChannelFlags, ListKind};
-use wukong_proto::{Flags, Frame, Send, Setting, Sub, encode_send, encode_sub};
+use wukong_proto::{Actor, Flags, Frame, Send, Setting, Sub, encode_send, encode_sub};
 
 /// The connection of the member `host`.
 pub const HOST: u64 = 1;
@@ -93,7 +93,8 @@ fn api_message() -> SendRequest {
 }
 
 fn history_len(n: &mut Node) -> usize {
-    let query = MessageSync { login_uid: "fan".into(), channel_id: room().id, channel_type: 9, ..Default::default() };
+    let query =
+        MessageSync { channel_id: room().id, channel_type: 9, ..MessageSync::new(Actor::from_login_uid("fan")) };
     n.request(query).messages.len()
 }
 

@@ -15,8 +15,8 @@ use wukong_api::store::Record;
 use wukong_api::store::events::Lane;
 use wukong_api::store::hooks::EndedStream;
 use wukong_hooks::{CallFuture, HookCaller};
-use wukong_proto::Text;
 use wukong_proto::events::parse_text;
+use wukong_proto::{Actor, Text};
 
 /// Returns the feed settings for the indexes `receivers`. The feeds exclude the messages that no query could return:
 /// commands (messages with `sync_once`), and messages of temporary and live channels.
@@ -107,11 +107,7 @@ impl Search {
 
     /// Returns the message to which an ended lane belongs. The result is empty if the message is deleted or expired.
     async fn stream_message(&self, ended: &EndedStream) -> Result<Vec<Record>, Error> {
-        let locator = ChannelLocator {
-            login_uid: Text::EMPTY,
-            channel_id: ended.channel.id.clone(),
-            channel_type: ended.channel.kind,
-        };
+        let locator = ChannelLocator::new(Actor::Backend, ended.channel.id.clone(), ended.channel.kind);
         let (seqs, ids, client_msg_nos) = (vec![ended.seq], Vec::new(), Vec::new());
         let request = FindMessages { locator, seqs, ids, client_msg_nos, from_uid: Text::EMPTY };
         Ok(self.call_core(request).await?.messages)
@@ -128,7 +124,7 @@ impl Search {
             channel_type: channel.kind,
             client_msg_no,
             for_message_id: record.message_id,
-            ..EventSync::default()
+            ..EventSync::new(Actor::Backend)
         };
         match self.call_core(query).await {
             // The message's channel id or `client_msg_no` is not valid in an event request, so the message cannot have

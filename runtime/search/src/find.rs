@@ -19,6 +19,7 @@ use wukong_api::store::Record;
 use wukong_api::store::access::Action;
 use wukong_api::store::events::MessageEvents;
 use wukong_net::concurrent::{self, StreamExt};
+use wukong_proto::Actor;
 use wukong_util::sync::lock;
 
 /// The result of [`Search::find`]: the locations of the matching messages. The query counts against the limit of
@@ -202,7 +203,7 @@ fn shorten_page(mut page: Vec<Match>) -> (Vec<Match>, bool) {
 }
 
 fn locate(query: &Query, channel: &ChannelKey) -> ChannelLocator {
-    ChannelLocator { login_uid: query.uid.clone(), channel_id: channel.id.clone(), channel_type: channel.kind }
+    ChannelLocator::new(Actor::from_login_uid(query.uid.clone()), channel.id.clone(), channel.kind)
 }
 
 /// Returns the result of `find` for the `readable` channels, without the messages that `floors` hides.

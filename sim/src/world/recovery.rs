@@ -26,6 +26,7 @@ use wukong_core::api::{
 use wukong_core::ids::channel::{MANAGER_UID, SYSTEM_UID};
 use wukong_core::limits::{RATE_LIMIT_PAUSE_MAX, SYNC_MESSAGES_MAX};
 use wukong_core::store::lists::ListKind;
+use wukong_proto::Actor;
 
 /// Time that clients get to receive all outstanding responses, in nanoseconds.
 const RECOVERY_TIMEOUT: u64 = 240 * SEC;
@@ -405,7 +406,8 @@ impl<M: SimStateMachine> World<M> {
             // Choose a page size of just over half the log, so that the read needs two or more pages. The last request
             // extends past the end of the log.
             let page_size = (1 + last_seq / 2).min(SYNC_MESSAGES_MAX as u64);
-            let query = |start, limit, pull_up| MessageSync { start, limit, pull_up, ..MessageSync::default() };
+            let query =
+                |start, limit, pull_up| MessageSync { start, limit, pull_up, ..MessageSync::new(Actor::Backend) };
             self.sync_messages(a, channel, query(0, SYNC_MESSAGES_MAX, false), true);
             // Each of the two readers may see messages that are hidden from the other, so both must read the whole log.
             // If the log fits into one response, the request above has already done that for reader `a`.

@@ -30,7 +30,7 @@ fn file_target(id: &str) -> Target<'static> {
 }
 
 /// Checks the user's right to send and the quota, and stores a file (`POST /file/upload`).
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CreateFile {
     /// The uploader and the channel. The channel id is empty for the uploader's own avatar.
     pub locator: ChannelLocator,
@@ -48,6 +48,22 @@ pub struct CreateFile {
     pub name: Text,
 }
 
+impl CreateFile {
+    /// Creates a request for a message's file without a name. The caller sets the other fields.
+    #[must_use]
+    pub const fn new(locator: ChannelLocator) -> Self {
+        Self {
+            locator,
+            is_avatar: false,
+            random: 0,
+            size: 0,
+            daily_quota: 0,
+            content_type: Text::EMPTY,
+            name: Text::EMPTY,
+        }
+    }
+}
+
 /// The id of a new file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CreatedFile(pub Text);
@@ -58,18 +74,17 @@ impl RequestSpec for CreateFile {
     fn properties(&self) -> Properties<'_> {
         let locator = &self.locator;
         Properties::write(if locator.channel_id.is_empty() {
-            Target::Key(&locator.login_uid)
+            Target::Key(locator.actor.login_uid())
         } else {
             locator.target()
         })
     }
 
     fn check(&self) -> CheckResult {
-        let ChannelLocator { login_uid, channel_id, channel_type } = &self.locator;
+        let ChannelLocator { actor, channel_id, channel_type } = &self.locator;
+        let Some(uploader) = actor.uid() else { return invalid("login_uid is required") };
         let is_own_avatar = self.is_avatar && channel_id.is_empty();
-        if login_uid.is_empty() {
-            invalid("login_uid is required")
-        } else if self.size == 0 {
+        if self.size == 0 {
             invalid("size is required and must be at least 1")
         } else if !is_own_avatar && (channel_id.is_empty() || *channel_type == 0) {
             invalid("channel_id and channel_type are required, except for the user's own avatar")
@@ -82,7 +97,7 @@ impl RequestSpec for CreateFile {
         } else if self.name.len() > NAME_MAX || self.name.contains(char::is_control) {
             invalid("name must be at most 255 bytes, without control characters")
         } else {
-            check_sender(login_uid)
+            check_sender(uploader)
         }
     }
 }

@@ -35,14 +35,13 @@ impl RequestSpec for React {
     }
 
     fn check(&self) -> CheckResult {
-        if self.locator.login_uid.is_empty() {
-            invalid("login_uid is required")
-        } else if self.message_id == 0 {
+        let Some(uid) = self.locator.actor.uid() else { return invalid("login_uid is required") };
+        if self.message_id == 0 {
             invalid("message_id is required")
         } else if self.emoji.len() > EMOJI_MAX || self.emoji.contains(char::is_control) {
             invalid("emoji must be at most 32 bytes, without control characters")
         } else {
-            check_sender(&self.locator.login_uid)
+            check_sender(uid)
         }
     }
 }

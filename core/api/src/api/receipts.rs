@@ -37,7 +37,7 @@ impl RequestSpec for MarkRead {
 
 /// Counts and lists the readers of a message (`POST /channel/receipts`, http-api 7.9). Fails with
 /// [`ErrorCode::MessageNotFound`] if the requesting user cannot see that message.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadReceipts {
     /// The channel, and the user for whom it is read.
     pub locator: ChannelLocator,
@@ -56,21 +56,26 @@ impl ReadReceipts {
     pub const DISABLED: Refusal = Refusal::Coded(ErrorCode::ReceiptsDisabled);
     /// The refusal for a user who does not take part in the channel.
     pub const NOT_A_MEMBER: Refusal = Refusal::Coded(ErrorCode::ChannelNotAccessible);
+
+    /// Creates a request for the first page of the receipts of the whole channel.
+    #[must_use]
+    pub const fn new(locator: ChannelLocator) -> Self {
+        Self { locator, seq: 0, after: Text::EMPTY, limit: 0, floor: 0 }
+    }
 }
 
 impl RequestSpec for ReadReceipts {
     type Response = ReceiptPage;
 
     fn properties(&self) -> Properties<'_> {
-        let ChannelLocator { login_uid, channel_id, channel_type } = &self.locator;
-        Properties::read_slot(Target::Channel(login_uid, channel_id, *channel_type), limits::PAYLOAD_MAX)
+        Properties::read_slot(self.locator.target(), limits::PAYLOAD_MAX)
     }
 
     fn check(&self) -> CheckResult {
         if self.after.len() > limits::UID_MAX {
             return invalid("cursor must be the next_cursor of the previous page");
         }
-        check_sender(&self.locator.login_uid)
+        check_sender(self.locator.actor.login_uid())
     }
 }
 

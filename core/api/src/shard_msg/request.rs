@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use wukong_base::error::Refusal;
 use wukong_base::ids::{Address, CallId, ChannelKey, ConnId, Epoch, Feed, ShardAddr, SlotId, channel_type};
 use wukong_base::time::Instant;
-use wukong_proto::{ReasonCode, Text};
+use wukong_proto::{Actor, ReasonCode, Text};
 use wukong_store::Record;
 use wukong_store::lists::MembershipChange;
 use wukong_store::rows::ChangeMark;
@@ -385,9 +385,8 @@ pub struct ReadJob {
     pub kind: ReadKind,
     /// Whether to also return the events of the messages.
     pub events: bool,
-    /// The user for whom the channel is read. Messages whose audience excludes this user are omitted. If `viewer` is
-    /// empty, no messages are omitted for this reason.
-    pub viewer: Text,
+    /// The party for which the channel is read. For a user, messages whose audience excludes that user are omitted.
+    pub viewer: Actor,
     /// The state of the read's authorization.
     pub access: Access,
     /// The seq up to which the read treats all messages as deleted. The authorization may raise it.
@@ -405,7 +404,7 @@ impl ReadJob {
             channel,
             kind,
             events: false,
-            viewer: Text::EMPTY,
+            viewer: Actor::Backend,
             access: Access::Granted,
             floor: 0,
             mark: None,
@@ -429,7 +428,7 @@ impl ReadJob {
         if record.audience().is_empty() {
             return !self.is_outsider();
         }
-        self.viewer.is_empty() || record.is_visible_to(&self.viewer)
+        self.viewer.uid().is_none_or(|uid| record.is_visible_to(uid))
     }
 
     /// Returns whether the viewer has no access to the channel, and may see only the messages whose audience includes

@@ -143,6 +143,6 @@ impl ReadJob {
         kind_is_valid
             && is_valid_channel(&self.channel)
             && recipients.len() <= limits::OFFLINE_RECIPIENTS_MAX
-            && are_valid_names(recipients.iter().chain([&self.viewer]))
+            && are_valid_names(recipients.iter().chain([self.viewer.login_uid()]))
     }
 }

@@ -4,11 +4,18 @@
 use super::channel::{self, SYSTEM_UID};
 use super::{ChannelKey, channel_type, kind};
 use crate::error::IdError;
+use wukong_proto::Actor;
 
 /// Returns `true` if a request with this uid is made by the backend itself and not on behalf of a user.
 #[must_use]
 pub fn is_backend(uid: &str) -> bool {
     uid.is_empty() || uid == SYSTEM_UID
+}
+
+/// Returns `true` for the backend, and for a request that the backend makes with the system uid.
+#[must_use]
+pub fn has_backend_rights(actor: &Actor) -> bool {
+    actor.uid().is_none_or(|uid| uid == SYSTEM_UID)
 }
 
 /// Returns whether a live membership row with the version `row_version` makes `key` a conversation of `uid`.

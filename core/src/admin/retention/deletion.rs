@@ -33,7 +33,7 @@ use crate::tables::table;
 use crate::tables::{Command, Outcome};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use wukong_proto::Text;
+use wukong_proto::{Actor, Text};
 
 const TOO_MANY_DELETED_RANGES: Refusal = Refusal::invalid(
     "this channel has reached the limit of 100,000 deleted ranges: delete its oldest messages as one range, then retry",
@@ -153,7 +153,7 @@ impl DeleteMessagesCall {
         next: impl Step<(Box<Self>, Box<ReadResponse>)>,
     ) -> StepResult {
         // A scan must see all messages in order to advance. `should_delete` skips those that are hidden from the user.
-        let viewer = if matches!(kind, ReadKind::Log { .. }) { Text::EMPTY } else { self.deletion.login_uid.clone() };
+        let viewer = if matches!(kind, ReadKind::Log { .. }) { Actor::Backend } else { self.deletion.actor.clone() };
         env.read(env.job_for(Action::Moderate, 0, self.deletion.channel.clone(), &viewer, kind))
             .then(move |env, read| if read.is_outsider() { Err(NOT_A_MEMBER) } else { next(env, (self, read)) })
     }
@@ -367,7 +367,8 @@ impl DeleteMessagesCall {
     /// In a deletion by rule, also advances `non_expiring_to`, the seq up to which later scans need not look for
     /// expired messages. `non_expiring_to` stops before the first message that is kept and has an expiry time.
     fn should_delete(&mut self, ctx: &Ctx, record: &Record, non_expiring_to: &mut u64) -> bool {
-        if !access::is_backend(&self.deletion.login_uid) && !record.is_visible_to(&self.deletion.login_uid) {
+        let actor = &self.deletion.actor;
+        if !access::has_backend_rights(actor) && !record.is_visible_to(actor.login_uid()) {
             return false;
         }
         let progress = &mut self.deletion.progress;

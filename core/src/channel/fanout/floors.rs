@@ -7,7 +7,7 @@ use crate::channel::limits;
 use crate::ctx::Ctx;
 use crate::map::BTreeMap;
 use crate::shard_msg::Delivery;
-use crate::store::access::{AccessInput, Action, Actor, authorize};
+use crate::store::access::{AccessInput, Action, authorize_user};
 use crate::store::lists::ListEntryRow;
 use crate::store::rows::{CorruptRow, RowFormat};
 use alloc::boxed::Box;
@@ -42,7 +42,7 @@ impl MemberFloors {
         let mut members = Vec::new();
         for (uid, entry) in entries {
             let input = AccessInput { entries: Some([Some(entry), None, None].into()), ..input };
-            let floor = authorize(Actor::User(uid), &input, Action::Read).unwrap_or(entry.floor);
+            let floor = authorize_user(uid, &input, Action::Read).unwrap_or(entry.floor);
             members.extend((floor > 0).then(|| (uid.clone(), floor)));
         }
         let highest = members.iter().map(|(_, floor)| *floor).max();

@@ -19,7 +19,7 @@ use wukong_proto::Text;
 
 /// Returns the users whom `job` must authorize.
 fn uids_of(job: &ReadJob) -> &[Text] {
-    if let Access::ForRecipients(_, uids) = &job.access { uids } else { slice::from_ref(&job.viewer) }
+    if let Access::ForRecipients(_, uids) = &job.access { uids } else { slice::from_ref(job.viewer.login_uid()) }
 }
 
 /// Returns whether an up-to-date membership row can replace the lookup in the member list of `record`. The users of a

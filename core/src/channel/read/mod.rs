@@ -280,8 +280,10 @@ impl Channels {
                 response.deleted_to = deleted.prefix_end();
                 if range.needs_sender_row() {
                     // The channel in memory may know of a message that is newer than the stored sender row.
-                    response.own_last =
-                        self.find(&job.channel).and_then(|c| c.replica.head().last_seq_of(&job.viewer)).unwrap_or(0);
+                    response.own_last = self
+                        .find(&job.channel)
+                        .and_then(|c| c.replica.head().last_seq_of(job.viewer.login_uid()))
+                        .unwrap_or(0);
                 }
                 Selection::Range(range)
             }

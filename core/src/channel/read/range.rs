@@ -124,8 +124,8 @@ impl RangeRead {
             ),
             ReadKind::Find { .. } | ReadKind::Message(_) => return None,
         };
-        // Audiences do not apply to a read without a viewer.
-        let audience_to = if job.viewer.is_empty() { 0 } else { head.audience_to };
+        // Audiences do not apply to the backend.
+        let audience_to = if job.viewer.is_backend() { 0 } else { head.audience_to };
         let read = Self {
             phase: if matches!(job.kind, ReadKind::Unread { .. }) {
                 RangePhase::Counting
@@ -217,15 +217,19 @@ impl RangeRead {
                     let older = self.unscanned.take(u64::MAX).len();
                     response.hidden += if matches!(job.kind, ReadKind::Newest { .. }) { older } else { 0 };
                 }
-                _ => break ["", &job.viewer].map(|uid| self.index_query(ctx, log, uid, response.hidden)).into(),
+                _ => {
+                    break ["", job.viewer.login_uid()]
+                        .map(|uid| self.index_query(ctx, log, uid, response.hidden))
+                        .into();
+                }
             }
         };
         if self.sender_row == SenderRow::InNextLoad {
-            let key = keys::sender(log.id.slot, log.id.channel_no, &job.viewer);
+            let key = keys::sender(log.id.slot, log.id.channel_no, job.viewer.login_uid());
             queries.push(Query::Get { family: Family::Index, key });
         }
         if self.loads_deleted_sender(log) {
-            let key = keys::deleted_sender(log.id.slot, self.generation, &job.viewer);
+            let key = keys::deleted_sender(log.id.slot, self.generation, job.viewer.login_uid());
             queries.push(Query::Get { family: Family::Meta, key });
         }
         queries
@@ -496,7 +500,7 @@ impl RangeRead {
             let (seq, (first, last)) = (record.seq, response.scanned);
             response.scanned = if self.is_between_windows(job) { (seq, seq) } else { (first.min(seq), last.max(seq)) };
             self.examined += 1;
-            if record.from_uid == job.viewer {
+            if record.from_uid == *job.viewer.login_uid() {
                 self.own_seen_seq = self.own_seen_seq.max(seq);
             }
             if visibility == Visibility::Visible {
@@ -568,7 +572,7 @@ fn own_last_unread(job: &ReadJob, response: &ReadResponse) -> Option<u64> {
     let ReadKind::Newest { read_to, .. } = job.kind else { return None };
     let mut records = response.records.iter();
     for seq in (read_to.saturating_add(1)..=response.last).rev() {
-        if records.next().filter(|record| record.seq == seq)?.from_uid == job.viewer {
+        if records.next().filter(|record| record.seq == seq)?.from_uid == *job.viewer.login_uid() {
             return Some(seq);
         }
     }

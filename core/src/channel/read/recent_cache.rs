@@ -117,7 +117,7 @@ impl Channels {
     /// Committed entries never change, so the Raft group does not need to confirm this read.
     pub(super) fn read_recent(&mut self, ctx: &Ctx, job: &ReadJob) -> Option<ReadResponse> {
         let ReadKind::Log { from, to, .. } = job.kind else { return None };
-        if !job.viewer.is_empty() {
+        if !job.viewer.is_backend() {
             return None;
         }
         let channel = &self.slab[*self.by_key.get(&job.channel)? as usize];

@@ -18,11 +18,11 @@ use crate::map::BTreeMap;
 use crate::router::Router;
 use crate::shard_msg::{ChannelRef, CheckRequester, ContactCheckRequest, ContactMetadata, SendEvent, ShardRequest};
 use crate::store::QueryResult;
-use crate::store::access::{AccessError, AccessInput, Action, Actor, Contact, ListEntries, authorize};
+use crate::store::access::{AccessError, AccessInput, Action, Contact, ListEntries, authorize, authorize_user};
 use crate::store::lists::{ChannelFloors, ChannelRecord, ListHead, ListKind};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use wukong_proto::{ReasonCode, Text};
+use wukong_proto::{Actor, ReasonCode, Text};
 
 /// The result of a contact check, and the value of [`Router::contact_version`] for which it holds.
 type CachedContact = (Contact, u32);
@@ -159,7 +159,11 @@ impl PolicyCache {
             contact,
             ..ctx.config.access_input(key)
         };
-        let result = authorize(if is_system { Actor::Backend } else { Actor::User(sender) }, &input, Action::Send);
+        let result = if is_system {
+            authorize(&Actor::Backend, &input, Action::Send)
+        } else {
+            authorize_user(sender, &input, Action::Send)
+        };
         ctx.finish_handler(call);
         // Check the leases even if data is missing, so that the lease renewal and the request for the data run in
         // parallel.

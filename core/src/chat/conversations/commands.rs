@@ -18,6 +18,7 @@ use crate::ids::{ChannelKey, channel, channel_type, kind};
 use crate::map::BTreeMap;
 use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
 use crate::store::Record;
+use crate::store::access::Action;
 use crate::store::events::MessageEvents;
 use crate::store::keys::{self, table};
 use crate::store::lists::{CmdMsgCursor, UnackedCmdMsgs};
@@ -139,7 +140,7 @@ impl CommandSyncCall {
             let command_channel = ChannelKey { id: channel::command_id(&channel.id), kind: channel.kind };
             let (limit, bytes) = (self.oldest.limit as u64, limits::COMMAND_READ_BYTES);
             let kind = ReadKind::Window { start: acked_seq + 1, end: 0, limit, pull_up: true, bytes };
-            let job = env.read_job(index as u32, command_channel, &self.uid, kind);
+            let job = env.user_job(Action::Read, index as u32, command_channel, &self.uid, kind);
             // A binding grants no access. All other channels are listed because the user's rows grant access.
             let job = if cursor.is_bound.is_some() { job } else { job.with_membership_row() };
             env.send_read(ReadJob { events: true, ..job });

@@ -28,7 +28,7 @@ pub(super) fn read_conversation(
     if channel.id.ends_with(channel::CMD_SUFFIX) {
         return Err(invalid_channel());
     }
-    Ok(env.read(env.job_for(Action::KeepConversation, 0, channel.clone(), uid, kind)))
+    Ok(env.read(env.user_job(Action::KeepConversation, 0, channel.clone(), uid, kind)))
 }
 
 impl Execute for MarkRead {

@@ -17,6 +17,7 @@ use crate::error::Refusal;
 use crate::ids::ChannelKey;
 use crate::map::BTreeMap;
 use crate::shard_msg::ReadResponse;
+use crate::store::access::Action;
 use crate::store::keys::{self, table};
 use crate::store::rows::Membership;
 use crate::time::Instant;
@@ -201,7 +202,7 @@ impl PageReads {
         while let Some(index) = self.reads.start_next(&env.ctx.config.page_sizes, self.entries.len()) {
             let ListEntry { channel, membership, .. } = &self.entries[index];
             let kind = newest_read(membership, membership.deleted_to + 1, 1, 0);
-            let job = env.read_job(index as u32, channel.clone(), &self.uid, kind);
+            let job = env.user_job(Action::Read, index as u32, channel.clone(), &self.uid, kind);
             env.send_read_by(job.with_membership_row(), self.give_up_at);
         }
         if !self.reads.is_done(self.entries.len()) {

@@ -39,6 +39,7 @@ use crate::ids::{ChannelKey, access, channel, channel_type, kind};
 use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
 use crate::slot::Memberships;
 use crate::store::Record;
+use crate::store::access::Action;
 use crate::store::keys::{self, table};
 use crate::store::rows::Membership;
 use crate::time::Instant;
@@ -459,7 +460,7 @@ impl ConversationSyncCall {
         } else {
             ReadKind::Latest { from, count }
         };
-        let job = env.read_job(index as u32, row.channel.clone(), &self.query.uid, kind);
+        let job = env.user_job(Action::Read, index as u32, row.channel.clone(), &self.query.uid, kind);
         // Unless the request names the channels, they come from membership rows. `on_read` checks those.
         let job = if is_by_channels { job } else { job.with_membership_row() };
         ReadJob { events: self.phase == Phase::Reading || self.versions.since > 0, ..job }

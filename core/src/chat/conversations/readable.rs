@@ -6,8 +6,8 @@
 use super::grants_access;
 use super::limits;
 use super::user_scan::{memberships, user_scan};
-use crate::api::{ChannelLocator, Floor, ReadConversationFloor, ReadableChannels};
-use crate::call::{CallEnv, Execute, StepResult, resolve_channel, respond};
+use crate::api::{Floor, ReadConversationFloor, ReadableChannels};
+use crate::call::{CallEnv, Execute, StepResult, respond};
 use crate::ids::{ChannelKey, channel, kind};
 use crate::store::keys::table;
 use crate::store::rows::Membership;
@@ -50,8 +50,9 @@ fn readable(uid: &str, key: ChannelKey, membership: &Membership) -> Option<(Chan
 
 impl Execute for ReadConversationFloor {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
-        let ChannelLocator { login_uid: uid, channel_id, channel_type } = &self.locator;
-        let (channel, slot) = (resolve_channel(uid, channel_id, *channel_type)?, env.led_slot_of(uid)?);
+        let channel = self.locator.resolve()?;
+        let uid = self.locator.actor.login_uid();
+        let slot = env.led_slot_of(uid)?;
         env.load(table::membership::get(slot, uid, &channel))
             .while_leading(slot)
             .then(|_, row| respond(Floor(row.map_or(0, |row| row.deleted_to))))

@@ -9,6 +9,7 @@ use crate::api::{CountUnread, UnreadTotal};
 use crate::call::{CallEnv, Execute, StepResult, respond, wait};
 use crate::error::Refusal;
 use crate::ids::ChannelKey;
+use crate::store::access::Action;
 use crate::store::keys::table;
 use crate::store::rows::Membership;
 use crate::time::Instant;
@@ -73,7 +74,13 @@ impl CountUnreadCall {
             let (channel, row) = &self.rows[index];
             // The log of a conversation that is read is not loaded.
             let skipped = row.deleted_to.max(if row.marked_seq > 0 { 0 } else { row.read_seq });
-            let job = env.read_job(index as u32, channel.clone(), &self.uid, newest_read(row, skipped + 1, 1, 0));
+            let job = env.user_job(
+                Action::Read,
+                index as u32,
+                channel.clone(),
+                &self.uid,
+                newest_read(row, skipped + 1, 1, 0),
+            );
             env.send_read_by(job.with_membership_row(), self.give_up_at);
         }
         if self.reads.is_done(self.rows.len()) {

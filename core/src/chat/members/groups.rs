@@ -10,7 +10,7 @@ use crate::call::list_order::{ListHold, deny_list_change, member_change};
 use crate::call::step::Step;
 use crate::call::{CORRUPT, CallEnv, Execute, StepResult, respond, wait};
 use crate::channel::{hint_channel, hint_users};
-use crate::error::{ErrorCode, Refusal};
+use crate::error::{ErrorCode, IdError, Refusal};
 use crate::ids::{ChannelKey, FeedKind, channel, channel_type, kind};
 use crate::shard_msg::{ContactMetadata, Invalidation, ReadKind};
 use crate::store::access::{Action, Contact};
@@ -20,7 +20,7 @@ use crate::tables::members::groups::{GroupCommand, group_key};
 use crate::tables::{Command, table};
 use alloc::boxed::Box;
 use wukong_proto::hints::Hint;
-use wukong_proto::{ReasonCode, Text};
+use wukong_proto::{Actor, ReasonCode, Text, Uid};
 
 /// The number of members up to which users can extend a group.
 const MEMBERS_MAX: u64 = 500;
@@ -28,7 +28,7 @@ const MEMBERS_MAX: u64 = 500;
 /// The part of a [`ChangeGroup`] that accompanies its list change.
 #[derive(Clone, Debug)]
 pub(super) struct GroupAction {
-    actor: Text,
+    actor: Actor,
     op: GroupOp,
 }
 
@@ -68,7 +68,8 @@ impl Execute for CreateGroup {
         let Self { owner, request_id, mut uids, patch } = self;
         let channel = group_key(&owner, &request_id, env.ctx.config.slots);
         uids.push(owner.clone());
-        ChangeGroup { actor: owner, channel, op: GroupOp::Create(patch), uids }.start(env)
+        let actor = Actor::User(Uid::new(owner).ok_or(IdError::MalformedUid)?);
+        ChangeGroup { actor, channel, op: GroupOp::Create(patch), uids }.start(env)
     }
 }
 
@@ -76,18 +77,20 @@ impl Execute for ChangeGroup {
     /// An invitation or a new name reaches other users like a message, so the rules for messages apply.
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let mut pending = 0;
-        if !self.actor.is_empty() && matches!(self.op, GroupOp::Create(_) | GroupOp::Add | GroupOp::Update(_)) {
-            if kind::is_visitor(&self.actor) {
+        if let Some(actor) = self.actor.uid()
+            && matches!(self.op, GroupOp::Create(_) | GroupOp::Add | GroupOp::Update(_))
+        {
+            if kind::is_visitor(actor) {
                 return Err(Refusal::Reason(ReasonCode::NOT_ALLOW_SEND));
             }
-            for uid in self.uids.iter().filter(|uid| **uid != self.actor) {
+            for uid in self.uids.iter().filter(|uid| *uid != actor) {
                 if !env.ctx.is_system_uid(uid) {
-                    env.check_contact(uid, &self.actor, false);
+                    env.check_contact(uid, actor, false);
                     pending += 1;
                 }
             }
-            if !env.ctx.is_system_uid(&self.actor) {
-                env.check_inviter(&self.actor, u8::try_from(pending).unwrap_or(u8::MAX));
+            if !env.ctx.is_system_uid(actor) {
+                env.check_inviter(actor, u8::try_from(pending).unwrap_or(u8::MAX));
                 pending += 1;
             }
         }
@@ -112,8 +115,8 @@ fn change_after_lookups(env: &mut CallEnv<'_>, request: ChangeGroup, pending: us
 
 /// An admin or owner on the group's deny list may only leave.
 fn change_unless_denied(env: &mut CallEnv<'_>, request: ChangeGroup) -> StepResult {
-    let is_leaving = request.op == GroupOp::Remove && request.uids.iter().all(|uid| *uid == request.actor);
-    if is_leaving || request.actor.is_empty() || matches!(request.op, GroupOp::Create(_)) {
+    let is_leaving = request.op == GroupOp::Remove && request.uids.iter().all(|uid| request.actor.is_user(uid));
+    if is_leaving || request.actor.is_backend() || matches!(request.op, GroupOp::Create(_)) {
         return change_members(env, request);
     }
     let slot = env.led_slot_of(&request.channel.id)?;
@@ -123,7 +126,7 @@ fn change_unless_denied(env: &mut CallEnv<'_>, request: ChangeGroup) -> StepResu
         if list.count == 0 {
             return change_members(env, request);
         }
-        let entry = table::denied::get(slot, &request.channel, list.generation, &request.actor);
+        let entry = table::denied::get(slot, &request.channel, list.generation, request.actor.login_uid());
         let rows = env.load((table::record::get(slot, &request.channel), entry)).while_leading(slot);
         rows.holding_list(ListHold::UntilDeadline).then(move |env, (record, entry)| match entry {
             // The entries of a replaced list may already be deleted.
@@ -135,7 +138,7 @@ fn change_unless_denied(env: &mut CallEnv<'_>, request: ChangeGroup) -> StepResu
 }
 
 fn change_members(env: &mut CallEnv<'_>, request: ChangeGroup) -> StepResult {
-    let (change, count_max) = (member_change(&request), if request.actor.is_empty() { 0 } else { MEMBERS_MAX });
+    let (change, count_max) = (member_change(&request), if request.actor.is_backend() { 0 } else { MEMBERS_MAX });
     let action = GroupAction { actor: request.actor, op: request.op };
     ChangeListCall::atomic(change, count_max, Some(Box::new(action))).start(env)
 }
@@ -161,8 +164,8 @@ fn accepts_messages(env: &CallEnv<'_>, found: ContactMetadata) -> Result<bool, R
 }
 
 /// Runs `next` if `viewer` is a member of the group, or the backend.
-fn require_member(env: &mut CallEnv<'_>, viewer: Text, channel: ChannelKey, next: impl Step<()>) -> StepResult {
-    if viewer.is_empty() {
+fn require_member(env: &mut CallEnv<'_>, viewer: Actor, channel: ChannelKey, next: impl Step<()>) -> StepResult {
+    if viewer.is_backend() {
         return next(env, ());
     }
     env.read(env.job_for(Action::KeepConversation, 0, channel, &viewer, ReadKind::END)).then(move |env, read| {
@@ -205,13 +208,14 @@ impl Execute for ReadProfile {
         if channel.kind != channel_type::PERSON {
             return require_member(env, viewer, channel.clone(), move |env, ()| read_group_profile(env, &channel));
         }
-        if viewer.is_empty() || viewer == channel.id || env.ctx.is_system_uid(&channel.id) {
+        let Some(viewer) = viewer.uid() else { return read_user_profile(env, &channel.id, true) };
+        if *viewer == channel.id || env.ctx.is_system_uid(&channel.id) {
             return read_user_profile(env, &channel.id, true);
         }
-        if kind::is_visitor(&viewer) {
+        if kind::is_visitor(viewer) {
             return read_user_profile(env, &channel.id, false);
         }
-        env.check_contact(&channel.id, &viewer, false);
+        env.check_contact(&channel.id, viewer, false);
         wait::CONTACT.then(move |env, (_, found)| {
             let shows_status = accepts_messages(env, found)?;
             read_user_profile(env, &channel.id, shows_status)

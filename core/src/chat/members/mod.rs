@@ -35,7 +35,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use groups::{GroupAction, hint_group};
 use wukong_proto::hints::Hint;
-use wukong_proto::{ReasonCode, Text};
+use wukong_proto::{Actor, ReasonCode, Text};
 
 /// The maximum number of retries of one batch of a list change. Each retry appends an entry to the slot's log.
 const STALE_RETRIES_MAX: u8 = 32;
@@ -247,7 +247,7 @@ impl ChangeListCall {
         }
         let command_channel = ChannelKey { id: channel::command_id(&self.channel.id), kind: self.channel.kind };
         for (part, channel) in [self.channel.clone(), command_channel].into_iter().enumerate() {
-            env.send_read(env.read_job(part as u32, channel, &Text::EMPTY, ReadKind::END));
+            env.send_read(env.read_job(part as u32, channel, &Actor::Backend, ReadKind::END));
         }
         self.await_last_seqs(2)
     }

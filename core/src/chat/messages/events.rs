@@ -18,7 +18,7 @@ use crate::tables::table;
 use crate::tables::{Command, Outcome};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use wukong_proto::Text;
+use wukong_proto::{Actor, Text};
 
 const AMBIGUOUS_SENDER: Refusal =
     Refusal::invalid("several users sent a message with this client_msg_no to this channel_id: specify from_uid");
@@ -59,11 +59,10 @@ fn route(env: &mut CallEnv<'_>, mut event: EventRequest, sender: &str) -> StepRe
 
 impl Execute for EventSync {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
-        let log = if self.login_uid.is_empty() {
-            channel::stored_key_for_read(self.reader(), &self.channel_id, self.channel_type)
-                .map_err(|_| invalid_channel())?
-        } else {
-            resolve_channel(&self.login_uid, &self.channel_id, self.channel_type)?
+        let log = match &self.actor {
+            Actor::Backend => channel::stored_key_for_read(&self.from_uid, &self.channel_id, self.channel_type)
+                .map_err(|_| invalid_channel())?,
+            Actor::User(uid) => resolve_channel(uid, &self.channel_id, self.channel_type)?,
         };
         read_lanes(env, self, log)
     }
@@ -80,7 +79,7 @@ fn read_lanes(env: &mut CallEnv<'_>, query: EventSync, log: ChannelKey) -> StepR
         message_id: query.for_message_id,
         is_exact: false,
     };
-    let job = env.read_job(0, log.clone(), &query.login_uid, ReadKind::Message(Box::new(message)));
+    let job = env.read_job(0, log.clone(), &query.actor, ReadKind::Message(Box::new(message)));
     env.send_read(ReadJob { events: true, ..job });
     wait::ANY_READ.then(move |env, (_, response)| {
         let command_id = channel::command_id(&log.id);
@@ -91,7 +90,7 @@ fn read_lanes(env: &mut CallEnv<'_>, query: EventSync, log: ChannelKey) -> StepR
             Ok(()) | Err(Refusal::MessageGone) => {}
             Err(refusal) => return Err(refusal),
         }
-        let shows_private = query.include_private && access::is_backend(&query.login_uid);
+        let shows_private = query.include_private && access::has_backend_rights(&query.actor);
         // A cursor beyond the last event comes from events that a crash or a restore has lost, so it is ignored.
         let is_known = response.events.values().any(|events| query.after_seq <= events.last_seq);
         let is_first_page = query.after_seq == 0 || !is_known;

@@ -16,14 +16,14 @@ use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
 
 impl Execute for MessageSync {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
-        let channel = resolve_channel(&self.login_uid, &self.channel_id, self.channel_type)?;
+        let channel = resolve_channel(self.actor.login_uid(), &self.channel_id, self.channel_type)?;
         let window = message_limit(&self);
         read_window(env, channel, self, window)
     }
 }
 
 fn page_bytes_max(env: &CallEnv<'_>, query: &MessageSync) -> u32 {
-    let is_untrusted = env.ctx.config.user_limits.strict && !crate::ids::access::is_backend(&query.login_uid);
+    let is_untrusted = env.ctx.config.user_limits.strict && !crate::ids::access::has_backend_rights(&query.actor);
     if is_untrusted { limits::STRICT_SYNC_BYTES } else { limits::SYNC_BYTES_MAX }
 }
 
@@ -35,14 +35,14 @@ fn message_limit(query: &MessageSync) -> u64 {
 fn read_window(env: &mut CallEnv<'_>, channel: ChannelKey, query: MessageSync, window: u64) -> StepResult {
     let MessageSync { start, end, pull_up, .. } = query;
     let kind = ReadKind::Window { start, end, limit: window, pull_up, bytes: page_bytes_max(env, &query) };
-    let job = env.read_job(0, channel.clone(), &query.login_uid, kind);
+    let job = env.read_job(0, channel.clone(), &query.actor, kind);
     env.read(ReadJob { events: true, floor: query.floor, ..job }).then(move |env, mut read| {
         if let Some(wider) = wider_window(env, &query, window, &read) {
             return read_window(env, channel, query, wider);
         }
         truncate_to_limit(&query, &mut read);
         let (more, placeholders) = (has_more(&query, &read), placeholders::select(&query, &channel, &read));
-        SummaryRead::new(env, &channel, query.login_uid, &read).then(env, move |_, reactions| {
+        SummaryRead::new(env, &channel, query.actor, &read).then(env, move |_, reactions| {
             respond(MessagePage { start, end, more, placeholders, reactions, ..message_page(channel, *read) })
         })
     })
@@ -75,8 +75,8 @@ impl Execute for FindMessages {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let Self { locator, seqs, ids, client_msg_nos, from_uid } = self;
         let kind = ReadKind::Find { seqs, ids, client_msg_nos, from_uid };
-        let channel = resolve_channel(&locator.login_uid, &locator.channel_id, locator.channel_type)?;
-        let viewer = locator.login_uid.clone();
+        let channel = locator.resolve()?;
+        let viewer = locator.actor.clone();
         env.read(env.read_job(0, channel.clone(), &viewer, kind)).then(move |env, read| {
             SummaryRead::new(env, &channel, viewer, &read).then(env, move |_, reactions| {
                 respond(MessagePage { more: read.full, reactions, ..message_page(channel, *read) })
@@ -88,9 +88,9 @@ impl Execute for FindMessages {
 impl Execute for LastMessage {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let Self { locator } = self;
-        let channel = resolve_channel(&locator.login_uid, &locator.channel_id, locator.channel_type)?;
+        let channel = locator.resolve()?;
         let kind = ReadKind::Newest { from: 0, count: 1, read_to: u64::MAX, marked_seq: 0, bytes: 0 };
-        env.read(env.read_job(0, channel.clone(), &locator.login_uid, kind)).then(move |_, read| {
+        env.read(env.read_job(0, channel.clone(), &locator.actor, kind)).then(move |_, read| {
             let end = if read.is_outsider() { read.records.last().map_or(0, |record| record.seq) } else { read.last };
             respond(MessagePage { end, ..message_page(channel, *read) })
         })

@@ -24,7 +24,7 @@ pub(super) fn select(query: &MessageSync, stored: &ChannelKey, response: &ReadRe
     if seqs.runs().is_empty() {
         return Placeholders::default();
     }
-    let peer = channel::peer(&stored.id, &query.login_uid).filter(|_| stored.kind == channel_type::PERSON);
+    let peer = channel::peer(&stored.id, query.actor.login_uid()).filter(|_| stored.kind == channel_type::PERSON);
     Placeholders { seqs, channel_id: peer.map_or_else(|| stored.id.clone(), Text::from) }
 }
 
@@ -58,10 +58,11 @@ mod tests {
     use super::*;
     use crate::store::Record;
     use alloc::vec::Vec;
+    use wukong_proto::Actor;
 
     /// Returns the placeholders of a page with the messages `seqs`, in a log that ends at seq 1,000,000.
     fn placeholders((start, end, pull_up): (u64, u64, bool), seqs: &[u64], full: bool) -> Vec<u64> {
-        let query = MessageSync { start, end, pull_up, ..MessageSync::default() };
+        let query = MessageSync { start, end, pull_up, ..MessageSync::new(Actor::Backend) };
         let records = seqs.iter().map(|seq| Record { seq: *seq, ..Record::default() }).collect();
         let response = ReadResponse { last: 1_000_000, records, full, ..ReadResponse::empty(Ok(())) };
         let selected = select(&query, &ChannelKey { id: "g".into(), kind: 2 }, &response);

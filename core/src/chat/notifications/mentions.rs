@@ -80,7 +80,7 @@ fn check_mentions(env: &mut CallEnv<'_>, mut mentions: Vec<Mention>, mut reads: 
                 from_uid: Text::EMPTY,
             },
         };
-        env.send_read(env.job_for(Action::Receive, part as u32, channel.clone(), uid, kind));
+        env.send_read(env.user_job(Action::Receive, part as u32, channel.clone(), uid, kind));
     }
     if reads.is_done(2 * mentions.len()) {
         mentions.retain(|mention| !mention.is_read);

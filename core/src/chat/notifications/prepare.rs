@@ -44,7 +44,7 @@ impl Candidates {
         self.seqs.retain(|seq| *seq > self.membership.read_seq);
         let Some(from) = self.seqs.iter().copied().min() else { return next(env, Vec::new()) };
         let kind = newest_read(&self.membership, from, 1, 0);
-        env.read(env.job_for(Action::Receive, 0, self.channel.clone(), &self.uid, kind)).then(move |env, newest| {
+        env.read(env.user_job(Action::Receive, 0, self.channel.clone(), &self.uid, kind)).then(move |env, newest| {
             let Self { uid, channel, membership, mut seqs, done_seq } = self;
             let read_to = read_position(&uid, &membership, &newest);
             seqs.retain(|seq| *seq > read_to);
@@ -74,7 +74,7 @@ fn find(
         return next(env, Vec::new());
     }
     let kind = ReadKind::Find { seqs, ids: Vec::new(), client_msg_nos: Vec::new(), from_uid: Text::EMPTY };
-    env.read(env.job_for(Action::Receive, 0, channel, &uid, kind)).then(move |env, found| {
+    env.read(env.user_job(Action::Receive, 0, channel, &uid, kind)).then(move |env, found| {
         let records = found.records.into_iter();
         next(env, records.filter(|record| !record.is_recalled()).collect())
     })

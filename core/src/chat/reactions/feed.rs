@@ -2,7 +2,7 @@
 
 use super::{SummaryRead, can_have_reactions};
 use crate::api::{ChangeCursor, ChangedReaction, ReactionPage, ReadReactions};
-use crate::call::{CORRUPT, CallEnv, Execute, StepResult, live_generation, resolve_channel, respond};
+use crate::call::{CORRUPT, CallEnv, Execute, StepResult, live_generation, respond};
 use crate::chat::messages::updates::{check_access, find};
 use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
 use crate::store::tables::changes::{ChangePage, FeedRead};
@@ -21,7 +21,7 @@ struct Entry {
 impl Execute for ReadReactions {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let Self { query } = self;
-        let channel = resolve_channel(&query.locator.login_uid, &query.locator.channel_id, query.locator.channel_type)?;
+        let channel = query.locator.resolve()?;
         let slot = env.led_slot_of(&channel.id)?;
         env.load(table::generation_row::get(slot, &channel)).while_leading(slot).then(move |env, row| {
             let (generation, limit) = (live_generation(row), query.page_size() as u32);
@@ -34,7 +34,7 @@ impl Execute for ReadReactions {
                 let parse =
                     |(position, key)| table::reaction::parse(&key).map(|(_, seq, uid)| Entry { position, seq, uid });
                 let mut entries: Vec<Entry> = entries.into_iter().map(parse).collect::<Option<_>>().ok_or(CORRUPT)?;
-                let job = env.read_job(0, channel.clone(), &query.locator.login_uid, read_kind(&entries));
+                let job = env.read_job(0, channel.clone(), &query.locator.actor, read_kind(&entries));
                 env.read(ReadJob { floor: query.floor, ..job }).then(move |env, mut read| {
                     check_access(&read)?;
                     if read.reactions_generation != generation {
@@ -45,7 +45,7 @@ impl Execute for ReadReactions {
                         (page.next.position, page.more) = (entries[index].position.saturating_sub(1), true);
                         entries.truncate(index);
                     }
-                    let summaries = SummaryRead::new(env, &channel, query.locator.login_uid, &read);
+                    let summaries = SummaryRead::new(env, &channel, query.locator.actor, &read);
                     finish(env, page, entries, &read, summaries)
                 })
             })

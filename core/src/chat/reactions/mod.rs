@@ -10,7 +10,7 @@ pub use hints::ReactionHints;
 use super::messages::updates::{check_access, find};
 use crate::api::{React, ReactionSummaries, ReactionSummary};
 use crate::call::step::Step;
-use crate::call::{CallEnv, Execute, StepResult, live_generation, resolve_channel, respond};
+use crate::call::{CallEnv, Execute, StepResult, live_generation, respond};
 use crate::error::{ErrorCode, Refusal};
 use crate::ids::{ChannelKey, SlotId, channel};
 use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
@@ -21,7 +21,7 @@ use crate::tables::{Command, table};
 use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
-use wukong_proto::Text;
+use wukong_proto::{Actor, Text};
 
 /// Maximum number of messages whose summaries one load reads.
 const SUMMARIES_PER_LOAD: usize = 256;
@@ -34,11 +34,12 @@ fn can_have_reactions(record: &Record) -> bool {
 impl Execute for React {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let Self { locator, message_id, emoji, floor, as_backend } = self;
-        let channel = resolve_channel(&locator.login_uid, &locator.channel_id, locator.channel_type)?;
-        let (slot, uid) = (env.led_slot_of(&channel.id)?, locator.login_uid);
+        let channel = locator.resolve()?;
+        let slot = env.led_slot_of(&channel.id)?;
+        let uid = locator.actor.login_uid().clone();
         // The generation is loaded first, so that the command cannot change a log that is created later.
         env.load(table::generation_row::get(slot, &channel)).while_leading(slot).then(move |env, row| {
-            let actor = if as_backend { Text::EMPTY } else { uid.clone() };
+            let actor = if as_backend { Actor::Backend } else { locator.actor };
             let job = env.read_job(0, channel.clone(), &actor, find(Vec::new(), vec![message_id]));
             env.read(ReadJob { floor, ..job }).then(move |env, mut read| {
                 check_access(&read)?;
@@ -52,9 +53,9 @@ impl Execute for React {
     }
 }
 
-fn authorize_and_propose(env: &mut CallEnv<'_>, actor: Text, command: SetReaction, viewers: Vec<Text>) -> StepResult {
+fn authorize_and_propose(env: &mut CallEnv<'_>, actor: Actor, command: SetReaction, viewers: Vec<Text>) -> StepResult {
     let (channel, seq) = (command.channel.clone(), command.seq);
-    let actor = if env.ctx.is_system_uid(&actor) { Text::EMPTY } else { actor };
+    let actor = env.sending_actor(actor);
     // Like an edit, a reaction needs the right to send, and no connection has checked the user's bans.
     // Clearing one is like a recall, so that the reaction of a muted user can be removed.
     let action = if command.emoji.is_empty() { Action::Recall } else { Action::Edit };
@@ -75,13 +76,13 @@ fn authorize_and_propose(env: &mut CallEnv<'_>, actor: Text, command: SetReactio
 pub(super) struct SummaryRead {
     slot: SlotId,
     generation: u64,
-    viewer: Text,
+    viewer: Actor,
     remaining_seqs: Vec<u64>,
     found: ReactionSummaries,
 }
 
 impl SummaryRead {
-    pub fn new(env: &CallEnv<'_>, channel: &ChannelKey, viewer: Text, read: &ReadResponse) -> Self {
+    pub fn new(env: &CallEnv<'_>, channel: &ChannelKey, viewer: Actor, read: &ReadResponse) -> Self {
         let (slot, generation) = (env.slot_of(&channel.id), read.reactions_generation);
         let records = if generation == 0 { &[] } else { &read.records[..] };
         let remaining_seqs = records.iter().filter(|r| can_have_reactions(r)).map(|r| r.seq).collect();
@@ -94,7 +95,7 @@ impl SummaryRead {
         }
         let (slot, generation) = (env.led_slot(self.slot)?, self.generation);
         let seqs = self.remaining_seqs.split_off(self.remaining_seqs.len().saturating_sub(SUMMARIES_PER_LOAD));
-        let own = |seq| table::reaction::get(slot, generation, seq, &self.viewer);
+        let own = |seq| table::reaction::get(slot, generation, seq, self.viewer.login_uid());
         let queries = seqs.iter().map(|seq| (table::reaction_counts::get(slot, generation, *seq), own(*seq)));
         env.load(Vec::from_iter(queries)).while_leading(slot).then(move |env, rows| {
             for (seq, (counts, own)) in seqs.into_iter().zip(rows) {

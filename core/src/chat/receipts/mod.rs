@@ -15,6 +15,7 @@ use crate::channel::hint_users;
 use crate::error::Refusal;
 use crate::ids::{ChannelKey, channel_type, kind};
 use crate::shard_msg::ReadResponse;
+use crate::store::access::Action;
 use crate::store::keys::table;
 use crate::store::rows::Membership;
 use crate::tables::receipts::{AdvanceReceipt, ReceiptRow};
@@ -57,12 +58,14 @@ pub(super) fn on_cursor_moved(env: &mut CallEnv<'_>, uid: Text, channel: Channel
             hint_users(env.ctx, &channel, slice::from_ref(&uid), &Hint::ConversationRead { read_seq });
             if env.ctx.config.hint_commands {
                 let kind = newest_read(&membership, membership.deleted_to + 1, 1, 0);
-                return env.read(env.read_job(0, channel.clone(), &uid, kind)).then_result(move |env, read| {
-                    for hint in read.iter().flat_map(|read| badge_hints(&uid, &membership, read)) {
-                        hint_users(env.ctx, &channel, slice::from_ref(&uid), &hint);
-                    }
-                    record_receipt(env, uid, channel, receipt_seq)
-                });
+                return env.read(env.user_job(Action::Read, 0, channel.clone(), &uid, kind)).then_result(
+                    move |env, read| {
+                        for hint in read.iter().flat_map(|read| badge_hints(&uid, &membership, read)) {
+                            hint_users(env.ctx, &channel, slice::from_ref(&uid), &hint);
+                        }
+                        record_receipt(env, uid, channel, receipt_seq)
+                    },
+                );
             }
         }
         record_receipt(env, uid, channel, receipt_seq)

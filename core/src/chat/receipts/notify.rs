@@ -33,7 +33,7 @@ pub(super) fn start(env: &mut CallEnv<'_>, reader: Text, channel: ChannelKey, se
         pull_up: false,
         bytes: limits::RECEIPT_READ_BYTES,
     };
-    env.send_read(env.read_job(0, channel.clone(), &reader, kind));
+    env.send_read(env.user_job(Action::Read, 0, channel.clone(), &reader, kind));
     wait::ANY_READ.then(move |env, (_, response)| {
         let mut senders: Vec<(Text, u64)> = Vec::new();
         for record in response.records.iter().rev().filter(|record| seqs.contains(record.seq)) {
@@ -53,7 +53,7 @@ fn check_senders(env: &mut CallEnv<'_>, channel: ChannelKey, reader: Text, sende
         return respond(());
     }
     let job = |(part, (uid, _)): (u32, &(Text, u64))| {
-        env.job_for(Action::ReadReceipts, part, channel.clone(), uid, ReadKind::END)
+        env.user_job(Action::ReadReceipts, part, channel.clone(), uid, ReadKind::END)
     };
     let jobs = (0..).zip(&senders).map(job).collect();
     let checks = CheckSenders { channel, reader, pending: senders.len(), senders };

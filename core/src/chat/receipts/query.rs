@@ -7,13 +7,13 @@
 use super::limits;
 use crate::api::{ReadReceipts, ReceiptPage, UserReceipt};
 use crate::call::rows::Scan;
-use crate::call::{CallEnv, Execute, StepResult, invalid_channel, resolve_channel, respond};
+use crate::call::{CallEnv, Execute, StepResult, invalid_channel, respond};
 use crate::error::ErrorCode;
 use crate::ids::ChannelKey;
 use crate::ids::channel::CMD_SUFFIX;
 use crate::map::BTreeSet;
 use crate::shard_msg::{ReadJob, ReadKind};
-use crate::store::access::{AccessInput, Action, Actor, authorize};
+use crate::store::access::{AccessInput, Action, authorize_user};
 use crate::store::keys::table;
 use crate::store::lists::ListKind;
 use crate::tables::receipts::{ReceiptRow, receipt_range};
@@ -50,7 +50,7 @@ impl Execute for ReadReceipts {
             return Err(Self::DISABLED);
         }
         let Self { locator, seq, after, limit, floor } = self;
-        let channel = resolve_channel(&locator.login_uid, &locator.channel_id, locator.channel_type)?;
+        let channel = locator.resolve()?;
         let kind = match seq {
             0 => ReadKind::END,
             _ => ReadKind::Find { seqs: vec![seq], ids: Vec::new(), client_msg_nos: Vec::new(), from_uid: Text::EMPTY },
@@ -58,13 +58,13 @@ impl Execute for ReadReceipts {
         if channel.id.ends_with(CMD_SUFFIX) {
             return Err(invalid_channel());
         }
-        let job = ReadJob { floor, ..env.job_for(Action::ReadReceipts, 0, channel.clone(), &locator.login_uid, kind) };
+        let job = ReadJob { floor, ..env.job_for(Action::ReadReceipts, 0, channel.clone(), &locator.actor, kind) };
         let mut query = ReceiptQuery {
             channel,
             seq,
             limit: if limit == 0 { limits::READERS_DEFAULT } else { limits::READERS_MAX.min(limit as usize) },
             is_counting: after.is_empty(),
-            omitted_uid: locator.login_uid,
+            omitted_uid: locator.actor.login_uid().clone(),
             audience: BTreeSet::new(),
             after: Some(after),
             scanned: 0,
@@ -129,7 +129,7 @@ impl ReceiptQuery {
                 let input = AccessInput { record, entries, ..env.ctx.config.access_input(&self.channel) };
                 // A member has not read the messages up to that member's floor.
                 let seq = if self.seq == 0 { reader.read_seq } else { self.seq };
-                if !authorize(Actor::User(&reader.uid), &input, Action::Receive).is_ok_and(|floor| seq > floor) {
+                if !authorize_user(&reader.uid, &input, Action::Receive).is_ok_and(|floor| seq > floor) {
                     continue;
                 }
                 self.page.count += u64::from(self.is_counting);

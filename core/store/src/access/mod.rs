@@ -13,16 +13,7 @@ use rules::UserRules;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::access_rules::AccessRules;
 use wukong_base::ids::{ChannelKey, channel, kind};
-use wukong_proto::ReasonCode;
-
-/// The party that performs an action.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Actor<'a> {
-    /// The backend or the server itself. A system account sends and edits as this actor too.
-    Backend,
-    /// The user with this uid.
-    User(&'a str),
-}
+use wukong_proto::{Actor, ReasonCode};
 
 /// An operation in a channel that needs permission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -132,14 +123,27 @@ pub enum AccessError {
 /// Decides whether `actor` may perform `action`. Returns the actor's floor if the action concerns stored messages, and
 /// 0 otherwise.
 ///
-/// A user's own ban and send ban concern no channel. The login and the connection enforce them.
+/// A user's own ban and send ban concern no channel. The login and the connection enforce them. A system
+/// account sends and edits as [`Actor::Backend`].
 ///
 /// # Errors
 ///
 /// Fails if the action is forbidden, or if `input` lacks data.
 #[inline]
-pub fn authorize(actor: Actor<'_>, input: &AccessInput<'_>, action: Action) -> Result<u64, AccessError> {
-    let Actor::User(uid) = actor else { return authorize_backend(input, action).map(|()| 0) };
+pub fn authorize(actor: &Actor, input: &AccessInput<'_>, action: Action) -> Result<u64, AccessError> {
+    match actor {
+        Actor::Backend => authorize_backend(input, action).map(|()| 0),
+        Actor::User(uid) => authorize_user(uid, input, action),
+    }
+}
+
+/// Decides like [`authorize`] for the user `uid`.
+///
+/// # Errors
+///
+/// Fails if the action is forbidden, or if `input` lacks data.
+#[inline]
+pub fn authorize_user(uid: &str, input: &AccessInput<'_>, action: Action) -> Result<u64, AccessError> {
     let user =
         UserRules { input, uid, class: kind::class(input.channel.kind), is_named: kind::names(input.channel, uid) };
     let floor = match action {

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use wukong_base::ids::{ChannelKey, Epoch, Feed, FeedKind, Receiver, ShardAddr, SlotId};
 use wukong_base::replica::Replica;
-use wukong_proto::Text;
+use wukong_proto::{Actor, Text};
 use wukong_store::events::{LaneStatus, StreamSession};
 use wukong_store::hooks::{DeadLetterCause, HookTask, TaskSubject};
 use wukong_store::keys;
@@ -217,7 +217,12 @@ fn group_commands(p: &Parts, edit: &ListEdit) -> Vec<Command> {
     let ops = [GroupOp::Create(patch()), GroupOp::Update(patch()), GroupOp::SetRole(Role::Owner), GroupOp::Remove];
     let commands = ops.map(|op| {
         let hooks = UpdateHookParams { receivers: vec![p.feed.to], now_ms: 1 };
-        Command::Group(Box::new(GroupCommand { actor: p.text.clone(), op, edit: edit.clone(), hooks }))
+        Command::Group(Box::new(GroupCommand {
+            actor: Actor::from_login_uid(p.text.clone()),
+            op,
+            edit: edit.clone(),
+            hooks,
+        }))
     });
     let own = Command::Profile(Box::new(SetUserProfile { uid: p.uid.clone(), patch: profile, by_backend: false }));
     commands.into_iter().chain([own]).collect()

@@ -4,7 +4,7 @@
 use super::tables::check_generated;
 use wukong_base::ids::access_rules::AccessRules;
 use wukong_base::ids::{ChannelKey, kind};
-use wukong_store::access::{AccessError, AccessInput, Action, Actor, Contact, ListEntries, authorize};
+use wukong_store::access::{AccessError, AccessInput, Action, Contact, ListEntries, authorize_user};
 use wukong_store::lists::{ChannelFlags, ChannelRecord, ListHead};
 
 const BEGIN: &str = "<!-- tables: UPDATE=1 cargo test -p wukong-store --test store permissions:: writes them -->\n";
@@ -122,7 +122,7 @@ fn is_allowed(channel: &ChannelKey, case: &str, action: Action, strict: bool) ->
         contact: kind::counterpart(channel, uid).filter(|_| action.uses_contact()).map(|_| contact),
         ..AccessInput::new(channel, &rules, false)
     };
-    let result = authorize(Actor::User(uid), &input, action);
+    let result = authorize_user(uid, &input, action);
     assert!(matches!(result, Ok(_) | Err(AccessError::Rejected(_))), "{channel:?}, {case}, {action:?}: {result:?}");
     result.is_ok()
 }

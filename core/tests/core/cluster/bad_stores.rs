@@ -10,7 +10,7 @@ use wukong_core::impairment::Impairment;
 use wukong_core::limits::STORE_CHECK_WAIT;
 use wukong_core::store::rows::{RowFormat, append_checksum};
 use wukong_core::store::versions::StoreVersions;
-use wukong_proto::ReasonCode;
+use wukong_proto::{Actor, ReasonCode};
 
 /// The node whose disk the tests roll back.
 const VICTIM: usize = 1;
@@ -34,8 +34,9 @@ fn send(c: &mut Cluster, n: usize) {
 
 /// Returns the number of messages that a read through node `n` returns.
 fn read(c: &mut Cluster, n: usize) -> Result<usize, Refusal> {
-    let (login_uid, channel_id) = ("alice".into(), "bob".into());
-    let sync = MessageSync { login_uid, channel_id, channel_type: 1, ..MessageSync::default() };
+    let actor = Actor::from_login_uid("alice");
+    let channel_id = "bob".into();
+    let sync = MessageSync { channel_id, channel_type: 1, ..MessageSync::new(actor) };
     match call_all(c, n, vec![ApiRequest::MessageSync(sync)]).remove(0) {
         ApiResponse::Messages(page) => Ok(page.messages.len()),
         ApiResponse::Refused(refusal) => Err(refusal),

@@ -8,6 +8,7 @@ use wukong_core::api::retention::{Deletion, Selection};
 use wukong_core::api::{ApiResponse, MessageSync};
 use wukong_core::ids::ChannelKey;
 use wukong_core::ids::channel::compose;
+use wukong_proto::Actor;
 
 /// Writes seqs 1 to 103 while a follower is down. Seqs 3 to 102 expire. Returns the cluster, leader and follower.
 fn start() -> (Cluster, usize, usize) {
@@ -32,8 +33,9 @@ fn read_behind_expired_messages_needs_one_confirmation() {
     for (start, limit, pull_up, seqs, more) in cases {
         let before = sum_counter(&c, |n| n.slot.slot_confirmations);
         let loads_before = sum_counter(&c, |n| n.store.loads);
-        let (login_uid, channel_id) = ("alice".into(), "bob".into());
-        let query = MessageSync { login_uid, channel_id, channel_type: 1, start, limit, pull_up, ..Default::default() };
+        let actor = Actor::from_login_uid("alice");
+        let channel_id = "bob".into();
+        let query = MessageSync { channel_id, channel_type: 1, start, limit, pull_up, ..MessageSync::new(actor) };
         let Some(ApiResponse::Messages(page)) = call_all(&mut c, leader, vec![query.into()]).pop() else { panic!() };
         assert_eq!((Vec::from_iter(page.messages.iter().map(|m| m.seq)), page.more), (seqs, more));
         assert_eq!(sum_counter(&c, |n| n.slot.slot_confirmations) - before, 1);

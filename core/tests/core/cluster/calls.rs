@@ -11,7 +11,7 @@ use wukong_core::api::{
 use wukong_core::error::Refusal;
 use wukong_core::ids::{CallId, ChannelKey, SlotId};
 use wukong_core::store::lists::ListKind;
-use wukong_proto::{ReasonCode, Text};
+use wukong_proto::{Actor, ReasonCode, Text};
 
 fn team_channel() -> ChannelKey {
     ChannelKey { id: Text::from("team"), kind: 2 }
@@ -173,7 +173,7 @@ fn removed_member_has_no_access_at_new_or_former_leader() {
     let check_access = |uid: &str| {
         ApiRequest::Authorize(Authorize {
             action: wukong_core::store::access::Action::Read,
-            locator: ChannelLocator { login_uid: Text::from(uid), channel_id: team_channel().id, channel_type: 2 },
+            locator: ChannelLocator::new(Actor::from_login_uid(uid), team_channel().id, 2),
         })
     };
     let (mut c, leader, follower) = cluster_with_leader();
@@ -214,7 +214,7 @@ fn large_calls_beyond_link_capacity_are_rejected_without_link_reset() {
     let (link_count, large_send) = (c.link_count, send_request("long", &"x".repeat(700_000)));
     assert!(is_stored(&call(&mut c, follower, large_send.clone())));
     let sync =
-        MessageSync { login_uid: "alice".into(), channel_id: "bob".into(), channel_type: 1, ..MessageSync::default() };
+        MessageSync { channel_id: "bob".into(), channel_type: 1, ..MessageSync::new(Actor::from_login_uid("alice")) };
     let ApiRequest::Send(mut invalid) = large_send else { unreachable!() };
     invalid.channel_type = 0;
     for request in [ApiRequest::MessageSync(sync), ApiRequest::Send(invalid)] {

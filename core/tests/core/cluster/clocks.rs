@@ -12,6 +12,7 @@ use wukong_core::clock::ClockState::{self, Jumped, Outlier, Trusted, Unconfirmed
 use wukong_core::ids::{ShardId, SlotId};
 use wukong_core::store::rows::{ClockRow, Counter, Downtime, RowFormat};
 use wukong_core::store::{Family, Record, keys};
+use wukong_proto::Actor;
 
 fn start(nodes: usize) -> Cluster {
     let mut c = Cluster::new(nodes, 1);
@@ -60,7 +61,7 @@ fn send_at(c: &mut Cluster, n: usize) -> Record {
 
 fn history(c: &mut Cluster, n: usize) -> Vec<Record> {
     let sync =
-        MessageSync { login_uid: "bob".into(), channel_id: "alice".into(), channel_type: 1, ..Default::default() };
+        MessageSync { channel_id: "alice".into(), channel_type: 1, ..MessageSync::new(Actor::from_login_uid("bob")) };
     let ApiResponse::Messages(page) = call(c, n, ApiRequest::MessageSync(sync)) else { panic!("the sync failed") };
     page.messages
 }

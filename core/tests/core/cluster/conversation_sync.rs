@@ -11,7 +11,7 @@ use wukong_core::api::{
 use wukong_core::ids::channel::compose;
 use wukong_core::ids::{CallId, ChannelKey, NodeId, slot_of};
 use wukong_core::store::lists::ListKind;
-use wukong_proto::ReasonCode;
+use wukong_proto::{Actor, ReasonCode};
 
 const SLOTS: u16 = 64;
 const PERSON: u8 = 1;
@@ -139,8 +139,9 @@ fn leader_without_quorum_rejects_reads_that_check_the_member_list() {
     call_ok(&mut c, [join_request("team", "bob")]);
     call_ok(&mut c, [send_request("bob", "team", GROUP)]);
     c.freeze(leader);
-    let (login_uid, channel_id) = ("bob".into(), "team".into());
-    let request = MessageSync { login_uid, channel_id, channel_type: GROUP, ..MessageSync::default() };
+    let actor = Actor::from_login_uid("bob");
+    let channel_id = "team".into();
+    let request = MessageSync { channel_id, channel_type: GROUP, ..MessageSync::new(actor) };
     let responses = call_all(&mut c, leader, vec![request.into()]);
     assert!(matches!(responses[..], [ApiResponse::Refused(_)]), "{responses:?}");
 }

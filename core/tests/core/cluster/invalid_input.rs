@@ -31,7 +31,7 @@ use wukong_core::tables::Command;
 use wukong_core::tables::users::UserCommand;
 use wukong_core::time::Instant;
 use wukong_core::{Input, limits};
-use wukong_proto::{ReasonCode, Text};
+use wukong_proto::{Actor, ReasonCode, Text};
 
 const UNKNOWN_SLOT: SlotId = SlotId(u16::MAX);
 const UNKNOWN_CHANNEL: ChannelRef = ChannelRef { index: 1 << 30, activation: 7 };
@@ -61,7 +61,7 @@ fn cluster_with_chat() -> (Cluster, usize) {
 #[test]
 fn oversized_ids_in_api_requests_are_rejected() {
     let (mut c, leader) = cluster_with_chat();
-    let locate = |login_uid: Text, channel_id: Text| ChannelLocator { login_uid, channel_id, channel_type: 1 };
+    let locate = |uid: Text, channel_id: Text| ChannelLocator::new(Actor::from_login_uid(uid), channel_id, 1);
     let find = |locator, msg_no| {
         ApiRequest::FindMessages(FindMessages {
             locator,
@@ -72,8 +72,13 @@ fn oversized_ids_in_api_requests_are_rejected() {
         })
     };
     let (channel_id, client_msg_no) = ("bob".into(), "first".into());
-    let events =
-        EventSync { from_uid: oversized_text(), channel_id, channel_type: 1, client_msg_no, ..EventSync::default() };
+    let events = EventSync {
+        from_uid: oversized_text(),
+        channel_id,
+        channel_type: 1,
+        client_msg_no,
+        ..EventSync::new(Actor::Backend)
+    };
     let (after, group) = (Some(ChannelKey { id: oversized_text(), kind: 2 }), ChannelKey { id: "g".into(), kind: 2 });
     let requests = [
         find(locate("alice".into(), "bob".into()), oversized_text()),
@@ -208,7 +213,7 @@ impl FakePeer {
             channel: person_channel(),
             kind,
             events: true,
-            viewer: "bob".into(),
+            viewer: Actor::from_login_uid("bob"),
             access: wukong_core::shard_msg::Access::Granted,
             floor: 0,
             mark: None,

@@ -13,7 +13,7 @@ use wukong_core::ids::{CallId, SlotId};
 use wukong_core::status::{MoveProgress, MoveStage, MoveWait};
 use wukong_core::store::topology::Topology;
 use wukong_core::{Input, ShardConfig};
-use wukong_proto::ReasonCode;
+use wukong_proto::{Actor, ReasonCode};
 use wukong_testkit::node_ids;
 
 pub const SLOT: SlotId = SlotId(0);
@@ -349,8 +349,9 @@ fn quiesced_read_starts_again_when_the_configuration_changes() {
     transfer(&mut c, 0, 0);
     c.advance(5 * SECOND);
     (1..3).for_each(|n| c.node(n).hold_loads = true);
-    let (login_uid, channel_id) = ("alice".into(), "u0".into());
-    let request = ApiRequest::MessageSync(MessageSync { login_uid, channel_id, channel_type: 1, ..Default::default() });
+    let actor = Actor::from_login_uid("alice");
+    let channel_id = "u0".into();
+    let request = ApiRequest::MessageSync(MessageSync { channel_id, channel_type: 1, ..MessageSync::new(actor) });
     c.node(0).feed(0, Input::Call { call: CallId(9), request });
     c.run_until_idle();
     assert_eq!(c.node(0).counter("head_requests"), 2);

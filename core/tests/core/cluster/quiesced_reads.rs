@@ -15,7 +15,7 @@ use crate::support::SECOND;
 use std::ops::Range;
 use wukong_core::api::{ApiRequest, ApiResponse, MessageSync, SendRequest};
 use wukong_core::ids::SlotId;
-use wukong_proto::ReasonCode;
+use wukong_proto::{Actor, ReasonCode};
 
 const CONCURRENT_CALLS: usize = 1_000;
 const SLOTS: u16 = 64;
@@ -44,8 +44,9 @@ fn send_to_channels(c: &mut Cluster, node_index: usize, channels: Range<usize>) 
 }
 
 fn sync_request(peer: &str) -> ApiRequest {
-    let (login_uid, channel_id) = ("alice".into(), peer.into());
-    ApiRequest::MessageSync(MessageSync { login_uid, channel_id, channel_type: 1, ..MessageSync::default() })
+    let actor = Actor::from_login_uid("alice");
+    let channel_id = peer.into();
+    ApiRequest::MessageSync(MessageSync { channel_id, channel_type: 1, ..MessageSync::new(actor) })
 }
 
 /// Reads the channels and returns their total number of messages.

@@ -15,6 +15,7 @@ use wukong_core::error::Refusal;
 use wukong_core::ids::LinkClass;
 use wukong_core::ids::channel::compose;
 use wukong_core::ids::{CallId, ChannelKey, Incarnation, NodeId, SlotId, slot_of};
+use wukong_proto::Actor;
 use wukong_proto::peer::frame_class;
 
 fn slot_leaders(c: &Cluster) -> Vec<usize> {
@@ -276,7 +277,7 @@ fn assert_stream_survives(disrupt: impl Fn(&mut Cluster)) {
     };
     let append = |e| ApiRequest::AppendEvent(Box::new(EventRequest { from_uid: "bot".into(), ..e }));
     let (from_uid, channel_id, client_msg_no) = ("bot".into(), "alice".into(), "m".into());
-    let query = EventSync { from_uid, channel_id, channel_type: 1, client_msg_no, ..EventSync::default() };
+    let query = EventSync { from_uid, channel_id, channel_type: 1, client_msg_no, ..EventSync::new(Actor::Backend) };
     let EventSync { from_uid, channel_id, client_msg_no, .. } = query.clone();
     let send =
         SendRequest { from_uid, channel_id, channel_type: 1, client_msg_no, wait: true, ..SendRequest::default() };

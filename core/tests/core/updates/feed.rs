@@ -7,6 +7,7 @@ use wukong_core::ids::ChannelKey;
 use wukong_core::store::lists::ListKind;
 use wukong_core::store::retention::{RetentionRule, SeqSet};
 use wukong_core::store::updates::FEED_DELETIONS_MAX;
+use wukong_proto::Actor;
 
 pub(super) fn read(n: &mut Node, cursor: Option<ChangeCursor>) -> UpdatePage {
     n.request(ReadUpdates { locator: chat("bob"), cursor, limit: 0, floor: 0 })
@@ -73,7 +74,7 @@ fn feed_applies_membership_audience_and_expiry() {
     let channel = ChannelKey { id: "g".into(), kind: 2 };
     let change = ListChange::Add(["alice", "bob", "carol"].map(Text::from).into());
     n.request(ChangeList { channel: channel.clone(), list: ListKind::Members, change });
-    let group = |uid: &str| ChannelLocator { login_uid: uid.into(), channel_id: "g".into(), channel_type: 2 };
+    let group = |uid: &str| ChannelLocator::new(Actor::from_login_uid(uid), "g", 2);
     let cursor = Some(n.request(ReadUpdates { locator: group("bob"), cursor: None, limit: 0, floor: 0 }).next);
     let ids = [("all", vec![], 0), ("private", vec!["bob".into()], 0), ("brief", vec![], 1)].map(
         |(text, subscribers, expire)| {

@@ -21,7 +21,7 @@ fn node() -> Node {
 
 fn upload(random: u128) -> CreateFile {
     let content_type = "image/png".into();
-    CreateFile { locator: chat("alice"), random, size: 10, daily_quota: 100, content_type, ..CreateFile::default() }
+    CreateFile { random, size: 10, daily_quota: 100, content_type, ..CreateFile::new(chat("alice")) }
 }
 
 fn available() -> FileState {

@@ -23,12 +23,12 @@ use wukong_core::store::keys::table;
 use wukong_core::store::updates::RECALLED_PAYLOAD;
 use wukong_core::store::{Family, Record};
 use wukong_core::{Input, limits};
-use wukong_proto::{Flags, Text};
+use wukong_proto::{Actor, Flags, Text};
 
 /// Returns the chat of Alice and Bob as `uid` names it.
 pub(crate) fn chat(uid: &str) -> ChannelLocator {
     let peer = if uid == "alice" { "bob" } else { "alice" };
-    ChannelLocator { login_uid: uid.into(), channel_id: peer.into(), channel_type: 1 }
+    ChannelLocator::new(Actor::from_login_uid(uid), peer, 1)
 }
 
 pub(crate) fn recall(message_id: i64) -> UpdateMessage {
@@ -76,8 +76,8 @@ fn texts(records: &[Record]) -> Vec<&str> {
 }
 
 fn history_query(start: u64, pull_up: bool) -> MessageSync {
-    let ChannelLocator { login_uid, channel_id, channel_type } = chat("bob");
-    MessageSync { login_uid, channel_id, channel_type, start, pull_up, ..MessageSync::default() }
+    let ChannelLocator { actor, channel_id, channel_type } = chat("bob");
+    MessageSync { channel_id, channel_type, start, pull_up, ..MessageSync::new(actor) }
 }
 
 fn row_count(n: &Node, table: u8) -> usize {
@@ -201,9 +201,9 @@ fn stream_cannot_be_edited_and_loses_its_text_when_recalled() {
     assert_eq!((n.call(request), row_count(&n, table::EVENTS)), (refused(ErrorCode::MessageNotUpdatable), 1));
     n.request(UpdateMessage { locator, ..recall(id) });
     assert_eq!(n.append_event(delta("3", "late")), Err(Refusal::MessageGone));
-    let page = n.request(MessageSync { login_uid: "bot".into(), ..history_query(0, false) });
+    let page = n.request(MessageSync { actor: Actor::from_login_uid("bot"), ..history_query(0, false) });
     assert_eq!((texts(&page.messages), page.events.len()), (vec!["recalled"], 0));
-    assert_eq!((n.sync_lanes(EventSync::default()).0, row_count(&n, table::EVENTS)), (vec![], 0));
+    assert_eq!((n.sync_lanes(EventSync::new(Actor::Backend)).0, row_count(&n, table::EVENTS)), (vec![], 0));
 }
 
 #[test]

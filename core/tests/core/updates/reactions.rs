@@ -8,7 +8,7 @@ use wukong_core::store::lists::ListKind;
 use wukong_core::store::retention::RetentionRule;
 use wukong_core::tables::reactions::{EMOJIS_MAX, REACTING_USERS_MAX};
 use wukong_proto::hints::{Hint, HintTopic};
-use wukong_proto::{Frame, ReasonCode, encode_event};
+use wukong_proto::{Actor, Frame, ReasonCode, encode_event};
 
 const USERS: [&str; 3] = ["alice", "bob", "carol"];
 
@@ -17,7 +17,7 @@ fn key() -> ChannelKey {
 }
 
 fn group(uid: &str) -> ChannelLocator {
-    ChannelLocator { login_uid: uid.into(), channel_id: "g".into(), channel_type: 2 }
+    ChannelLocator::new(Actor::from_login_uid(uid), "g", 2)
 }
 
 fn to_group(text: &str) -> SendRequest {

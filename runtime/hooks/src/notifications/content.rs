@@ -10,7 +10,7 @@ use wukong_api::api::notifications::{DeviceNotification, DueNotification, Notifi
 use wukong_api::api::{CountUnread, ReadProfile};
 use wukong_api::ids::channel::{SYSTEM_UID, person_key};
 use wukong_api::ids::{ChannelKey, channel_type, kind};
-use wukong_proto::Text;
+use wukong_proto::{Actor, Text};
 use wukong_util::sync::lock;
 
 /// The JSON that a device receives (docs/guide/notifications.md).
@@ -57,7 +57,8 @@ impl Notifier {
             names.extend((!kind::is_two_party(entry.channel.kind)).then(|| (entry.channel.clone(), Text::EMPTY)));
         }
         for (channel, name) in &mut names {
-            let view = self.core.request(ReadProfile { viewer: Text::EMPTY, channel: channel.clone() }, TIMEOUT).await;
+            let view =
+                self.core.request(ReadProfile { viewer: Actor::Backend, channel: channel.clone() }, TIMEOUT).await;
             *name = view.map(|view| view.profile.name).unwrap_or_default();
         }
         let (core, request) = (self.core.clone(), CountUnread { uid: entry.uid.clone(), include_muted: false });

@@ -19,7 +19,7 @@ use wukong_api::ids::{ChannelKey, SlotId, channel, slot_of};
 use wukong_api::limits::{CALL_TIMEOUT, SYNC_MESSAGES_DEFAULT, SYNC_MESSAGES_MAX};
 use wukong_api::store::topology::SlotPlacement;
 use wukong_net::concurrent;
-use wukong_proto::{Flags, ReasonCode};
+use wukong_proto::{Actor, Flags, ReasonCode};
 use wukong_util::limits::SLOTS;
 
 const READ_MESSAGES_PATH: &str = "/channel/messages";
@@ -156,13 +156,12 @@ impl HostApi {
         bytes_left: &mut usize,
     ) -> Result<Vec<Message>> {
         let mut query = MessageSync {
-            login_uid: channel::SYSTEM_UID.into(),
             channel_id: request.channel_id.as_str().into(),
             channel_type: parse_channel_type(request.channel_type)?,
             start: request.start_message_seq.max(1),
             limit: limit as i64,
             pull_up: true,
-            ..MessageSync::default()
+            ..MessageSync::new(Actor::from_login_uid(channel::SYSTEM_UID))
         };
         let mut messages = Vec::new();
         while *bytes_left > 0 && messages.len() < limit {

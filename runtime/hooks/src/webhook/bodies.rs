@@ -101,7 +101,7 @@ fn write_member_change(out: &mut Vec<u8>, change: &MemberChange) -> io::Result<(
     let item = serde_json::json!({
         "channel_id": change.channel.id.as_str(),
         "channel_type": change.channel.kind,
-        "operator_uid": change.actor.as_str(),
+        "operator_uid": change.actor.login_uid().as_str(),
         "action": change.action,
         "uids": Vec::from_iter(change.uids.iter().map(Text::as_str)),
         "version": change.version,

@@ -89,9 +89,9 @@ impl Scope {
     pub fn call(h: &History, call: &Call) -> Self {
         let read = |uid: &str| call.bounds.first().map(|(channel, ..)| Self::channel(h, *channel) | Self::key(h, uid));
         let slots = match &call.request {
-            ApiRequest::MessageSync(query) => read(&query.login_uid),
+            ApiRequest::MessageSync(query) => read(query.actor.login_uid()),
             ApiRequest::FindMessages(FindMessages { locator, .. })
-            | ApiRequest::LastMessage(LastMessage { locator }) => read(&locator.login_uid),
+            | ApiRequest::LastMessage(LastMessage { locator }) => read(locator.actor.login_uid()),
             ApiRequest::SetToken(SetToken { uid, .. }) | ApiRequest::QuitDevices(QuitDevices { uid, .. }) => {
                 Some(Self::key(h, uid))
             }

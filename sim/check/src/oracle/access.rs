@@ -46,9 +46,9 @@ pub(super) fn possible_viewers<'a>(h: &History, call: &Call, uid: &'a Text) -> V
 /// Returns the user of a request that names one channel.
 fn user_of(request: &ApiRequest) -> Option<&Text> {
     match request {
-        ApiRequest::MessageSync(query) => Some(&query.login_uid),
+        ApiRequest::MessageSync(query) => Some(query.actor.login_uid()),
         ApiRequest::FindMessages(FindMessages { locator, .. }) | ApiRequest::LastMessage(LastMessage { locator }) => {
-            Some(&locator.login_uid)
+            Some(locator.actor.login_uid())
         }
         ApiRequest::SyncByChannels(SyncByChannels { uid, .. }) | ApiRequest::MoveCursor(MoveCursor { uid, .. }) => {
             Some(uid)
@@ -93,6 +93,7 @@ mod tests {
     use super::*;
     use crate::clock::SEC;
     use wukong_api::api::{ListChange, MessagePage, MessageSync};
+    use wukong_proto::Actor;
 
     #[test]
     fn removed_member_reads_no_ordinary_message() {
@@ -100,7 +101,7 @@ mod tests {
             let mut h = history(&[]);
             let group = add_group(&mut h);
             change_members(&mut h, 2, 3, ListChange::Remove(vec!["b".into()]));
-            let request = ApiRequest::MessageSync(MessageSync { login_uid: "b".into(), ..MessageSync::default() });
+            let request = ApiRequest::MessageSync(MessageSync::new(Actor::from_login_uid("b")));
             let response = ApiResponse::Messages(MessagePage { messages, ..MessagePage::default() });
             h.calls.push(Call { bounds: vec![(group, 1, 1)], ..Call::completed(request, 4 * SEC, 5 * SEC, response) });
             h

@@ -34,9 +34,9 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     }
     for call in &h.calls {
         let uid = match &call.request {
-            ApiRequest::MessageSync(q) => &q.login_uid,
+            ApiRequest::MessageSync(q) => q.actor.login_uid(),
             ApiRequest::FindMessages(FindMessages { locator, .. })
-            | ApiRequest::LastMessage(LastMessage { locator }) => &locator.login_uid,
+            | ApiRequest::LastMessage(LastMessage { locator }) => locator.actor.login_uid(),
             ApiRequest::ConversationSync(q) => &q.uid,
             _ => continue,
         };

@@ -27,7 +27,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             (&call.response, call.bounds.first(), &call.request)
         {
             let (readers, seqs) = reads.entry(*channel).or_default();
-            readers.push(Viewer { uid: &q.login_uid, is_outsider: has_access(h, call, &q.login_uid).no });
+            readers.push(Viewer { uid: q.actor.login_uid(), is_outsider: has_access(h, call, q.actor.login_uid()).no });
             seqs.extend(page.messages.iter().map(|m| m.seq));
         }
     }
@@ -130,13 +130,14 @@ mod tests {
     use super::super::synthetic::*;
     use super::*;
     use wukong_api::api::{ConversationSync, MessagePage, MessageSync};
+    use wukong_proto::Actor;
 
     fn history_with(seqs: std::ops::Range<usize>, is_listed: bool) -> History {
         let mut h = history(&[(3, Event::RecoveryStarted)]);
         let stored_id = h.channels[0].key.id.clone();
         let messages = log(3)[0][seqs].to_vec();
         let page = MessagePage { messages, ..MessagePage::default() };
-        add_call(&mut h, 5, 6, ApiRequest::MessageSync(MessageSync::default()), ApiResponse::Messages(page));
+        add_call(&mut h, 5, 6, ApiRequest::MessageSync(MessageSync::new(Actor::Backend)), ApiResponse::Messages(page));
         let row = wukong_api::api::Conversation {
             channel_id: "a".into(),
             stored_id,

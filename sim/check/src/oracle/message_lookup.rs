@@ -19,7 +19,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         let log = logs.get(channel as usize).map(Vec::as_slice).unwrap_or_default();
         let error = match &call.request {
             ApiRequest::FindMessages(FindMessages { locator, seqs, client_msg_nos, from_uid, .. }) => {
-                let viewers = possible_viewers(h, call, &locator.login_uid);
+                let viewers = possible_viewers(h, call, locator.actor.login_uid());
                 let is_requested = |r: &wukong_api::store::Record| {
                     (from_uid.is_empty() || r.from_uid == *from_uid)
                         && (seqs.contains(&r.seq)
@@ -35,7 +35,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             }
             ApiRequest::LastMessage(LastMessage { locator }) => {
                 // The response is wrong only if it is wrong for every possible viewer.
-                let viewers = possible_viewers(h, call, &locator.login_uid).into_iter();
+                let viewers = possible_viewers(h, call, locator.actor.login_uid()).into_iter();
                 viewers.map(|viewer| last_message_error(viewer, page, log, low, high)).min().flatten()
             }
             _ => continue,
@@ -84,6 +84,7 @@ mod tests {
     use super::super::synthetic::*;
     use super::*;
     use wukong_api::api::ChannelLocator;
+    use wukong_proto::Actor;
 
     fn history_with(request: ApiRequest, seqs: std::ops::Range<usize>, end: u64) -> History {
         let mut h = history(&[]);
@@ -97,7 +98,7 @@ mod tests {
     fn lookup_returns_acked_messages() {
         let find = || {
             ApiRequest::FindMessages(FindMessages {
-                locator: ChannelLocator::default(),
+                locator: ChannelLocator::new(Actor::Backend, "", 0),
                 seqs: vec![2, 9],
                 ids: Vec::new(),
                 client_msg_nos: vec!["m0".into()],
@@ -107,7 +108,7 @@ mod tests {
         assert_passes(check, &history_with(find(), 0..2, 0), &log(3));
         assert_violates(check, &history_with(find(), 0..1, 0), &log(3), "INV-38");
         assert_violates(check, &history_with(find(), 0..3, 0), &log(2), "INV-38");
-        let last = || ApiRequest::LastMessage(LastMessage { locator: ChannelLocator::default() });
+        let last = || ApiRequest::LastMessage(LastMessage { locator: ChannelLocator::new(Actor::Backend, "", 0) });
         assert_passes(check, &history_with(last(), 1..2, 2), &log(3));
         assert_violates(check, &history_with(last(), 0..1, 1), &log(3), "INV-38");
         assert_violates(check, &history_with(last(), 1..2, 3), &log(3), "INV-38");

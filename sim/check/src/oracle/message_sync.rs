@@ -140,7 +140,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         if let Some(m) = page.messages.iter().find(|m| m.is_expired(call.wall.0)) {
             return violation("INV-35", at, format!("{name}: sync returned expired seq {}", m.seq));
         }
-        let viewers = possible_viewers(h, call, &q.login_uid);
+        let viewers = possible_viewers(h, call, q.actor.login_uid());
         let is_valid_at = |last: u64| {
             viewers.iter().any(|viewer| is_valid_page(q, *viewer, log, &seqs, page.more, last, call.wall.1))
         };
@@ -167,11 +167,12 @@ mod tests {
     use super::*;
     use crate::history::Call;
     use wukong_api::api::MessagePage;
+    use wukong_proto::Actor;
 
     #[test]
     fn window_matches_spec_table() {
         let w = |start, end, limit, pull_up, last| {
-            window(&MessageSync { start, end, limit, pull_up, ..MessageSync::default() }, last)
+            window(&MessageSync { start, end, limit, pull_up, ..MessageSync::new(Actor::Backend) }, last)
         };
         assert_eq!(w(0, 0, 3, false, 10), Some((8, 10)));
         assert_eq!(w(0, 0, 3, true, 2), Some((1, 2)));
@@ -190,8 +191,12 @@ mod tests {
 
     fn history_with(messages: Vec<Record>, more: bool, low: u64, durable: bool) -> History {
         let mut h = history(&[]);
-        let request =
-            ApiRequest::MessageSync(MessageSync { start: 1, limit: 2, pull_up: true, ..MessageSync::default() });
+        let request = ApiRequest::MessageSync(MessageSync {
+            start: 1,
+            limit: 2,
+            pull_up: true,
+            ..MessageSync::new(Actor::Backend)
+        });
         let response = ApiResponse::Messages(MessagePage { messages, more, ..MessagePage::default() });
         h.calls.push(Call { bounds: vec![(0, low, 3)], durable, ..Call::completed(request, 0, 1, response) });
         h
@@ -216,7 +221,7 @@ mod tests {
 
     #[test]
     fn largest_page_of_longer_log_is_truncated() {
-        let q = MessageSync { limit: 10_000, ..MessageSync::default() };
+        let q = MessageSync { limit: 10_000, ..MessageSync::new(Actor::Backend) };
         assert_eq!((window(&q, 10_001), unlimited_window(&q, 10_001)), (Some((2, 10_001)), Some((1, 10_001))));
         assert!(is_truncated(&q, 10_001, window(&q, 10_001)) && !is_truncated(&q, 10_000, window(&q, 10_000)));
     }

@@ -63,7 +63,7 @@ pub(super) fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         }
         let record = |seq: u64| logs.get(channel as usize)?.get(seq as usize - 1);
         let is_readable =
-            |seq| record(seq).is_some_and(|r| is_visible_to(&q.login_uid, r) && !r.is_expired(call.wall.1));
+            |seq| record(seq).is_some_and(|r| is_visible_to(q.actor.login_uid(), r) && !r.is_expired(call.wall.1));
         if let Some(seq) = seqs(page).find(|seq| *seq > high.max(low) || is_readable(*seq)) {
             return violation("INV-35", at, format!("{name}: a placeholder hides the readable or future seq {seq}"));
         }
@@ -77,13 +77,14 @@ mod tests {
     use super::*;
     use crate::history::Call;
     use wukong_api::api::Placeholders;
+    use wukong_proto::Actor;
 
     #[test]
     fn placeholders_stand_for_exactly_the_unreadable_seqs() {
         let mut logs = log(3);
         (logs[0][1].expire, logs[0][1].timestamp_ms) = (1, 1_000);
         let is_valid = |end, messages: &[usize], placeholders: &[u64]| {
-            let query = MessageSync { start: 1, end, pull_up: true, ..MessageSync::default() };
+            let query = MessageSync { start: 1, end, pull_up: true, ..MessageSync::new(Actor::Backend) };
             let page = MessagePage {
                 messages: messages.iter().map(|seq| logs[0][seq - 1].clone()).collect(),
                 placeholders: Placeholders { seqs: placeholders.iter().copied().collect(), ..Placeholders::default() },

@@ -35,7 +35,7 @@ impl ChatWorkload {
         let request: ApiRequest = match rng.weighted(&[12, 15, 6, 67]) {
             0 => {
                 let (locator, random, content_type) = (group.locator(UPLOADER), rng.u64().into(), "a/b".into());
-                CreateFile { locator, random, content_type, size: 1, daily_quota: u64::MAX, ..<_>::default() }.into()
+                CreateFile { random, content_type, size: 1, daily_quota: u64::MAX, ..CreateFile::new(locator) }.into()
             }
             1 if !ids.is_empty() => CheckFile { id: ids[rng.index(ids.len())].clone(), sweep: None }.into(),
             2 => ScanFiles { slot: slot_of(&group.key.id, self.slots), after: None }.into(),

@@ -104,7 +104,8 @@ impl ChatWorkload {
                 self.queue(index, uid, SyncByChannels { uid: uid.into(), channels, msg_count: 10, is_small: false });
             }
             1 | 2 => {
-                let cursor = self.floors.as_ref().and_then(|group| group.cursors.get(&locator.login_uid)).copied();
+                let cursor =
+                    self.floors.as_ref().and_then(|group| group.cursors.get(locator.actor.login_uid())).copied();
                 self.queue(index, uid, ReadUpdates { locator, cursor, limit: 0, floor: 0 });
             }
             _ => self.queue_read_as(index, locator, message),

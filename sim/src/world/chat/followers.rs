@@ -9,7 +9,7 @@ use wukong_check::history::chat::FinalCache;
 use wukong_core::api::{ApiRequest, ApiResponse, ChangeCursor, ChannelLocator, MessageSync, ReadUpdates, UpdatePage};
 use wukong_core::store::Record;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Follower {
     /// Index into `ChatWorkload::channels`.
     channel: usize,
@@ -29,7 +29,17 @@ pub struct Follower {
 
 impl Follower {
     pub fn new(channel: usize, locator: ChannelLocator) -> Self {
-        Self { channel, locator, ..Self::default() }
+        Self {
+            channel,
+            locator,
+            cursor: None,
+            cache: BTreeMap::new(),
+            read_to: 0,
+            is_syncing: false,
+            page_times: Vec::new(),
+            was_offline: false,
+            final_cache: None,
+        }
     }
 
     /// Applies a page of the feed. Returns whether it has changed a cached message, and whether it has removed one.
@@ -67,17 +77,22 @@ impl ChatWorkload {
     }
 
     fn read_new_messages(&mut self, index: usize) {
-        let ChannelLocator { login_uid, channel_id, channel_type } = self.followers[index].locator.clone();
+        let ChannelLocator { actor, channel_id, channel_type } = self.followers[index].locator.clone();
         let (start, limit) = (self.followers[index].read_to + 1, *self.rng.pick(&[8, 50]));
         self.queue_for(
             index,
-            MessageSync { login_uid, channel_id, channel_type, start, end: 0, limit, pull_up: true, floor: 0 }.into(),
+            MessageSync { actor, channel_id, channel_type, start, end: 0, limit, pull_up: true, floor: 0 }.into(),
         );
     }
 
     fn queue_for(&mut self, index: usize, request: ApiRequest) {
         let Follower { channel, locator, .. } = &self.followers[index];
-        self.queued.push(Job { channel: *channel, uid: locator.login_uid.clone(), request, follower: Some(index) });
+        self.queued.push(Job {
+            channel: *channel,
+            uid: locator.actor.login_uid().clone(),
+            request,
+            follower: Some(index),
+        });
     }
 }
 
@@ -112,7 +127,7 @@ impl<M: SimStateMachine> World<M> {
             ApiResponse::Messages(_) if is_final => {
                 let messages = std::mem::take(&mut follower.cache);
                 if let Some(cached) = follower.final_cache.take() {
-                    let (kind, uid) = (follower.locator.channel_type, follower.locator.login_uid.clone());
+                    let (kind, uid) = (follower.locator.channel_type, follower.locator.actor.login_uid().clone());
                     let page_times = follower.page_times.clone();
                     self.history.chat.caches.push(FinalCache { kind, uid, page_times, cached, reloaded: messages });
                 } else {

@@ -19,7 +19,7 @@ use wukong_core::ids::{ChannelKey, channel_type::PERSON, slot_of};
 use wukong_core::store::keys::{self, table};
 use wukong_core::store::lists::{ChannelFlags, ListKind};
 use wukong_core::store::retention::RetentionRule;
-use wukong_proto::{Setting, Text};
+use wukong_proto::{Actor, Setting, Text};
 
 /// An acknowledged message.
 #[derive(Clone, Debug)]
@@ -60,7 +60,7 @@ impl ChatChannel {
     pub fn locator(&self, uid: &str) -> ChannelLocator {
         let id = &self.key.id;
         let channel_id = peer(id, uid).filter(|_| self.key.kind == PERSON).map_or_else(|| id.clone(), Text::from);
-        ChannelLocator { login_uid: uid.into(), channel_id, channel_type: self.key.kind }
+        ChannelLocator::new(Actor::from_login_uid(uid), channel_id, self.key.kind)
     }
 }
 
@@ -140,11 +140,12 @@ impl ChatWorkload {
     }
 
     fn queue_send(&mut self, channel: usize) {
-        let ChannelLocator { login_uid, channel_id, channel_type } = self.random_locator(channel, 0);
-        let ((client_msg_no, payload), from_uid) = (self.new_content("sent"), login_uid.clone());
+        let ChannelLocator { actor, channel_id, channel_type } = self.random_locator(channel, 0);
+        let (client_msg_no, payload) = self.new_content("sent");
+        let from_uid = actor.login_uid().clone();
         let mut send = SendRequest { from_uid, channel_id, channel_type, client_msg_no, payload, ..<_>::default() };
         if channel_type != PERSON && self.rng.chance(100) {
-            send.subscribers = vec![self.random_locator(channel, 0).login_uid];
+            send.subscribers = vec![self.random_locator(channel, 0).actor.login_uid().clone()];
         }
         if channel_type != PERSON && self.rng.chance(200) {
             send.setting = Setting::STREAM;
@@ -154,7 +155,7 @@ impl ChatWorkload {
         // The author may edit a message only if it was sent with `check`.
         let can_check = send.subscribers.is_empty() && !send.setting.stream() && self.bulk_left.is_none();
         send.check = can_check && !self.last_number.is_multiple_of(4);
-        self.queue(channel, &login_uid, SendRequest { wait: true, ..send });
+        self.queue(channel, actor.login_uid(), SendRequest { wait: true, ..send });
     }
 
     fn queue_edit(&mut self, channel: usize, message: &ChatMessage) {
@@ -174,9 +175,9 @@ impl ChatWorkload {
         let locator = if self.rng.chance(850) { sender } else { self.random_locator(channel, 400) };
         let author_rule = self.rng.chance(500).then_some(AuthorRule { window_ms: u64::MAX });
         let update = UpdateMessage { locator, message_id: message.id, change, author_rule };
-        self.queue(channel, &update.locator.login_uid, update.clone());
+        self.queue(channel, update.locator.actor.login_uid(), update.clone());
         match self.rng.below(8) {
-            0 => self.queue(channel, &update.locator.login_uid, update.clone()),
+            0 => self.queue(channel, update.locator.actor.login_uid(), update.clone()),
             1 => self.queue_read(channel, message),
             _ => {}
         }
@@ -212,18 +213,18 @@ impl ChatWorkload {
     }
 
     pub(super) fn queue_read_as(&mut self, channel: usize, locator: ChannelLocator, message: &ChatMessage) {
-        let ChannelLocator { login_uid: uid, channel_id, channel_type } = locator.clone();
+        let ChannelLocator { actor, channel_id, channel_type } = locator.clone();
+        let uid = actor.login_uid().clone();
         let (reader, client_msg_no) = (uid.clone(), message.send.client_msg_no.clone());
         let request: ApiRequest = match self.rng.below(10) {
             _ if message.send.setting.stream() && self.rng.chance(400) => {
-                let login_uid = if channel_type == FLOORS_TYPE { uid } else { Text::EMPTY };
+                let actor = if channel_type == FLOORS_TYPE { actor } else { Actor::Backend };
                 EventSync {
-                    login_uid,
                     channel_id,
                     channel_type,
                     client_msg_no,
                     for_message_id: message.id,
-                    ..<_>::default()
+                    ..EventSync::new(actor)
                 }
                 .into()
             }
@@ -237,7 +238,7 @@ impl ChatWorkload {
             }
             _ => {
                 let (start, limit, pull_up) = (message.seq, *self.rng.pick(&[1, 5, 20]), self.rng.chance(500));
-                MessageSync { login_uid: uid, channel_id, channel_type, start, end: 0, limit, pull_up, floor: 0 }.into()
+                MessageSync { actor, channel_id, channel_type, start, end: 0, limit, pull_up, floor: 0 }.into()
             }
         };
         self.queue(channel, &reader, request);
@@ -246,7 +247,8 @@ impl ChatWorkload {
     /// Queues a request about a user's read position or conversation. `MarkRead` and `Clear` advance a receipt.
     fn queue_read_state(&mut self, channel: usize, seq: u64) {
         let locator = self.random_locator(channel, 100);
-        let ChannelLocator { login_uid: uid, channel_id, channel_type } = locator.clone();
+        let ChannelLocator { actor, channel_id, channel_type } = locator.clone();
+        let uid = actor.login_uid().clone();
         let (user, rng) = (uid.clone(), &mut self.rng);
         let request: ApiRequest = match rng.weighted(&[16, 6, 10, 1, 1, 1]) {
             0 => MarkRead { uid, channel_id, channel_type, seq: if rng.chance(50) { seq + 1_000 } else { seq } }.into(),
@@ -255,7 +257,7 @@ impl ChatWorkload {
                     *rng.pick(&[CursorMove::Clear, CursorMove::Unread(3), CursorMove::Unread(9), CursorMove::Delete]);
                 MoveCursor { uid, channel_id, channel_type, to }.into()
             }
-            2 => ReadReceipts { locator, seq: *rng.pick(&[0, seq]), ..ReadReceipts::default() }.into(),
+            2 => ReadReceipts { seq: *rng.pick(&[0, seq]), ..ReadReceipts::new(locator) }.into(),
             3 => ActivateConversation { uid, channel_id, channel_type }.into(),
             4 => BindCommands { uid, channel_id, channel_type, bind: rng.chance(500) }.into(),
             _ => self.erase_read_state(channel, uid).into(),
@@ -279,7 +281,7 @@ impl ChatWorkload {
     }
 
     fn queue_receipt_query(&mut self, channel: usize, uid: &str) {
-        self.queue(channel, uid, ReadReceipts { locator: self.channels[channel].locator(uid), ..<_>::default() });
+        self.queue(channel, uid, ReadReceipts::new(self.channels[channel].locator(uid)));
     }
 
     /// Reads all settings and receipts, and lets each follower catch up and compare its cache.
@@ -309,7 +311,7 @@ impl ChatWorkload {
             }
             (ApiRequest::ChangeList(_), ApiResponse::Done) => channel.is_created = true,
             (ApiRequest::MarkRead(_), ApiResponse::Done) => {
-                let uid = self.random_locator(job.channel, 0).login_uid;
+                let uid = self.random_locator(job.channel, 0).actor.login_uid().clone();
                 self.queue_receipt_query(job.channel, &uid);
             }
             (_, ApiResponse::SettingsChanges(page)) => self.on_settings_changes(&job.uid, page),

@@ -11,7 +11,7 @@ use wukong_core::api::{
 use wukong_core::ids::{CallId, ChannelKey};
 use wukong_core::store::lists::{ChannelFlags, ChannelRecord, ListKind};
 use wukong_core::tables::members::groups::group_key;
-use wukong_proto::Text;
+use wukong_proto::{Actor, Text};
 
 /// The ID of a call is this value plus its index in `ChatHistory::role_calls`.
 const FIRST_CALL_ID: u64 = 1 << 52;
@@ -31,9 +31,10 @@ fn random_request(rng: &mut Rng, channel: ChannelKey, record: &ChannelRecord) ->
     }
     let Some(owner) = record.owner() else {
         let uids = vec![Text::from(USERS[3])];
-        return ChangeGroup { actor: Text::EMPTY, channel, op: GroupOp::SetRole(Role::Owner), uids }.into();
+        return ChangeGroup { actor: Actor::Backend, channel, op: GroupOp::SetRole(Role::Owner), uids }.into();
     };
-    let actor = if rng.chance(600) { owner.clone() } else { Text::from(*rng.pick(&USERS)) };
+    let uid = if rng.chance(600) { owner.clone() } else { Text::from(*rng.pick(&USERS)) };
+    let actor = Actor::from_login_uid(uid.clone());
     let uids = vec![Text::from(*rng.pick(&USERS[..3]))];
     let op = match rng.weighted(&[12, 6, 16, 4, 1, 1, 1, 1, 3, 1]) {
         0 => GroupOp::Add,
@@ -51,7 +52,7 @@ fn random_request(rng: &mut Rng, channel: ChannelKey, record: &ChannelRecord) ->
         }
         _ => {
             let patch = ProfilePatch { name: Some(owner.clone()), ..ProfilePatch::default() };
-            return SetUserProfile { uid: actor, patch, by_backend: false }.into();
+            return SetUserProfile { uid, patch, by_backend: false }.into();
         }
     };
     ChangeGroup { actor, channel, op, uids }.into()
@@ -77,7 +78,7 @@ impl<M: SimStateMachine> World<M> {
             None => creation(),
         });
         let (kind, started) = (channel.kind, self.now);
-        let read = ReadMembers { viewer: USERS[3].into(), channel, after: Text::EMPTY, limit: 10 };
+        let read = ReadMembers { viewer: Actor::from_login_uid(USERS[3]), channel, after: Text::EMPTY, limit: 10 };
         for request in [first, second, read.into()] {
             let (n, index) = (*self.chat.role_rng.pick(&running), self.history.chat.role_calls.len());
             let (uid, ended) = (Text::EMPTY, u64::MAX);

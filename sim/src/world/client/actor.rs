@@ -19,7 +19,7 @@ use wukong_check::scenario::script::Action;
 use wukong_client::session::{Login, Session};
 use wukong_core::api::{ApiRequest, ConversationSync, MessageSync, SetToken};
 use wukong_proto::jsonrpc::{put_connect, put_disconnect_request, put_ping};
-use wukong_proto::{Connect, Disconnect, Flags, Text, encode_disconnect, encode_ping};
+use wukong_proto::{Actor, Connect, Disconnect, Flags, Text, encode_disconnect, encode_ping};
 
 /// Mean reconnect backoff of a device that belongs to no population, in nanoseconds.
 const DEFAULT_BACKOFF: u64 = 200 * MS;
@@ -339,8 +339,13 @@ impl<M: SimStateMachine> World<M> {
             (Action::Unfreeze, Some(conn)) => self.set_frozen(conn, false),
             (Action::Sync, _) => {
                 let channel = self.history.intern_person_channel(user, peer);
-                let query =
-                    MessageSync { start: f.start, end: f.end, limit: f.limit, pull_up: f.up, ..MessageSync::default() };
+                let query = MessageSync {
+                    start: f.start,
+                    end: f.end,
+                    limit: f.limit,
+                    pull_up: f.up,
+                    ..MessageSync::new(Actor::Backend)
+                };
                 self.sync_messages(user, channel, query, false);
             }
             (Action::Conversations, _) => {

@@ -21,7 +21,7 @@ use wukong_core::api::{
 };
 use wukong_core::ids::{ChannelKey, ConnId, ConnRef, Incarnation, ShardAddr, ShardId, channel, channel_type as t};
 use wukong_core::store::lists::{ChannelFlags, ListKind};
-use wukong_proto::{Flags, Text};
+use wukong_proto::{Actor, Flags, Text};
 
 /// ID of the channel that carries non-persistent commands (semantics 4.11.4).
 pub(crate) const ONLINE_COMMANDS: &str = "systemcmdonline";
@@ -309,7 +309,7 @@ impl<M: SimStateMachine> World<M> {
             }
             (3, Some(channel)) => {
                 self.find_messages(user, channel, index);
-                self.sync_messages(user, channel, MessageSync { limit: 3, ..MessageSync::default() }, false);
+                self.sync_messages(user, channel, MessageSync { limit: 3, ..MessageSync::new(Actor::Backend) }, false);
             }
             (6, _) => {
                 let user_channels = self.channels_of(user);
@@ -339,7 +339,7 @@ impl<M: SimStateMachine> World<M> {
         let intent_count = self.history.intents.len() as u64;
         let client_msg_nos = (0..3).map(|_| Text::from(format!("m{}", rng.below(intent_count + 1)))).collect();
         // Every other user looks up only the user's own messages.
-        let from_uid = if user % 2 == 1 { locator.login_uid.clone() } else { Text::EMPTY };
+        let from_uid = if user % 2 == 1 { locator.actor.login_uid().clone() } else { Text::EMPTY };
         self.call(
             ApiRequest::FindMessages(FindMessages { locator, seqs, ids: Vec::new(), client_msg_nos, from_uid }),
             false,

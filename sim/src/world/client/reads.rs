@@ -15,7 +15,7 @@ use wukong_core::api::{
 };
 use wukong_core::ids::{CallId, channel, channel_type, kind};
 use wukong_core::limits::SYNC_MESSAGES_MAX;
-use wukong_proto::Text;
+use wukong_proto::{Actor, Text};
 
 impl<M: SimStateMachine> World<M> {
     /// Makes an API call at a random running node. Returns the index of the call in `History::calls`, or `None` if no
@@ -96,7 +96,7 @@ impl<M: SimStateMachine> World<M> {
             end: seq_from_random(random_end),
             limit,
             pull_up,
-            ..MessageSync::default()
+            ..MessageSync::new(Actor::Backend)
         };
         self.sync_messages(user, channel, query, any_shard);
     }
@@ -138,7 +138,7 @@ impl<M: SimStateMachine> World<M> {
     pub(crate) fn sync_messages(&mut self, user: UserIx, channel: ChannelIx, query: MessageSync, any_shard: bool) {
         let locator = self.channel_locator(user, channel);
         let request = ApiRequest::MessageSync(MessageSync {
-            login_uid: locator.login_uid,
+            actor: locator.actor,
             channel_id: locator.channel_id,
             channel_type: locator.channel_type,
             ..query
@@ -154,10 +154,10 @@ impl<M: SimStateMachine> World<M> {
             return;
         }
         for start in (1..=last_seq).step_by(SYNC_MESSAGES_MAX as usize) {
-            let (login_uid, channel_id) = (Text::from(channel::SYSTEM_UID), key.id.clone());
+            let actor = Actor::from_login_uid(channel::SYSTEM_UID);
+            let channel_id = key.id.clone();
             let (channel_type, limit) = (key.kind, SYNC_MESSAGES_MAX);
-            let query =
-                MessageSync { login_uid, channel_id, channel_type, start, end: 0, limit, pull_up: true, floor: 0 };
+            let query = MessageSync { actor, channel_id, channel_type, start, end: 0, limit, pull_up: true, floor: 0 };
             self.call(ApiRequest::MessageSync(query), false, vec![channel]);
         }
     }
@@ -171,7 +171,7 @@ impl<M: SimStateMachine> World<M> {
         // the full channel ID.
         let needs_full_id = c.key.kind == channel_type::AGENT && c.users.first() != Some(&user);
         let channel_id = if needs_full_id { c.key.id.clone() } else { channel_id };
-        ChannelLocator { login_uid: self.history.users[user as usize].clone(), channel_id, channel_type: c.key.kind }
+        ChannelLocator::new(Actor::from_login_uid(self.history.users[user as usize].clone()), channel_id, c.key.kind)
     }
 
     /// Returns the channels for which `user` may have a membership row, excluding command channels.

@@ -15,7 +15,7 @@ use wukong_check::history::payloads::payload;
 use wukong_check::history::{ChannelIx, IntentIx};
 use wukong_core::api::{ApiRequest, ApiResponse, EventRequest, EventSync, SendRequest};
 use wukong_core::ids::{channel, channel_type as t};
-use wukong_proto::{Flags, ReasonCode, Setting, Text};
+use wukong_proto::{Actor, Flags, ReasonCode, Setting, Text};
 
 /// Number of open streams from which a backend starts no further stream.
 const OPEN_STREAMS_MAX: usize = 3;
@@ -193,7 +193,7 @@ impl<M: SimStateMachine> World<M> {
             channel_type: base.channel_type,
             client_msg_no: base.client_msg_no,
             after_seq,
-            ..EventSync::default()
+            ..EventSync::new(Actor::Backend)
         };
         self.call(ApiRequest::EventSync(query.into()), false, Vec::new());
     }

@@ -1,6 +1,6 @@
 //! Chooses the actions in the chats, and converts them into API requests.
 
-use super::{Actor, RETRY_DELAY};
+use super::{JobOwner, RETRY_DELAY};
 use crate::state_machine::SimStateMachine;
 use crate::world::World;
 use bytes::Bytes;
@@ -17,15 +17,15 @@ use wukong_core::config::HistoryVisibility;
 use wukong_core::ids::channel::{person_key, stored_key};
 use wukong_core::ids::{ChannelKey, channel_type::PERSON};
 use wukong_core::store::lists::{ChannelFlags, ListKind};
-use wukong_proto::{Flags, Text};
+use wukong_proto::{Actor, Flags, Text};
 
 /// Returns the chat as `user` names it.
 pub fn locator(chat: usize, user: usize) -> ChannelLocator {
     let (channel_id, channel_type) = match chat {
-        DIRECT_CHAT => (USERS[1 - user].into(), PERSON),
+        DIRECT_CHAT => (Text::from(USERS[1 - user]), PERSON),
         _ => (format!("sync-{chat}").into(), GROUP_TYPE),
     };
-    ChannelLocator { login_uid: USERS[user].into(), channel_id, channel_type }
+    ChannelLocator::new(Actor::from_login_uid(USERS[user]), channel_id, channel_type)
 }
 
 /// An acknowledged message, with the changes that have been requested.
@@ -53,8 +53,9 @@ pub struct SyncChat {
 
 impl SyncChat {
     pub fn new(index: usize) -> Self {
-        let ChannelLocator { login_uid, channel_id, channel_type } = locator(index, 0);
-        let key = stored_key(&login_uid, &channel_id, channel_type).expect("the channel IDs of the workload are valid");
+        let ChannelLocator { actor, channel_id, channel_type } = locator(index, 0);
+        let key = stored_key(actor.login_uid(), &channel_id, channel_type)
+            .expect("the channel IDs of the workload are valid");
         Self { index, key, is_member: [index == DIRECT_CHAT; 2], messages: Vec::new(), abandoned_at: None }
     }
 
@@ -88,7 +89,8 @@ impl SyncChat {
 
     /// Records that `action` starts, and returns its request.
     fn start(&mut self, user: usize, action: Action) -> ApiRequest {
-        let ChannelLocator { login_uid: uid, channel_id, channel_type } = locator(self.index, user);
+        let ChannelLocator { actor, channel_id, channel_type } = locator(self.index, user);
+        let uid = actor.login_uid().clone();
         let channel = self.key.clone();
         match action {
             Action::Create => {
@@ -138,7 +140,7 @@ impl SyncChat {
         message.is_recalled = change == MessageChange::Recall;
         let mut locator = locator(self.index, 0);
         if self.index != DIRECT_CHAT {
-            locator.login_uid = Text::EMPTY;
+            locator.actor = Actor::Backend;
         }
         UpdateMessage { locator, message_id: message.id, change, author_rule: None }.into()
     }
@@ -148,34 +150,34 @@ impl<M: SimStateMachine> World<M> {
     /// Starts a random action, unless an attempt of the chat's previous action may still take effect.
     pub(super) fn start_action_in(&mut self, chat: usize) {
         let (workload, actions) = (&mut self.device_sync, &mut self.history.device_sync.actions[chat]);
-        if workload.jobs.contains_key(&Actor::Chat(chat)) || workload.chats[chat].abandoned_at.is_some() {
+        if workload.jobs.contains_key(&JobOwner::Chat(chat)) || workload.chats[chat].abandoned_at.is_some() {
             return;
         }
         let user = workload.rng.index(USERS.len());
         let action = workload.chats[chat].random_action(&mut workload.rng, user, actions.len());
         let request = workload.chats[chat].start(user, action.clone());
-        workload.queue(Actor::Chat(chat), request, self.now);
+        workload.queue(JobOwner::Chat(chat), request, self.now);
         actions.push(ActionRecord { user, action, started: self.now, ended: u64::MAX });
     }
 
     /// Continues or ends the action in a chat after a definite response.
     pub(super) fn continue_action_in(&mut self, chat: usize, response: &ApiResponse) -> Result<(), &'static str> {
-        let (workload, actor, now) = (&mut self.device_sync, Actor::Chat(chat), self.now);
+        let (workload, owner, now) = (&mut self.device_sync, JobOwner::Chat(chat), self.now);
         let record = self.history.device_sync.actions[chat].last_mut().ok_or("no action")?;
         let (state, channels) = (&mut workload.chats[chat], ConversationChannels { uid: USERS[record.user].into() });
         match (&record.action, response) {
             // The user's conversations may follow the member list only after the response (semantics 6.2.8).
-            (Action::SetListed(ListKind::Members, _), ApiResponse::Done) => workload.queue(actor, channels.into(), now),
+            (Action::SetListed(ListKind::Members, _), ApiResponse::Done) => workload.queue(owner, channels.into(), now),
             (_, ApiResponse::Channels(keys)) if keys.contains(&state.key) != state.is_member[record.user] => {
-                workload.queue(actor, channels.into(), now + RETRY_DELAY);
+                workload.queue(owner, channels.into(), now + RETRY_DELAY);
             }
-            (_, ApiResponse::Deletion(next)) if !next.is_done() => workload.queue(actor, (**next).clone().into(), now),
+            (_, ApiResponse::Deletion(next)) if !next.is_done() => workload.queue(owner, (**next).clone().into(), now),
             (Action::Send(payload, red_dot), ApiResponse::Sent(sent))
                 if sent.seq == state.messages.len() as u64 + 1 =>
             {
                 state.messages.push(SentMessage { id: sent.message_id, ..SentMessage::default() });
                 for (index, device) in workload.devices.iter_mut().enumerate() {
-                    let is_online = !workload.jobs.contains_key(&Actor::Device(index)) && workload.rng.chance(300);
+                    let is_online = !workload.jobs.contains_key(&JobOwner::Device(index)) && workload.rng.chance(300);
                     if is_online && state.is_member[device.user] {
                         device.chats[chat].save_live_message(sent.seq, payload, *red_dot && device.user != record.user);
                     }

@@ -1,7 +1,7 @@
 //! The syncs of the devices. A sync reads the changed conversations, the update feed of each listed chat, the feed of
 //! the user's read state and the total unread count.
 
-use super::Actor;
+use super::JobOwner;
 use super::actions::locator;
 use super::database::LocalChat;
 use crate::state_machine::SimStateMachine;
@@ -112,8 +112,8 @@ impl SyncDevice {
             ApiResponse::Updates(page) => {
                 self.chats[chat].save_updates(page);
                 if page.reset_required {
-                    let ChannelLocator { login_uid, channel_id, channel_type } = locator(chat, self.user);
-                    let read = MessageSync { login_uid, channel_id, channel_type, limit: 1_000, ..<_>::default() };
+                    let ChannelLocator { actor, channel_id, channel_type } = locator(chat, self.user);
+                    let read = MessageSync { channel_id, channel_type, limit: 1_000, ..MessageSync::new(actor) };
                     return Ok(Some(read.into()));
                 }
                 chat + usize::from(!page.more)
@@ -149,7 +149,7 @@ impl SyncDevice {
 impl<M: SimStateMachine> World<M> {
     /// Starts a sync of the device, unless one is in progress.
     pub(super) fn start_sync_of(&mut self, device: usize) {
-        if self.device_sync.jobs.contains_key(&Actor::Device(device)) {
+        if self.device_sync.jobs.contains_key(&JobOwner::Device(device)) {
             return;
         }
         let d = &mut self.device_sync.devices[device];
@@ -159,14 +159,14 @@ impl<M: SimStateMachine> World<M> {
         }
         let request = d.sync_request();
         d.sync = SyncRecord { device, user, is_fresh, started, request: request.clone(), ..SyncRecord::default() };
-        self.device_sync.queue(Actor::Device(device), request.into(), started);
+        self.device_sync.queue(JobOwner::Device(device), request.into(), started);
     }
 
     /// Continues the sync of a device after a definite response.
     pub(super) fn continue_sync_of(&mut self, device: usize, response: &ApiResponse) -> Result<(), &'static str> {
         let d = &mut self.device_sync.devices[device];
         if let Some(request) = d.on_response(response)? {
-            self.device_sync.queue(Actor::Device(device), request, self.now);
+            self.device_sync.queue(JobOwner::Device(device), request, self.now);
             return Ok(());
         }
         let views = d.chats.iter().enumerate().filter_map(|(chat, local)| Some((chat, local.view()?))).collect();

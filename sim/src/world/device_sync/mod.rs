@@ -31,7 +31,7 @@ const RETRY_DELAY: u64 = 300 * MS;
 
 /// The index of a chat or a device. Each has at most one job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Actor {
+enum JobOwner {
     Chat(usize),
     Device(usize),
 }
@@ -52,7 +52,7 @@ pub struct DeviceSyncWorkload {
     rng: Rng,
     chats: Vec<SyncChat>,
     devices: Vec<SyncDevice>,
-    jobs: BTreeMap<Actor, Job>,
+    jobs: BTreeMap<JobOwner, Job>,
     last_call_id: u64,
     /// The time of the last step at which a fault could delay a call.
     disrupted_at: u64,
@@ -73,13 +73,13 @@ impl DeviceSyncWorkload {
         self.jobs.len() + self.devices.iter().filter(|device| device.final_syncs_left > 0).count()
     }
 
-    fn queue(&mut self, actor: Actor, request: ApiRequest, due_at: u64) {
-        self.jobs.insert(actor, Job { request, attempt: None, due_at });
+    fn queue(&mut self, owner: JobOwner, request: ApiRequest, due_at: u64) {
+        self.jobs.insert(owner, Job { request, attempt: None, due_at });
     }
 
     /// Records that the outcome of an attempt is unknown.
-    fn abandon_attempt(&mut self, actor: Actor, now: u64) {
-        if let Actor::Chat(chat) = actor {
+    fn abandon_attempt(&mut self, owner: JobOwner, now: u64) {
+        if let JobOwner::Chat(chat) = owner {
             self.chats[chat].abandoned_at = Some(now);
         }
     }
@@ -155,14 +155,14 @@ impl<M: SimStateMachine> World<M> {
     /// that forwards a call may abandon an attempt without reporting it.
     fn start_device_sync_calls(&mut self) {
         let (now, running) = (self.now, self.running_nodes());
-        for (actor, mut job) in std::mem::take(&mut self.device_sync.jobs) {
+        for (owner, mut job) in std::mem::take(&mut self.device_sync.jobs) {
             if job.attempt.is_some_and(|(_, n, incarnation)| now >= job.due_at || !self.is_alive(n, incarnation)) {
                 (job.attempt, job.due_at) = (None, now);
-                self.device_sync.abandon_attempt(actor, now);
+                self.device_sync.abandon_attempt(owner, now);
             }
-            let node = match actor {
+            let node = match owner {
                 _ if now < job.due_at || running.is_empty() => None,
-                Actor::Device(_) if self.device_sync.rng.chance(300) => Some(*self.device_sync.rng.pick(&running)),
+                JobOwner::Device(_) if self.device_sync.rng.chance(300) => Some(*self.device_sync.rng.pick(&running)),
                 _ => self.working_leader(job.request.serving_slot(self.scenario.node.slots).unwrap_or_default()),
             };
             if let Some(n) = node {
@@ -171,7 +171,7 @@ impl<M: SimStateMachine> World<M> {
                 (job.attempt, job.due_at) = (Some((call, n, self.incarnation(n))), now + CALL_TIMEOUT);
                 self.deliver_call(n, call, job.request.clone());
             }
-            self.device_sync.jobs.insert(actor, job);
+            self.device_sync.jobs.insert(owner, job);
         }
     }
 
@@ -182,22 +182,22 @@ impl<M: SimStateMachine> World<M> {
         }
         self.log_event(format_args!("call {call} returns {response:?}"));
         let jobs = &mut self.device_sync.jobs;
-        let actor =
-            jobs.iter().find(|(_, job)| job.attempt.is_some_and(|(id, ..)| id == call)).map(|(actor, _)| *actor);
-        let Some((actor, job)) = actor.and_then(|actor| jobs.remove_entry(&actor)) else { return true };
+        let owner =
+            jobs.iter().find(|(_, job)| job.attempt.is_some_and(|(id, ..)| id == call)).map(|(owner, _)| *owner);
+        let Some((owner, job)) = owner.and_then(|owner| jobs.remove_entry(&owner)) else { return true };
         if is_transient_failure(response) {
             if !matches!(response, ApiResponse::Refused(Refusal::Busy)) {
-                self.device_sync.abandon_attempt(actor, self.now);
+                self.device_sync.abandon_attempt(owner, self.now);
             }
-            self.device_sync.queue(actor, job.request, self.now + RETRY_DELAY);
+            self.device_sync.queue(owner, job.request, self.now + RETRY_DELAY);
             return true;
         }
-        let result = match actor {
-            Actor::Chat(chat) => self.continue_action_in(chat, response),
-            Actor::Device(device) => self.continue_sync_of(device, response),
+        let result = match owner {
+            JobOwner::Chat(chat) => self.continue_action_in(chat, response),
+            JobOwner::Device(device) => self.continue_sync_of(device, response),
         };
         if let Err(problem) = result {
-            self.report_violation("DEVICE-SYNC", format!("{actor:?}: {problem}: {response:?} for {:?}", job.request));
+            self.report_violation("DEVICE-SYNC", format!("{owner:?}: {problem}: {response:?} for {:?}", job.request));
         }
         self.start_device_sync_calls();
         true

@@ -24,7 +24,7 @@ use wukong_core::store::access::Action;
 use wukong_core::store::keys::table;
 use wukong_core::store::lists::{ChannelFlags, ListKind};
 use wukong_core::store::retention::RetentionRule;
-use wukong_proto::{Flags, ReasonCode, Setting, Text};
+use wukong_proto::{Actor, Flags, ReasonCode, Setting, Text};
 
 /// The sender of all stored messages of the registers.
 pub const WRITER: &str = "registrar";
@@ -161,11 +161,12 @@ impl Register {
             }
             Kind::StreamText => vec![self.newest_message().into()],
             Kind::Events => {
-                let sync = EventSync { channel_id, channel_type, client_msg_no: "1".into(), ..<_>::default() };
+                let sync =
+                    EventSync { channel_id, channel_type, client_msg_no: "1".into(), ..EventSync::new(Actor::Backend) };
                 vec![sync.clone().into(), sync.into(), self.erase(table::EVENTS, RowSubject::Channel(channel), true)]
             }
             Kind::Member => {
-                let locator = ChannelLocator { login_uid: uid.clone(), channel_id, channel_type };
+                let locator = ChannelLocator::new(Actor::from_login_uid(uid.clone()), channel_id, channel_type);
                 let mut reads = vec![test, read_list(ListKind::Members), FindUserLists { slot, uid, after }.into()];
                 // Every user has access to a channel that was never created.
                 reads.extend((self.confirmed > 0).then(|| Authorize { locator, action: Action::Read }.into()));
@@ -181,7 +182,7 @@ impl Register {
                 ]
             }
             Kind::DeleteCursor => {
-                let locator = ChannelLocator { login_uid: uid.clone(), channel_id, channel_type };
+                let locator = ChannelLocator::new(Actor::from_login_uid(uid.clone()), channel_id, channel_type);
                 vec![
                     ReadableChannels { uid, only_channel: Some(channel) }.into(),
                     ReadConversationFloor { locator }.into(),
@@ -194,12 +195,17 @@ impl Register {
 
     fn newest_message(&self) -> MessageSync {
         let ChannelKey { id: channel_id, kind: channel_type } = self.channel.clone();
-        MessageSync { login_uid: channel::SYSTEM_UID.into(), channel_id, channel_type, limit: 1, ..<_>::default() }
+        MessageSync {
+            channel_id,
+            channel_type,
+            limit: 1,
+            ..MessageSync::new(Actor::from_login_uid(channel::SYSTEM_UID))
+        }
     }
 
     fn log_reads(&self, after: Option<ChannelKey>) -> Vec<ApiRequest> {
         let ChannelKey { id: channel_id, kind: channel_type } = self.channel.clone();
-        let locator = ChannelLocator { login_uid: Text::EMPTY, channel_id, channel_type };
+        let locator = ChannelLocator::new(Actor::Backend, channel_id, channel_type);
         let client_msg_nos = (self.confirmed..=self.started).map(|seq| Text::from(seq.to_string())).collect();
         let (seqs, ids) = (Vec::new(), Vec::new());
         let find = FindMessages { locator: locator.clone(), seqs, ids, client_msg_nos, from_uid: Text::EMPTY };

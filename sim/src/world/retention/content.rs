@@ -17,7 +17,7 @@ use wukong_core::api::{ApiRequest, ApiResponse, EventRequest, EventSync, LanePag
 use wukong_core::error::Refusal;
 use wukong_core::ids::{Feed, FeedKind};
 use wukong_core::store::hooks::{HookTask, TaskSubject};
-use wukong_proto::Text;
+use wukong_proto::{Actor, Text};
 
 /// The number of newest messages among which the workload picks one for a stream event.
 const STREAMED_MESSAGES: usize = 8;
@@ -44,7 +44,7 @@ impl ChannelModel {
             5 => ("stream.snapshot", r#"{"kind":"text","text":"x"}"#),
             6..8 => ("stream.close", ""),
             _ => {
-                let query = EventSync { channel_id, channel_type, client_msg_no, ..EventSync::default() };
+                let query = EventSync { channel_id, channel_type, client_msg_no, ..EventSync::new(Actor::Backend) };
                 return Some(ApiRequest::EventSync(Box::new(EventSync { for_message_id: ack.id, ..query })));
             }
         };

@@ -37,7 +37,7 @@ use wukong_core::ids::{CallId, ChannelKey, channel_type, slot_of};
 use wukong_core::store::Record;
 use wukong_core::store::lists::ListKind;
 use wukong_core::store::retention::RetentionRule;
-use wukong_proto::{Setting, Text};
+use wukong_proto::{Actor, Setting, Text};
 
 const INVARIANT: &str = "INV-51";
 /// Call IDs of the retention workload are greater than this value, and those of the history are smaller.
@@ -211,7 +211,7 @@ impl RetentionWorkload {
             4 => self.delete_request(channel, Selection::Sender(uid)),
             5 => self.delete_request(channel, Selection::Rule(self.default_rule)),
             6 => {
-                let locator = ChannelLocator { login_uid: uid, channel_id, channel_type };
+                let locator = ChannelLocator::new(Actor::from_login_uid(uid), channel_id, channel_type);
                 ApiRequest::FindMessages(FindMessages { locator, seqs, ids, client_msg_nos, from_uid: Text::EMPTY })
             }
             7 => {
@@ -219,11 +219,10 @@ impl RetentionWorkload {
                 ApiRequest::from(TruncateLog { slot, up_to: u64::MAX })
             }
             _ => ApiRequest::MessageSync(MessageSync {
-                login_uid: uid,
+                actor: Actor::from_login_uid(uid),
                 channel_id,
                 channel_type,
-                start: seq,
-                // Half of the syncs have both bounds, so they get placeholders.
+                start: seq, // Half of the syncs have both bounds, so they get placeholders.
                 end: match (seqs[1] % 2, pull_up) {
                     (0, _) => 0,
                     (_, true) => seq + 12,

@@ -277,7 +277,10 @@ impl ChannelModel {
         placeholders::check_page(q, page, last_acked).map_err(|error| error.to_string())?;
         for seq in placeholders::seqs(page) {
             let is_readable = self.acks.get(&seq).map(|ack| &self.sent[ack.index]).is_some_and(|m| {
-                m.expire == 0 && (m.audience.is_empty() || m.from == q.login_uid || m.audience.contains(&q.login_uid))
+                m.expire == 0
+                    && (m.audience.is_empty()
+                        || m.from == *q.actor.login_uid()
+                        || m.audience.contains(q.actor.login_uid()))
             });
             if self.deleted.contains(seq) {
                 coverage.hit("placeholder for deleted message");
@@ -317,7 +320,7 @@ impl ChannelModel {
         }
         let (reader, requested_seqs, limit): (_, Vec<u64>, _) = match request {
             ApiRequest::FindMessages(FindMessages { locator, seqs, .. }) => {
-                (&locator.login_uid, seqs.clone(), usize::MAX)
+                (locator.actor.login_uid(), seqs.clone(), usize::MAX)
             }
             ApiRequest::MessageSync(q) => {
                 let last = self.written_sizes.last_key_value().map_or(0, |(seq, _)| *seq);
@@ -335,7 +338,7 @@ impl ChannelModel {
                         return Err(format!("read from seq {} does not report that this seq is deleted", q.start));
                     }
                 }
-                (&q.login_uid, seqs, q.limit as usize)
+                (q.actor.login_uid(), seqs, q.limit as usize)
             }
             _ => return Ok(()),
         };

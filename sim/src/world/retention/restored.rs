@@ -15,6 +15,7 @@ use wukong_core::store::keys::{self, table};
 use wukong_core::store::retention::Deletions;
 use wukong_core::store::rows::{self, ChannelHead, Counter, GenerationRow, HardState, RowFormat};
 use wukong_core::store::{Family, Record, WriteBatch};
+use wukong_proto::Actor;
 
 /// The position at which the slot's log ended in the backup. Its index is also the channel's generation.
 const BASE: Position = Position { epoch: Epoch(3), index: 5 };
@@ -74,8 +75,9 @@ impl RetentionWorkload {
             return self.send_request(channel, now);
         };
         // The backend reads, because a history floor may hide the restored messages from the members.
-        let (login_uid, channel_id, channel_type, pull_up) = (SYSTEM_UID.into(), key.id.clone(), key.kind, kind == 0);
-        MessageSync { login_uid, channel_id, channel_type, start, end: 0, limit: 1, pull_up, floor: 0 }.into()
+        let query = MessageSync::new(Actor::from_login_uid(SYSTEM_UID));
+        MessageSync { channel_id: key.id.clone(), channel_type: key.kind, start, limit: 1, pull_up: kind == 0, ..query }
+            .into()
     }
 }
 

@@ -9,7 +9,7 @@ use core::ops::RangeInclusive;
 use serde::{Deserialize, Serialize};
 use wukong_base::error::Refusal;
 use wukong_base::ids::{ChannelKey, channel_type};
-use wukong_proto::Text;
+use wukong_proto::{Actor, Text};
 use wukong_store::lists::ChannelRecord;
 pub use wukong_store::roles::Role;
 pub use wukong_store::tables::members::groups::{GroupOp, GroupPatch};
@@ -46,11 +46,11 @@ fn check_profile(ProfilePatch { name, avatar, extra }: &ProfilePatch) -> CheckRe
     .try_for_each(|(field, text, max)| check_length(field, text.as_ref().map_or(0, Text::len), "bytes", 0..=max))
 }
 
-fn check_actor(uid: &Text) -> CheckResult {
-    if uid.is_empty() { Ok(()) } else { check_uid(uid) }
+fn check_actor(actor: &Actor) -> CheckResult {
+    actor.uid().map_or(Ok(()), check_uid)
 }
 
-fn check_group(actor: &Text, channel: &ChannelKey) -> CheckResult {
+fn check_group(actor: &Actor, channel: &ChannelKey) -> CheckResult {
     if channel.kind != channel_type::GROUP {
         return Err(Refusal::Invalid(format!("channel_type must be 2 (group), not {}", channel.kind).into()));
     }
@@ -72,8 +72,8 @@ impl RequestSpec for SetUserProfile {
 /// Reads the profile of a user or a group. Fails with `channel_not_accessible` if the viewer is not in the group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadProfile {
-    /// The user who reads. Empty for the backend.
-    pub viewer: Text,
+    /// The party that reads.
+    pub viewer: Actor,
     /// A group, or a uid with the type of person channels.
     pub channel: ChannelKey,
 }
@@ -134,8 +134,8 @@ impl RequestSpec for CreateGroup {
 /// Changes an existing group, either completely or not at all.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeGroup {
-    /// The user whose role must allow the change. Empty for the backend.
-    pub actor: Text,
+    /// The party that makes the change. A user's role must allow it.
+    pub actor: Actor,
     /// The group.
     pub channel: ChannelKey,
     /// Any operation but [`GroupOp::Create`].
@@ -166,8 +166,8 @@ impl RequestSpec for ChangeGroup {
 /// Reads one page of a group's members. Fails with `channel_not_accessible` if the viewer is not in the group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadMembers {
-    /// The user who reads. Empty for the backend.
-    pub viewer: Text,
+    /// The party that reads.
+    pub viewer: Actor,
     /// The group.
     pub channel: ChannelKey,
     /// The last uid of the previous page, or empty for the first page.

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::kind;
 use wukong_base::map::BTreeMap;
-use wukong_proto::Text;
 use wukong_proto::events::{is_json, parse_end_payload};
+use wukong_proto::{Actor, Text};
 use wukong_store::Record;
 use wukong_store::events::{Lane, LaneStatus, MessageEvents};
 use wukong_store::tables::messages::events::FINISH_LANE;
@@ -115,15 +115,16 @@ pub struct EventResponse {
 }
 
 /// A query for the event lanes of a message (`POST /message/eventsync`, http-api 5.3).
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventSync {
-    /// The user on whose behalf the lanes are read, or empty for the backend. If set, `channel_id` is written from this
-    /// user's point of view, and private lanes are never returned.
-    pub login_uid: Text,
+    /// The party for which the lanes are read. For a user, `channel_id` is written from that user's point of view, and
+    /// private lanes are never returned.
+    #[serde(rename = "login_uid")]
+    pub actor: Actor,
     /// The user from whose point of view `channel_id` is written. May be empty if `channel_id` is in stored form. If
     /// several messages have the `client_msg_no`, this user's message is selected.
     pub from_uid: Text,
-    /// The channel id, in client form, or in stored form if both `login_uid` and `from_uid` are empty.
+    /// The channel id, in client form, or in stored form if the backend reads without `from_uid`.
     pub channel_id: Text,
     /// The channel type.
     pub channel_type: u8,
@@ -152,7 +153,7 @@ impl RequestSpec for EventSync {
         if is_blank(&self.channel_id) || !is_valid_name(&self.client_msg_no, limits::CLIENT_MSG_NO_MAX) {
             return invalid("channel_id and client_msg_no must be 1 to 255 bytes");
         }
-        if self.from_uid.len().max(self.login_uid.len()) > limits::UID_MAX {
+        if self.from_uid.len().max(self.actor.login_uid().len()) > limits::UID_MAX {
             return invalid("from_uid and login_uid must be at most 120 bytes");
         }
         Ok(())
@@ -165,10 +166,27 @@ impl RequestSpec for EventSync {
 }
 
 impl EventSync {
+    /// Creates a query of `actor` for the public lanes. The caller sets the channel and the message.
+    #[must_use]
+    pub const fn new(actor: Actor) -> Self {
+        Self {
+            actor,
+            from_uid: Text::EMPTY,
+            channel_id: Text::EMPTY,
+            channel_type: 0,
+            client_msg_no: Text::EMPTY,
+            event_key: Text::EMPTY,
+            after_seq: 0,
+            limit: 0,
+            include_private: false,
+            for_message_id: 0,
+        }
+    }
+
     /// Returns the user from whose point of view `channel_id` is written.
     #[must_use]
     pub fn reader(&self) -> &Text {
-        if self.login_uid.is_empty() { &self.from_uid } else { &self.login_uid }
+        self.actor.uid().unwrap_or(&self.from_uid)
     }
 }
 

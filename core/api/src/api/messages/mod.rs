@@ -12,7 +12,9 @@ use super::spec::{CheckResult, NO_MESSAGES, Properties, RequestSpec, Target, che
 use crate::limits;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
-use wukong_proto::Text;
+use wukong_base::error::IdError;
+use wukong_base::ids::{ChannelKey, access};
+use wukong_proto::{Actor, Text};
 use wukong_store::Record;
 use wukong_store::access::Action;
 use wukong_store::retention::SeqSet;
@@ -22,24 +24,38 @@ fn page_bytes(count: usize) -> usize {
     limits::PAYLOAD_MAX.saturating_mul(count).min(limits::SYNC_BYTES_MAX as usize + limits::PAYLOAD_MAX)
 }
 
-/// Identifies a channel from the point of view of the user who reads it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// Identifies a channel from the point of view of an actor.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChannelLocator {
-    /// The user for whom the channel is read. May be empty if `channel_id` is in stored form.
-    pub login_uid: Text,
-    /// The channel id, in client form, or in stored form if `login_uid` is empty.
+    /// The party for which the channel is read.
+    #[serde(rename = "login_uid")]
+    pub actor: Actor,
+    /// The channel id, in client form for a user, and in stored form for the backend.
     pub channel_id: Text,
     /// The channel type.
     pub channel_type: u8,
 }
 
 impl ChannelLocator {
+    /// Creates a locator.
+    pub fn new(actor: Actor, channel_id: impl Into<Text>, channel_type: u8) -> Self {
+        Self { actor, channel_id: channel_id.into(), channel_type }
+    }
+
+    /// Returns the channel's stored key.
+    ///
+    /// # Errors
+    /// Fails like [`access::resolve`].
+    pub fn resolve(&self) -> Result<ChannelKey, IdError> {
+        access::resolve(self.actor.login_uid(), &self.channel_id, self.channel_type)
+    }
+
     pub(super) fn target(&self) -> Target<'_> {
-        Target::Channel(&self.login_uid, &self.channel_id, self.channel_type)
+        Target::Channel(self.actor.login_uid(), &self.channel_id, self.channel_type)
     }
 
     fn check(&self) -> CheckResult {
-        if self.login_uid.len() > limits::UID_MAX {
+        if self.actor.login_uid().len() > limits::UID_MAX {
             return invalid("login_uid must be at most 120 bytes");
         }
         Ok(())
@@ -49,10 +65,11 @@ impl ChannelLocator {
 /// A query for a range of a channel's messages (`POST /channel/messagesync`, http-api 4.8, semantics 6.6).
 ///
 /// If `start` and `end` are both 0, the query returns the newest messages.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MessageSync {
-    /// The user for whom the channel is read.
-    pub login_uid: Text,
+    /// The user for whom the channel is read. The backend reads with the system uid.
+    #[serde(rename = "login_uid")]
+    pub actor: Actor,
     /// The channel id, in client form.
     pub channel_id: Text,
     /// The channel type.
@@ -69,6 +86,14 @@ pub struct MessageSync {
     pub floor: u64,
 }
 
+impl MessageSync {
+    /// Creates a query of `actor` for the newest messages. The caller sets the channel.
+    #[must_use]
+    pub const fn new(actor: Actor) -> Self {
+        Self { actor, channel_id: Text::EMPTY, channel_type: 0, start: 0, end: 0, limit: 0, pull_up: false, floor: 0 }
+    }
+}
+
 impl RequestSpec for MessageSync {
     type Response = MessagePage;
 
@@ -76,13 +101,13 @@ impl RequestSpec for MessageSync {
         let count = usize::try_from(self.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
         // The factor 2 reserves as much memory for the messages' events as for the messages themselves.
         Properties::read_log(
-            Target::Channel(&self.login_uid, &self.channel_id, self.channel_type),
+            Target::Channel(self.actor.login_uid(), &self.channel_id, self.channel_type),
             2 * page_bytes(count),
         )
     }
 
     fn check(&self) -> CheckResult {
-        if self.login_uid.is_empty() { invalid("login_uid is required") } else { Ok(()) }
+        if self.actor.is_backend() { invalid("login_uid is required") } else { Ok(()) }
     }
 }
 
@@ -168,11 +193,11 @@ impl RequestSpec for ReadConversationFloor {
     type Response = Floor;
 
     fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(Target::Key(&self.locator.login_uid), NO_MESSAGES)
+        Properties::read_slot(Target::Key(self.locator.actor.login_uid()), NO_MESSAGES)
     }
 
     fn check(&self) -> CheckResult {
-        check_uid(&self.locator.login_uid)
+        check_uid(self.locator.actor.login_uid())
     }
 }
 

@@ -1,6 +1,6 @@
 //! API requests that edit or recall a message, and that read a channel's update feed (semantics 6.10).
 
-use crate::api::spec::{CheckResult, Properties, RequestSpec, RetryPolicy, Target, check_uid, invalid, is_blank};
+use crate::api::spec::{CheckResult, Properties, RequestSpec, RetryPolicy, check_uid, invalid, is_blank};
 use crate::api::{ChannelLocator, Events, total_bytes};
 use crate::limits;
 use alloc::vec::Vec;
@@ -19,10 +19,6 @@ const REQUEST_ID_MAX: usize = 128;
 const FEED_PAGE_DEFAULT: u32 = 100;
 /// Maximum number of changes in a page of the feed. The JavaScript SDK rejects a longer page.
 const FEED_PAGE_MAX: u32 = 200;
-
-fn target(locator: &ChannelLocator) -> Target<'_> {
-    Target::Channel(&locator.login_uid, &locator.channel_id, locator.channel_type)
-}
 
 /// Edits or recalls a stored message (`POST /message/update` and `/message/recall`). A retry gets the first result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,13 +63,13 @@ impl RequestSpec for UpdateMessage {
     type Response = UpdatedMessage;
 
     fn properties(&self) -> Properties<'_> {
-        let write = Properties::write(target(&self.locator));
+        let write = Properties::write(self.locator.target());
         Properties { retry_policy: RetryPolicy::InOrder, reads_slot: true, ..write }
     }
 
     fn check(&self) -> CheckResult {
         if self.author_rule.is_some() {
-            check_uid(&self.locator.login_uid)?;
+            check_uid(self.locator.actor.login_uid())?;
         }
         match &self.change {
             _ if self.message_id == 0 => invalid("message_id is required"),
@@ -125,7 +121,7 @@ impl RequestSpec for ReadUpdates {
         let count = if self.cursor.is_some() { self.page_size() } else { 0 };
         let page_bytes = (count * limits::PAYLOAD_MAX).min(limits::SYNC_BYTES_MAX as usize);
         // The read holds the original payloads, and the current payloads or the streamed content.
-        Properties::read_slot(target(&self.locator), 2 * page_bytes)
+        Properties::read_slot(self.locator.target(), 2 * page_bytes)
     }
 
     fn check(&self) -> CheckResult {

@@ -8,7 +8,7 @@ use crate::limits;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::ChannelKey;
-use wukong_proto::Text;
+use wukong_proto::{Actor, Text};
 use wukong_store::retention::{RetentionRule, SeqSet};
 
 /// Selects the messages to delete. Only messages that exist at the first step of the deletion can be selected.
@@ -52,9 +52,10 @@ pub struct Deletion {
     pub channel: ChannelKey,
     /// The messages to delete.
     pub selection: Selection,
-    /// The user on whose behalf the messages are deleted, or empty for the backend itself. The user must have access to
-    /// the channel, and messages that are hidden from the user are not deleted.
-    pub login_uid: Text,
+    /// The party for which the messages are deleted. A user must have access to the channel, and messages that are
+    /// hidden from the user are not deleted.
+    #[serde(rename = "login_uid")]
+    pub actor: Actor,
     /// If `true`, the messages are counted but not deleted.
     pub dry_run: bool,
     /// If `true`, the deletion is part of an erasure: a SEND that reuses the `client_msg_no` of a deleted message is a
@@ -82,7 +83,7 @@ impl RequestSpec for Deletion {
 
     fn check(&self) -> CheckResult {
         check_stored_id(&self.channel.id)?;
-        check_stored_id(&self.login_uid)?;
+        check_stored_id(self.actor.login_uid())?;
         match &self.selection {
             Selection::Sender(uid) | Selection::User(uid) => check_uid(uid),
             Selection::Explicit { from_uid, .. } if from_uid.len() > limits::UID_MAX => check_uid(from_uid),
@@ -103,13 +104,13 @@ impl RequestSpec for Deletion {
 }
 
 impl Deletion {
-    /// Creates a deletion that is ready for its first step.
+    /// Creates a deletion by the backend that is ready for its first step.
     #[must_use]
     pub fn new(channel: ChannelKey, selection: Selection) -> Self {
         Self {
             channel,
             selection,
-            login_uid: Text::EMPTY,
+            actor: Actor::Backend,
             dry_run: false,
             erase: false,
             undelivered: 0,

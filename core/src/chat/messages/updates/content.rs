@@ -8,7 +8,7 @@ use wukong_proto::ReasonCode;
 
 /// Fails if `request` is a user's edit with a payload that the user could not send to `channel`.
 pub(super) fn check_edit(ctx: &mut Router, request: &UpdateMessage, channel: &ChannelKey) -> Result<(), Refusal> {
-    let uid = &request.locator.login_uid;
+    let uid = request.locator.actor.login_uid();
     if let (Some(rules), MessageChange::Edit { payload, .. }) = (&ctx.config.access.content, &request.change)
         && request.author_rule.is_some()
         && !rules.allows(uid, channel, payload)

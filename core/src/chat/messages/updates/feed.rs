@@ -5,7 +5,7 @@
 
 use super::{check_access, find, send_hint};
 use crate::api::{ReadUpdates, UpdatePage};
-use crate::call::{CallEnv, Execute, StepResult, live_generation, resolve_channel, respond};
+use crate::call::{CallEnv, Execute, StepResult, live_generation, respond};
 use crate::chat::messages::limits;
 use crate::ctx::Ctx;
 use crate::ids::ChannelKey;
@@ -41,7 +41,7 @@ struct ReadUpdatesCall {
 
 impl Execute for ReadUpdates {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
-        let channel = resolve_channel(&self.locator.login_uid, &self.locator.channel_id, self.locator.channel_type)?;
+        let channel = self.locator.resolve()?;
         let slot = env.led_slot_of(&channel.id)?;
         env.load(table::generation_row::get(slot, &channel)).while_leading(slot).then(move |env, row| {
             let (generation, limit) = (live_generation(row), self.page_size() as u32);
@@ -98,7 +98,7 @@ impl ReadUpdatesCall {
         let seqs: Vec<u64> = updated.collect();
         // A read without messages still checks the user's access.
         let kind = if seqs.is_empty() { ReadKind::END } else { find(seqs, Vec::new()) };
-        let job = env.read_job(0, self.page.channel.clone(), &self.request.locator.login_uid, kind);
+        let job = env.read_job(0, self.page.channel.clone(), &self.request.locator.actor, kind);
         ReadJob { floor: self.request.floor, events: true, ..job }
     }
 

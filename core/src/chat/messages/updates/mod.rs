@@ -10,7 +10,7 @@ pub(crate) use feed::DeletionReport;
 
 use crate::api::hooks::SendCheck;
 use crate::api::{AuthorRule, MessageChange, UpdateMessage, UpdatedMessage};
-use crate::call::{CallEnv, Execute, StepResult, live_generation, resolve_channel, respond};
+use crate::call::{CallEnv, Execute, StepResult, live_generation, respond};
 use crate::channel::hint_channel;
 use crate::chat::files::record_links;
 use crate::error::{ErrorCode, Refusal};
@@ -27,8 +27,8 @@ use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use wukong_proto::Text;
 use wukong_proto::hints::Hint;
+use wukong_proto::{Actor, Text};
 
 pub(crate) fn find(seqs: Vec<u64>, ids: Vec<i64>) -> ReadKind {
     ReadKind::Find { seqs, ids, client_msg_nos: Vec::new(), from_uid: Text::EMPTY }
@@ -48,7 +48,7 @@ fn send_hint(env: &mut CallEnv<'_>, channel: &ChannelKey, record: &Record, versi
 
 impl Execute for UpdateMessage {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
-        let channel = resolve_channel(&self.locator.login_uid, &self.locator.channel_id, self.locator.channel_type)?;
+        let channel = self.locator.resolve()?;
         content::check_edit(env.ctx, &self, &channel)?;
         if let MessageChange::Edit { expected_content_epoch, .. } = self.change
             && expected_content_epoch != env.ctx.config.content_epoch
@@ -62,13 +62,21 @@ impl Execute for UpdateMessage {
             let kind = find(Vec::new(), vec![self.message_id]);
             // The author's change is authorized later, so that its retry succeeds even if the author is muted by then.
             let action = if self.author_rule.is_some() { Action::Read } else { Action::Moderate };
-            let job = env.job_for(action, 0, channel.clone(), &self.locator.login_uid, kind);
+            let job = env.job_for(action, 0, channel.clone(), &self.locator.actor, kind);
             env.read(job).then(move |env, mut read| {
                 check_access(&read)?;
                 let record = read.records.pop().ok_or(ErrorCode::MessageNotFound)?;
                 let edit = check_message(&self, &channel, &record)?;
                 let row = table::message_update::get(slot, generation, record.seq);
-                let update = UpdateCall { author_rule: self.author_rule, channel, slot, generation, record, edit };
+                let update = UpdateCall {
+                    author_rule: self.author_rule,
+                    requester: self.locator.actor,
+                    channel,
+                    slot,
+                    generation,
+                    record,
+                    edit,
+                };
                 env.load(row).while_leading(slot).then(move |env, row| update.check(env, row))
             })
         })
@@ -81,7 +89,7 @@ fn check_message(
     channel: &ChannelKey,
     record: &Record,
 ) -> Result<Option<(EditId, Bytes)>, Refusal> {
-    let is_foreign = record.from_uid != request.locator.login_uid;
+    let is_foreign = !request.locator.actor.is_user(&record.from_uid);
     if is_foreign && request.author_rule.is_some() {
         return Err(ErrorCode::EditNotAllowed.into());
     }
@@ -103,6 +111,8 @@ fn check_message(
 struct UpdateCall {
     /// The rule for a change by the author, or `None` for a change by the backend.
     author_rule: Option<AuthorRule>,
+    /// The actor of the request. With an `author_rule`, this is the sender of the message.
+    requester: Actor,
     channel: ChannelKey,
     slot: SlotId,
     /// The generation of the log.
@@ -113,10 +123,9 @@ struct UpdateCall {
 }
 
 impl UpdateCall {
-    /// Returns the user whose permission the change needs, or `None` for the backend and for a system account.
-    fn author(&self, env: &CallEnv<'_>) -> Option<&Text> {
-        let uid = &self.record.from_uid;
-        (self.author_rule.is_some() && !env.ctx.is_system_uid(uid)).then_some(uid)
+    /// Returns the party whose permission the change needs.
+    fn actor(&self, env: &CallEnv<'_>) -> Actor {
+        if self.author_rule.is_some() { env.sending_actor(self.requester.clone()) } else { Actor::Backend }
     }
 
     /// Checks the request against the message's update row. A retry succeeds even if the time window has ended since.
@@ -136,7 +145,7 @@ impl UpdateCall {
             return Err(ErrorCode::EditNotAllowed.into());
         }
         let bytes = self.edit.as_ref().map_or(0, |(_, payload)| payload.len());
-        if self.author(env).is_some() && env.ctx.config.user_limits.rejects_payload(bytes) {
+        if !self.actor(env).is_backend() && env.ctx.config.user_limits.rejects_payload(bytes) {
             return Err(Refusal::invalid("payload is larger than limits.bytesPerUser allows (64 KiB by default)"));
         }
         if env.ctx.steady_ms().saturating_sub(self.record.steady_ms()) >= rule.window_ms {
@@ -148,7 +157,7 @@ impl UpdateCall {
     /// Checks the permission for the change. `is_intercepted` is `true` if the interceptors have allowed the payload.
     fn authorize(self, env: &mut CallEnv<'_>, is_intercepted: bool) -> StepResult {
         let action = if self.edit.is_some() { Action::Edit } else { Action::Recall };
-        let actor = self.author(env).cloned().unwrap_or_default();
+        let actor = self.actor(env);
         let job = env.job_for(action, 0, self.channel.clone(), &actor, ReadKind::END);
         if job.access == Access::Granted {
             return self.propose(env);
@@ -157,7 +166,7 @@ impl UpdateCall {
             if let Some(reason) = read.denial {
                 return Err(Refusal::Reason(reason));
             }
-            let (hooks, is_trusted) = (&env.ctx.config.hooks, self.author(env).is_none());
+            let (hooks, is_trusted) = (&env.ctx.config.hooks, self.actor(env).is_backend());
             let has_interceptor = hooks.interceptors.iter().any(|hook| hook.applies_to(self.channel.kind, is_trusted));
             let must_intercept = has_interceptor && !is_intercepted && self.author_rule.is_some();
             match self.edit.clone() {
@@ -185,7 +194,7 @@ impl UpdateCall {
             payload,
             device: None,
         };
-        env.intercept(message, self.author(env).is_none()).then(move |env, payload| {
+        env.intercept(message, self.actor(env).is_backend()).then(move |env, payload| {
             self.edit = Some((id, payload.map_err(Refusal::Reason)?));
             // The author may have been banned or removed during the interception.
             self.authorize(env, true)

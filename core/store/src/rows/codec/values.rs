@@ -12,7 +12,7 @@ use wukong_base::ids::access_rules::HistoryVisibility;
 use wukong_base::ids::{
     ChannelKey, ConnId, ConnRef, Epoch, Feed, FeedKind, Incarnation, NodeId, Position, Receiver, ShardAddr, StoreId,
 };
-use wukong_proto::Text;
+use wukong_proto::{Actor, Text};
 
 /// A text can become part of a key, where its length is a `u16`.
 const TEXT_BYTES_MAX: usize = u16::MAX as usize;
@@ -103,6 +103,7 @@ encode_as!(u32: u64, |n| u64::from(*n), |n| n.try_into().ok());
 encode_as!(i64: u64, |n| n.cast_unsigned(), |n| Some(n.cast_signed()));
 encode_as!([u8; 16]: Bytes, |array| Bytes::copy_from_slice(array), |bytes| bytes[..].try_into().ok());
 encode_as!(u128: (u64, u64), |n| ((n >> 64) as u64, *n as u64), |n| Some(Self::from(n.0) << 64 | Self::from(n.1)));
+encode_as!(Actor: Text, |actor| actor.login_uid().clone(), |uid| Some(Self::from_login_uid(uid)));
 encode_as!(ConnId: u64, |id| id.0, |n| Some(Self(n)));
 encode_as!(Epoch: u64, |epoch| epoch.0, |n| Some(Self(n)));
 encode_as!(Incarnation: u64, |incarnation| incarnation.0, |n| Some(Self(n)));

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use wukong_base::error::ErrorCode;
 use wukong_base::ids::access_rules::HistoryVisibility;
 use wukong_base::ids::{ChannelKey, FeedKind, SlotId, channel_type, slot_of};
-use wukong_proto::{ReasonCode, Text};
+use wukong_proto::{Actor, ReasonCode, Text};
 
 /// Maximum number of groups that a user creates on one day.
 pub const GROUPS_PER_DAY_MAX: u32 = 20;
@@ -90,8 +90,8 @@ oneof!(GroupOp { 1 Create(1 patch), 2 Add, 3 Remove, 4 SetRole(1 role), 5 Update
 /// Changes a group if the actor may do so (type 141).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupCommand {
-    /// The user who makes the change. Empty for the backend, which needs no role.
-    pub actor: Text,
+    /// The party that makes the change. The backend needs no role.
+    pub actor: Actor,
     /// The operation.
     pub op: GroupOp,
     /// The group, the users of the operation, and its effect on the member list.
@@ -107,11 +107,12 @@ fn require(condition: bool, code: ErrorCode) -> Result<(), Outcome> {
 }
 
 impl GroupCommand {
-    /// Checks that the role of the actor, who is a member, allows the operation.
-    fn authorize(&self, record: &ChannelRecord) -> Result<(), Outcome> {
-        let (role, uids) = (record.role_of(&self.actor), &self.edit.uids);
+    /// Checks that the role of `actor`, who is a member, allows the operation.
+    fn authorize(&self, actor: &Text, record: &ChannelRecord) -> Result<(), Outcome> {
+        let role = record.role_of(actor);
+        let uids = &self.edit.uids;
         require(record.roles.is_some(), ErrorCode::RoleRequired)?;
-        if self.op == GroupOp::Remove && uids.contains(&self.actor) {
+        if self.op == GroupOp::Remove && uids.contains(actor) {
             let needs_owner = !record.flags.disband && record.list(ListKind::Members).count > 1;
             require(role != Role::Owner || !needs_owner, ErrorCode::OwnerMustTransfer)?;
             if uids.len() == 1 {
@@ -133,7 +134,7 @@ impl GroupCommand {
             return Err(Outcome::Done);
         }
         require(quota.count <= GROUPS_PER_DAY_MAX, ErrorCode::TooManyGroups)?;
-        let roles = GroupRoles { holders: vec![self.actor.clone()], staged: Vec::new() };
+        let roles = GroupRoles { holders: vec![self.actor.login_uid().clone()], staged: Vec::new() };
         let mut record = ChannelRecord { roles: Some(Box::new(roles)), ..ChannelRecord::default() };
         record.flags.history = Some(HistoryVisibility::Joined);
         Ok(record)
@@ -146,18 +147,20 @@ impl GroupCommand {
         is_member: bool,
         rows: &ReadRows,
     ) -> Result<ChannelRecord, Outcome> {
-        let (mut record, is_user) = (stored.cloned().unwrap_or_default(), !self.actor.is_empty());
+        let mut record = stored.cloned().unwrap_or_default();
         if record.list(ListKind::Members).generation != self.edit.generation {
             return Err(Outcome::Stale);
         }
-        if is_user {
+        if let Actor::User(uid) = &self.actor {
             require(is_member, ErrorCode::ChannelNotAccessible)?;
-            self.authorize(&record)?;
+            self.authorize(uid, &record)?;
         }
         require(stored.is_some(), ErrorCode::ChannelNotFound)?;
         match (&self.op, &self.edit.uids[..]) {
             // A removal writes to the slots of its users, so users must not name outsiders.
-            (GroupOp::Remove, _) => require(!is_user || self.edit.are_all_listed(rows), ErrorCode::MemberNotFound)?,
+            (GroupOp::Remove, _) => {
+                require(self.actor.is_backend() || self.edit.are_all_listed(rows), ErrorCode::MemberNotFound)?
+            }
             (GroupOp::Disband, _) => record.flags.disband = true,
             _ if record.flags.disband => return Err(Outcome::Rejected(ErrorCode::ChannelDisbanded)),
             (GroupOp::SetRole(role), [uid]) => {
@@ -192,8 +195,8 @@ impl SlotCommand for Box<GroupCommand> {
 
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         let actor_key = match self.op {
-            GroupOp::Create(_) => keys::group_quota(slot, &self.actor),
-            _ => self.edit.entry_key(slot, &self.actor),
+            GroupOp::Create(_) => keys::group_quota(slot, self.actor.login_uid()),
+            _ => self.edit.entry_key(slot, self.actor.login_uid()),
         };
         [keys::group_profile(slot, &self.edit.channel), actor_key]
             .into_iter()
@@ -208,7 +211,7 @@ impl SlotCommand for Box<GroupCommand> {
             let day = self.edit.now_ms / DAY_MS;
             let used = decode::<GroupQuota>(actor_row)?.filter(|quota| quota.day == day).map_or(0, |quota| quota.count);
             let quota = GroupQuota { day, count: used.saturating_add(1) };
-            written.push(table::group_quota::put(slot, &self.actor, &quota));
+            written.push(table::group_quota::put(slot, self.actor.login_uid(), &quota));
             self.create(stored.as_ref(), quota)
         } else {
             self.modify(stored.as_ref(), actor_row.is_some(), edit_rows)

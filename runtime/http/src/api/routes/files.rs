@@ -4,6 +4,7 @@ use super::prelude::*;
 use axum::http::StatusCode;
 use wukong_api::api::{ChannelLocator, CreateFile};
 use wukong_api::error::{ErrorCode, Refusal};
+use wukong_proto::Actor;
 use wukong_types::files::{UploadRequest, UploadResponse};
 
 const EXAMPLE: &str =
@@ -29,7 +30,7 @@ async fn upload_file(api: ApiState, Body(body): Body<UploadRequest>) -> HandlerR
     // Browsers report a recording with its codecs, and an unknown file without a type.
     let content_type = content_type.split(';').next().map(str::trim).filter(|text| !text.is_empty());
     let request = CreateFile {
-        locator: ChannelLocator { login_uid: login_uid.0, channel_id: channel_id.into(), channel_type },
+        locator: ChannelLocator::new(Actor::from_login_uid(login_uid.0), channel_id, channel_type),
         is_avatar: avatar,
         random: u128::from_be_bytes(random),
         size,

@@ -57,6 +57,7 @@ use wukong_api::error::Refusal;
 use wukong_api::ids::channel::{agent_channel_users, has_reserved_char};
 use wukong_api::ids::{ChannelKey, channel_type};
 use wukong_api::limits;
+use wukong_proto::Actor;
 use wukong_types::ChannelRef;
 
 /// The time that a handler waits for a shard. The shard enforces `limits::CALL_TIMEOUT` itself, so this longer timeout
@@ -171,7 +172,7 @@ impl ChannelParamExt for ChannelParam {
     }
 
     fn into_locator(self, login_uid: impl Into<Text>) -> ChannelLocator {
-        ChannelLocator { login_uid: login_uid.into(), channel_id: self.channel_id.0, channel_type: self.channel_type }
+        ChannelLocator::new(Actor::from_login_uid(login_uid), self.channel_id.0, self.channel_type)
     }
 }
 

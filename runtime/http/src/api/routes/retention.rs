@@ -11,6 +11,7 @@ use wukong_api::api::{Authorize, ChannelLocator};
 use wukong_api::ids::{ChannelKey, access, channel};
 use wukong_api::store::access::Action;
 use wukong_api::store::retention::RetentionRule;
+use wukong_proto::Actor;
 use wukong_search::Subject;
 use wukong_services::retention::{CompactionReport, EraseReport, PassStats};
 use wukong_types::cluster::ClockReport;
@@ -34,7 +35,7 @@ pub(super) fn routes() -> Vec<Route> {
 async fn authorize_channel(api: &Api, login_uid: &str, id: &str, kind: u8) -> Result<ChannelKey, HttpError> {
     let key = access::resolve(login_uid, id, kind).map_err(HttpError::new)?;
     if !access::is_backend(login_uid) {
-        let locator = ChannelLocator { login_uid: login_uid.into(), channel_id: id.into(), channel_type: kind };
+        let locator = ChannelLocator::new(Actor::from_login_uid(login_uid), id, kind);
         call_shard(api, Authorize { locator, action: Action::Moderate }).await?;
     }
     Ok(key)
@@ -247,8 +248,9 @@ async fn delete_messages(
     StrictBody(body): StrictBody<DeleteMessagesRequest>,
 ) -> HandlerResult<DeletedMessages> {
     let (channel, retention) = (body.target.authorize(&api).await?, api.retention.clone());
-    let (login_uid, dry_run) = (body.target.login_uid.as_str().into(), body.dry_run);
-    let deletion = Deletion { login_uid, dry_run, ..Deletion::new(channel, body.into_selection()?) };
+    let actor = Actor::from_login_uid(body.target.login_uid.as_str());
+    let dry_run = body.dry_run;
+    let deletion = Deletion { actor, dry_run, ..Deletion::new(channel, body.into_selection()?) };
     let messages = api.retention.run_to_completion(async move { retention.run_deletion(deletion).await }).await?;
     Ok(Json::new(&DeletedMessages { messages, dry_run }))
 }

@@ -10,7 +10,7 @@ use wukong_api::api::{
 use wukong_api::error::Refusal;
 use wukong_api::ids::{ChannelKey, Epoch};
 use wukong_api::store::Record;
-use wukong_proto::{Flags, ReasonCode, Setting, Text};
+use wukong_proto::{Actor, Flags, ReasonCode, Setting, Text};
 
 fn record(seq: u64) -> Record {
     Record {
@@ -225,7 +225,7 @@ fn command_sync_returns_command_channel_ids() {
 }
 
 fn make_locator(login_uid: &str, channel_id: &str, channel_type: u8) -> ChannelLocator {
-    ChannelLocator { login_uid: Text::from(login_uid), channel_id: Text::from(channel_id), channel_type }
+    ChannelLocator::new(Actor::from_login_uid(login_uid), channel_id, channel_type)
 }
 
 #[test]
@@ -328,7 +328,7 @@ fn message_sync_batch_returns_result_per_item() {
     assert_eq!(response["items"][0].get("error"), None);
     assert_eq!((&response["items"][1]["messages"], &response["items"][1]["channel_type"]), (&json!([]), &json!(2)));
     assert!(response["items"][1]["error"].as_str().unwrap().contains("channel_id"));
-    assert!(matches!(server.pop_request(), ApiRequest::MessageSync(q) if q.login_uid == "a" && q.limit == 5));
+    assert!(matches!(server.pop_request(), ApiRequest::MessageSync(q) if q.actor.login_uid() == "a" && q.limit == 5));
     server.assert_rejected("/channel/messagesyncbatch", r#"{"items":[]}"#);
 }
 

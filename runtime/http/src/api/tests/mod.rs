@@ -24,7 +24,7 @@ use wukong_api::error::{Refusal, StoreFault};
 use wukong_net::cluster::Addresses;
 use wukong_net::inbox::{ConnPage, ShardMetrics};
 use wukong_net::shards::ShardApi;
-use wukong_proto::{ReasonCode, Text};
+use wukong_proto::{Actor, ReasonCode, Text};
 
 /// A fake node with one shard. It records every request and returns `response`, except that it answers the
 /// lookup of conversation settings with their defaults.
@@ -243,7 +243,7 @@ fn message_sync_returns_page_without_envelope() {
     let response = server.post("/channel/messagesync", body);
     assert_eq!(response.json(), json!({"start_message_seq": 5, "end_message_seq": 0, "more": 0, "messages": []}));
     let expected = MessageSync {
-        login_uid: Text::from("a"),
+        actor: Actor::from_login_uid("a"),
         channel_id: Text::from("b"),
         channel_type: 1,
         start: 5,

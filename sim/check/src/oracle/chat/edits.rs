@@ -58,7 +58,7 @@ fn payload_of(change: &MessageChange) -> &[u8] {
 
 /// Returns whether the server may apply `update` for a user with access. The direct chat has no interceptor.
 fn is_permitted(message: &Message<'_>, update: &UpdateMessage) -> bool {
-    let (uid, kind) = (&update.locator.login_uid, message.send.channel_type);
+    let (uid, kind) = (update.locator.actor.login_uid(), message.send.channel_type);
     let is_spam = kind != channel_type::PERSON && payload_of(&update.change).starts_with(SPAM.as_bytes());
     message.is_visible_to(uid)
         && (update.author_rule.is_none() || (*uid == message.send.from_uid && !is_spam))

@@ -28,10 +28,10 @@ fn may_apply(call: &ChatCall, from: u64, to: u64) -> bool {
 fn may_depose(request: &ApiRequest, owner: Option<&Text>, is_disbanded: bool) -> bool {
     match (request, owner) {
         (ApiRequest::ChangeGroup(change), _) if change.op == GroupOp::SetRole(Role::Owner) => {
-            change.actor.is_empty() || Some(&change.actor) == owner
+            change.actor.is_backend() || change.actor.uid() == owner
         }
         (ApiRequest::ChangeGroup(change), Some(owner)) => {
-            is_disbanded && change.op == GroupOp::Remove && change.actor == *owner && change.uids.contains(owner)
+            is_disbanded && change.op == GroupOp::Remove && change.actor.is_user(owner) && change.uids.contains(owner)
         }
         (ApiRequest::ChangeList(ChangeList { change: ListChange::Remove(uids), .. }), Some(owner)) => {
             uids.contains(owner)

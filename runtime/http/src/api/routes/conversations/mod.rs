@@ -189,7 +189,7 @@ pub(super) async fn upsert<R: RequestSpec<Response = ()>>(
     if matches!(api.actor, Actor::User(_))
         && access::resolve(&login_uid, &channel_id, channel_type).is_ok_and(needs_no_membership)
     {
-        let locator = ChannelLocator { login_uid, channel_id, channel_type };
+        let locator = ChannelLocator::new(wukong_proto::Actor::from_login_uid(login_uid), channel_id, channel_type);
         let (page, _) = streaming::call_with_reservation(api, LastMessage { locator }).await?;
         if page.end == 0 {
             request.normalize_and_check()?;

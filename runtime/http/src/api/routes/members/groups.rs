@@ -5,6 +5,7 @@ use crate::api::routes::page_size;
 use crate::api::routes::prelude::*;
 use wukong_api::api::{ChangeGroup, CreateGroup, GroupOp, MemberPage, ReadMembers, Role, UserChannels};
 use wukong_api::ids::{ChannelKey, channel_type};
+use wukong_proto::Actor;
 use wukong_types::ChannelRef;
 use wukong_types::members::groups::{
     ChangeMembersRequest, CreateGroupRequest, GroupMember, GroupMembersRequest, GroupMembersResponse, GroupParam,
@@ -29,7 +30,11 @@ pub fn routes() -> Vec<Route> {
 }
 
 async fn change_group(api: &Api, group: GroupParam, op: GroupOp, uids: Vec<Text>) -> HandlerResult {
-    call_ok(api, ChangeGroup { actor: group.login_uid.into(), channel: group.channel.into_key(), op, uids }).await
+    call_ok(
+        api,
+        ChangeGroup { actor: Actor::from_login_uid(group.login_uid), channel: group.channel.into_key(), op, uids },
+    )
+    .await
 }
 
 /// Creates a group that the user owns, and returns its ID.
@@ -56,7 +61,11 @@ async fn remove_group_members(api: ApiState, Body(body): Body<ChangeMembersReque
 #[utoipa::path(post, path = "/group/leave")]
 async fn leave_group(api: ApiState, Body(body): Body<LeaveGroupRequest>) -> HandlerResult {
     let (actor, channel) = (body.login_uid.0, body.channel.into_key());
-    call_ok(&api, ChangeGroup { uids: vec![actor.clone()], actor, channel, op: GroupOp::Remove }).await
+    call_ok(
+        &api,
+        ChangeGroup { uids: vec![actor.clone()], actor: Actor::from_login_uid(actor), channel, op: GroupOp::Remove },
+    )
+    .await
 }
 
 /// Changes the role of a member, as the owner of the group.
@@ -83,7 +92,7 @@ async fn list_group_members(
     api: ApiState,
     Body(body): Body<GroupMembersRequest>,
 ) -> HandlerResult<GroupMembersResponse> {
-    let (viewer, channel) = (Text::from(body.group.login_uid), body.group.channel.into_key());
+    let (viewer, channel) = (Actor::from_login_uid(body.group.login_uid), body.group.channel.into_key());
     let (after, limit) = (Text::from(body.cursor), page_size(body.limit as usize, 100, 200) as u32);
     let MemberPage { record, list } = call_shard(&api, ReadMembers { viewer, channel, after, limit }).await?;
     let members = Vec::from_iter(list.entries.iter().map(|entry| GroupMember {

@@ -15,6 +15,7 @@ use wukong_api::ids::channel::{check_uid, person_key};
 use wukong_api::ids::{ChannelKey, channel_type};
 use wukong_api::store::lists::{ChannelRecord, ListKind};
 use wukong_net::concurrent;
+use wukong_proto::Actor;
 use wukong_types::members::profiles::{
     BlockRequest, BlockedUsersRequest, GroupInfo, OnlineUsersRequest, Profile, ProfileChange, ProfilesRequest,
     ProfilesResponse, SetProfileRequest, UidsResponse,
@@ -52,7 +53,9 @@ async fn read_views(api: &Api, viewer: &Text, keys: &[ChannelKey]) -> Result<Vec
         check_uid(viewer)?;
     }
     let views = concurrent::try_map(keys, READS_MAX, |channel| async move {
-        match call_shard(api, ReadProfile { viewer: viewer.clone(), channel: channel.clone() }).await {
+        match call_shard(api, ReadProfile { viewer: Actor::from_login_uid(viewer.clone()), channel: channel.clone() })
+            .await
+        {
             Ok(view) => Ok(Some((channel.clone(), view))),
             Err(Refusal::Invalid(_) | Refusal::Coded(ErrorCode::ChannelNotAccessible | ErrorCode::ChannelNotFound)) => {
                 Ok(None)
@@ -127,7 +130,11 @@ async fn set_profile(api: ApiState, Body(body): Body<SetProfileRequest>) -> Hand
         if uid.is_empty() && channel.kind == channel_type::PERSON && !has_rules {
             return call_ok(&api, SetUserProfile { uid: channel.id, patch: patch.profile, by_backend: true }).await;
         }
-        return call_ok(&api, ChangeGroup { actor: uid, channel, op: GroupOp::Update(patch), uids: Vec::new() }).await;
+        return call_ok(
+            &api,
+            ChangeGroup { actor: Actor::from_login_uid(uid), channel, op: GroupOp::Update(patch), uids: Vec::new() },
+        )
+        .await;
     }
     if uid.is_empty() || body.channel_type != 0 || has_rules {
         return Err(HttpError::new("channel_id is required with channel_type, post or history, and without login_uid"));

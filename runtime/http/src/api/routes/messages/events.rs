@@ -5,6 +5,7 @@
 use crate::api::routes::prelude::*;
 use wukong_api::api::{EventRequest, EventSync, LanePage};
 use wukong_hooks::message::stream::event_row;
+use wukong_proto::Actor;
 use wukong_types::messages::events::EventRow;
 
 pub fn routes() -> Vec<Route> {
@@ -159,7 +160,7 @@ async fn sync_events(api: ApiState, Body(body): Body<SyncEventsRequest>) -> Hand
     }
     let (EventTarget { channel, client_msg_no, from_uid, id }, after_seq) = (body.target, body.from_msg_event_seq);
     let request = EventSync {
-        login_uid: body.login_uid.into(),
+        actor: Actor::from_login_uid(body.login_uid),
         from_uid: from_uid.into(),
         channel_id: channel.channel_id.0,
         channel_type: channel.channel_type,

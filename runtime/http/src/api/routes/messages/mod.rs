@@ -15,6 +15,7 @@ use wukong_api::limits::{FIND_MESSAGES_MAX, SYNC_BYTES_MAX};
 use wukong_hooks::message::placeholder::{self, PageItem, placeholder_json};
 use wukong_hooks::message::reactions::with_reactions;
 use wukong_hooks::message::{message_json, message_with_events, page_json, page_without_messages};
+use wukong_proto::Actor;
 use wukong_types::messages::{Message, MessageRange, Page, SyncMessagesRequest};
 
 /// The maximum number of channels in one `/channel/messagesyncbatch` request.
@@ -125,7 +126,7 @@ async fn find_unambiguous(api: &Api, request: FindMessages) -> Result<(MessagePa
         }
     }
     senders.retain(|_, uids| uids.len() > 1);
-    let is_own = |uid: &Text| !access::is_backend(&locator.login_uid) && *uid == locator.login_uid;
+    let is_own = |uid: &Text| !access::has_backend_rights(&locator.actor) && locator.actor.is_user(uid);
     if let Some((client_msg_no, _)) = senders.iter().find(|(_, uids)| !uids.iter().any(is_own)) {
         return Err(HttpError::new(format!(
             "client_msg_no {client_msg_no} is ambiguous, because several senders have used it; add from_uid"
@@ -219,7 +220,8 @@ async fn find_message_by_client_msg_no(api: ApiState, Query(query): Query<Client
 fn sync_request(range: MessageRange, login_uid: Text) -> MessageSync {
     let MessageRange { channel, start_message_seq: StartSeq(start), end_message_seq: end, limit, pull_mode } = range;
     let (channel_id, channel_type) = (channel.channel_id.0, channel.channel_type);
-    MessageSync { login_uid, channel_id, channel_type, start, end, limit, pull_up: pull_mode == 1, floor: 0 }
+    let actor = Actor::from_login_uid(login_uid);
+    MessageSync { actor, channel_id, channel_type, start, end, limit, pull_up: pull_mode == 1, floor: 0 }
 }
 
 /// Returns a page of a channel's messages.

@@ -4,6 +4,7 @@ use super::*;
 use crate::history::chat::JOINERS;
 use wukong_api::api::Disband;
 use wukong_api::config::HistoryVisibility;
+use wukong_proto::Actor;
 
 const UID: &str = JOINERS[0];
 
@@ -34,7 +35,7 @@ impl Script {
         let read = |s: Self, seq: u64, floor: u64| {
             let found = (seq > floor).then(|| Record { seq, message_id: seq as i64, ..record(0, "first") });
             let page = MessagePage { messages: Vec::from_iter(found), ..MessagePage::default() };
-            s.call(UID, MessageSync { start: seq, ..MessageSync::default() }, page)
+            s.call(UID, MessageSync { start: seq, ..MessageSync::new(Actor::Backend) }, page)
         };
         let history_with = |floor| (1..=3).fold(self.send(3), |s, seq| read(s, seq, floor)).h;
         (0..=3).filter(|floor| floors::check(&history_with(*floor), &[]).is_ok()).collect()

@@ -20,7 +20,7 @@ use wukong_api::ids::{ChannelKey, FeedKind};
 use wukong_api::store::lists::{ChannelFlags, ListKind};
 use wukong_api::store::updates::UpdateRow;
 use wukong_proto::hints::{Hint, HintTopic};
-use wukong_proto::{Frame, ReasonCode, Recv, Sub, SubAck, Text};
+use wukong_proto::{Actor, Frame, ReasonCode, Recv, Sub, SubAck, Text};
 
 /// Builds the history of one channel. The ID of a message equals its seq. Connection 0 belongs to a non-member.
 #[derive(Clone)]
@@ -82,7 +82,7 @@ impl Script {
     }
 
     fn update(&self, change: MessageChange, response: ApiResponse) -> Self {
-        let locator = ChannelLocator { login_uid: "chat-a".into(), ..ChannelLocator::default() };
+        let locator = ChannelLocator::new(Actor::from_login_uid("chat-a"), "", 0);
         self.call("chat-a", UpdateMessage { locator, message_id: 1, change, author_rule: None }, response)
     }
 
@@ -95,7 +95,11 @@ impl Script {
     }
 
     fn read(&self, record: Record) -> Self {
-        self.call("chat-b", MessageSync::default(), MessagePage { messages: vec![record], ..MessagePage::default() })
+        self.call(
+            "chat-b",
+            MessageSync::new(Actor::Backend),
+            MessagePage { messages: vec![record], ..MessagePage::default() },
+        )
     }
 
     fn hook(&self, record: Record) -> Self {
@@ -138,7 +142,11 @@ impl Script {
 
     fn read_feed(&self, uid: &str, response: impl Into<ApiResponse>) -> Self {
         let cursor = Some(ChangeCursor { scope: 0, position: 0 });
-        self.call(uid, ReadUpdates { locator: ChannelLocator::default(), cursor, limit: 0, floor: 0 }, response)
+        self.call(
+            uid,
+            ReadUpdates { locator: ChannelLocator::new(Actor::Backend, "", 0), cursor, limit: 0, floor: 0 },
+            response,
+        )
     }
 
     fn complete(&self) -> Self {
@@ -207,7 +215,7 @@ fn receipt_is_the_highest_marked_seq() {
         let readers = Vec::from_iter(seq.map(|read_seq| UserReceipt { uid: "chat-b".into(), read_seq, read_at_ms: 0 }));
         s.call(
             "chat-a",
-            ReadReceipts::default(),
+            ReadReceipts::new(ChannelLocator::new(Actor::Backend, "", 0)),
             ReceiptPage { count: readers.len() as u64, readers, ..<_>::default() },
         )
         .h
@@ -331,7 +339,7 @@ fn author_does_not_edit_content_of_the_backend_or_while_blocked() {
     let edit_as_author = |s: &Script, expected_version, response: ApiResponse| {
         let (request_id, payload) = ("own".into(), "own".into());
         let change = MessageChange::Edit { expected_version, expected_content_epoch: 0, request_id, payload };
-        let locator = ChannelLocator { login_uid: BLOCKED_UID.into(), ..ChannelLocator::default() };
+        let locator = ChannelLocator::new(Actor::from_login_uid(BLOCKED_UID), "", 0);
         let author_rule = Some(AuthorRule { window_ms: u64::MAX });
         s.call(BLOCKED_UID, UpdateMessage { locator, message_id: 1, change, author_rule }, response).h
     };
@@ -355,13 +363,23 @@ fn author_does_not_edit_content_of_the_backend_or_while_blocked() {
 #[test]
 fn lost_or_miscounted_reaction_is_reported() {
     use wukong_api::api::{React, ReactionSummary};
-    let react =
-        React { locator: ChannelLocator::default(), message_id: 1, emoji: "a".into(), floor: 0, as_backend: false };
+    let react = React {
+        locator: ChannelLocator::new(Actor::Backend, "", 0),
+        message_id: 1,
+        emoji: "a".into(),
+        floor: 0,
+        as_backend: false,
+    };
     let s = Script::new(GROUP_TYPE).call("chat-a", react, ());
     let history_with = |count: u64| {
         let summary = ReactionSummary { counts: vec![("a".into(), count)], own: Text::EMPTY };
         let (messages, reactions) = (vec![record(0, "first")], [(1, summary)].into());
-        s.call("chat-b", MessageSync::default(), MessagePage { messages, reactions, ..MessagePage::default() }).h
+        s.call(
+            "chat-b",
+            MessageSync::new(Actor::Backend),
+            MessagePage { messages, reactions, ..MessagePage::default() },
+        )
+        .h
     };
     assert_eq!(super::reactions::check(&history_with(1), &[]), Ok(0));
     for count in [0, 2] {

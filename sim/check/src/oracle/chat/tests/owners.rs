@@ -6,6 +6,7 @@ use wukong_api::api::{
 };
 use wukong_api::store::lists::{ChannelRecord, ListKind};
 use wukong_api::store::roles::GroupRoles;
+use wukong_proto::Actor;
 
 /// Returns a history in which "a" is the owner, `actor` transfers the group, and `holders` then have the roles.
 fn transfer(actor: &str, holders: &[&str]) -> History {
@@ -17,9 +18,14 @@ fn transfer(actor: &str, holders: &[&str]) -> History {
         let entries = ["a", "b"].map(|uid| ListEntry { uid: uid.into(), since_ms: 0 }).into();
         MemberPage { record, list: ListPage { entries, more: false } }
     };
-    let read = ReadMembers { viewer: "a".into(), channel: channel.clone(), after: Text::EMPTY, limit: 10 };
-    let change =
-        ChangeGroup { actor: actor.into(), channel, op: GroupOp::SetRole(Role::Owner), uids: vec!["b".into()] };
+    let read =
+        ReadMembers { viewer: Actor::from_login_uid("a"), channel: channel.clone(), after: Text::EMPTY, limit: 10 };
+    let change = ChangeGroup {
+        actor: Actor::from_login_uid(actor),
+        channel,
+        op: GroupOp::SetRole(Role::Owner),
+        uids: vec!["b".into()],
+    };
     let s = Script::new(GROUP_TYPE).call("a", read.clone(), page(1, &["a"])).call("a", change, ());
     let mut h = s.call("a", read, page(2, holders)).h;
     h.chat.role_calls = std::mem::take(&mut h.chat.calls);
