@@ -36,6 +36,7 @@ use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use core::time::Duration;
 use wukong_proto::Text;
 
 /// A call to the receiver that is in flight.
@@ -201,11 +202,11 @@ impl HookDispatcher {
         self.calls.is_empty()
     }
 
-    /// Returns whether a call with items of `slot` has been in flight for less than `HOOK_TRANSFER_WAIT`.
-    pub fn has_recent_call(&self, ctx: &Ctx, slot: SlotId) -> bool {
-        let recent = self.calls.values().filter(|call| ctx.now.mono < call.started_at + limits::HOOK_TRANSFER_WAIT);
-        let mut tasks = recent.flat_map(|call| &call.parts).filter_map(|(task_id, _)| self.tasks.by_id.get(task_id));
-        tasks.any(|state| state.slot() == Some(slot))
+    /// Returns the age of each call in flight that has items of `slot`.
+    pub fn call_ages(&self, now: Instant, slot: SlotId) -> impl Iterator<Item = Duration> {
+        let is_in_slot = move |task_id| self.tasks.by_id.get(&task_id).is_some_and(|state| state.slot() == Some(slot));
+        let calls = self.calls.values().filter(move |call| call.parts.iter().any(|(task_id, _)| is_in_slot(*task_id)));
+        calls.map(move |call| now.since(call.started_at))
     }
 
     /// Handles timeouts, and starts the scans, reads and calls that can start now. Returns the time at which `run` must

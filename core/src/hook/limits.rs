@@ -25,7 +25,9 @@ pub const HOOK_HEALTHY_REPORT_INTERVAL: Duration = Duration::from_millis(100);
 pub const HOOK_OBSOLETE_DELAY: Duration = Duration::from_secs(10);
 /// Interval between the removals of two pages of such tasks.
 pub const HOOK_OBSOLETE_PAGE_INTERVAL: Duration = Duration::from_millis(50);
-/// Age of a hook call at which a leadership transfer stops waiting for it. The next leader then repeats the call.
+/// Age of a hook call at which the other feeds stop pausing for the drain of its slot.
+pub const HOOK_SLOW_CALL: Duration = Duration::from_secs(1);
+/// Age up to which even an urgent leadership transfer waits for a hook call.
 pub const HOOK_TRANSFER_WAIT: Duration = Duration::from_millis(250);
 /// Maximum total size in bytes of the items in one hook call. A call always has at least one item.
 ///

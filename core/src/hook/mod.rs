@@ -14,6 +14,7 @@
 
 mod backoff;
 mod dispatcher;
+mod drain;
 mod failing_senders;
 pub mod intercept;
 pub mod limits;
@@ -43,6 +44,7 @@ use crate::time::Instant;
 use crate::user::Users;
 use alloc::vec::Vec;
 use dispatcher::HookDispatcher;
+use drain::SlotDrain;
 use obsolete::ObsoleteTasks;
 use task_updates::TaskUpdates;
 use wukong_proto::Text;
@@ -53,6 +55,8 @@ pub struct Feeds {
     dispatchers: BTreeMap<Feed, HookDispatcher>,
     updates: TaskUpdates,
     obsolete: ObsoleteTasks,
+    /// The slots whose leadership this shard is about to give up.
+    drains: BTreeMap<SlotId, SlotDrain>,
     /// Whether `HookRun::Feeds` is in the run queue.
     scheduled: bool,
     shutting_down: bool,
@@ -69,6 +73,7 @@ impl Feeds {
             dispatchers,
             updates: TaskUpdates::default(),
             obsolete,
+            drains: BTreeMap::new(),
             scheduled: false,
             shutting_down: false,
             timer: TimerState::default(),
@@ -100,24 +105,6 @@ impl Feeds {
         self.schedule(ctx);
     }
 
-    /// Starts no more calls for the tasks of `slot` until [`Self::resume_slot`], because its leadership is being
-    /// transferred. The next leader would repeat every call whose result is not recorded.
-    pub fn pause_slot(&mut self, slot: SlotId) {
-        self.dispatchers.values_mut().for_each(|dispatcher| dispatcher.tasks.pause_slot(slot));
-    }
-
-    /// Returns whether the transfer of `slot` should wait for a recent call, or for the proposal of a call's result.
-    pub fn is_slot_busy(&self, ctx: &Ctx, slot: SlotId) -> bool {
-        self.updates.has_buffered_results(slot)
-            || self.dispatchers.values().any(|dispatcher| dispatcher.has_recent_call(ctx, slot))
-    }
-
-    /// Ends the pause of `slot` after a completed or failed transfer.
-    pub fn resume_slot(&mut self, ctx: &mut Ctx, slot: SlotId) {
-        self.dispatchers.values_mut().for_each(|dispatcher| dispatcher.tasks.resume_slot(slot));
-        self.schedule(ctx);
-    }
-
     pub fn on_leadership_won(&mut self, ctx: &mut Router, slots: &Slots, users: &Users, slot: SlotId) {
         let Some(epoch) = slots.leader_epoch(slot) else { return };
         self.updates.on_leadership_won(slot, epoch);
@@ -142,6 +129,7 @@ impl Feeds {
         self.updates.on_leadership_lost(slot);
         self.obsolete.on_leadership_lost(slot);
         self.dispatchers.values_mut().for_each(|dispatcher| dispatcher.on_leadership_lost(slot));
+        self.resume_slot(ctx, slot);
         self.schedule(ctx);
     }
 

@@ -105,9 +105,11 @@ impl Shard {
             let moved = route.epoch > leader_request.epoch && route.leader != ShardAddr::NONE;
             return Some(if moved { RejectReason::Moved(route) } else { RejectReason::NoLeader });
         }
-        // This shard starts no API calls and accepts no message events during shutdown. `NoLeader` tells the requester
-        // to wait for the next leader, which a sole voter does not have.
+        // This shard starts no API calls and accepts no message events during shutdown, unless they would have to wait
+        // for a hook receiver. `NoLeader` tells the requester to wait for the next leader, which a sole voter does not
+        // have.
         if self.shutdown_deadline.is_some()
+            && !self.transfers.is_draining_hooks(leader_request.slot)
             && matches!(leader_request.request, ShardRequest::Call { .. } | ShardRequest::Event(_))
         {
             return Some(if self.slots.is_sole_voter() { RejectReason::Busy } else { RejectReason::NoLeader });

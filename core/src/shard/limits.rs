@@ -24,6 +24,12 @@ pub const RUN_QUEUE_THRESHOLD: usize = 65_536;
 pub const TRANSFER_TICK: Duration = Duration::from_millis(10);
 /// Part of `SHUTDOWN_GRACE` that is used to transfer slots to other nodes while clients stay connected.
 pub const SHUTDOWN_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Part of `SHUTDOWN_TRANSFER_TIMEOUT` for which the transfers wait for hook calls.
+pub const SHUTDOWN_HOOK_WAIT: Duration = Duration::from_secs(2);
+/// Maximum time for which an operator's transfer waits for hook calls. The request must not time out.
+pub const OPERATOR_HOOK_WAIT: Duration = Duration::from_secs(CALL_TIMEOUT.as_secs() / 2);
+/// Maximum time for which any other planned leader change waits for hook calls. By default, they time out earlier.
+pub const PLANNED_HOOK_WAIT: Duration = Duration::from_secs(30);
 /// Interval of the rebalancing check while a slot is waiting to return to its preferred leader.
 pub const BALANCE_TICK: Duration = Duration::from_millis(250);
 /// Backoff after a failed slot transfer.

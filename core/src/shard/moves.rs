@@ -1,6 +1,7 @@
 //! Performs the actions of slot moves, which `cluster/slot_move/` decides, and coordinates them with leadership
 //! transfers.
 
+use super::transfer::TransferCause;
 use super::{Shard, limits};
 use crate::cluster::slot_move::{MoveAction, MoveEnv};
 use crate::ids::SlotId;
@@ -65,18 +66,26 @@ impl Shard {
                     self.ctx.counters.slot_move.slot_member_changes += 1;
                 }
             }
-            // Bulk sync would otherwise notice only at its next periodic check that a new learner responds.
-            MoveAction::AwaitMembers(..) => self.bulk_sync.run_soon(&mut self.ctx),
+            MoveAction::AwaitMembers(..) => {
+                // A change that `prepare_change` has started to prepare may have to wait for members again.
+                self.feeds.resume_slot(&mut self.ctx, slot);
+                // Bulk sync would otherwise notice only at its next periodic check that a new learner responds.
+                self.bulk_sync.run_soon(&mut self.ctx);
+            }
             MoveAction::AwaitCommit => {}
         }
     }
 
-    /// Saves the buffered text of the streams in `slot`, if `change` removes this leader. Returns `false` if the change
-    /// must wait for that. An impaired node waits only briefly, because it may never be able to save the text.
+    /// Drains the hook calls of `slot` and saves the buffered text of its streams, if `change` removes this leader.
+    /// Returns `false` if the change must wait for that. An impaired node waits only briefly, because it may never be
+    /// able to save the text.
     fn prepare_change(&mut self, slot: SlotId, change: &ConfChange) -> bool {
         let next = self.slots.membership(slot).and_then(|config| config.apply_change(change));
         if next.is_none_or(|next| next.is_voter(self.ctx.replica())) {
             return true;
+        }
+        if !self.drain_hooks(slot, TransferCause::Move) {
+            return false;
         }
         let waited = self.channels.pause_slot_streams(self.ctx.now.mono, slot, limits::REMOVAL_STREAM_PAUSE);
         let is_impaired = self.health.status().condition.fitness() == Fitness::Impaired;
@@ -86,7 +95,7 @@ impl Shard {
 
     /// Returns the voter that must take over `slot` before `change`, because the change removes this leader.
     ///
-    /// If there is none, the move continues. The leader then resigns without a drain when its removal is committed.
+    /// If there is none, the move continues. The leader then resigns without a transfer when its removal is committed.
     /// The cluster slot always does so, because it has nothing to drain.
     fn successor_before(&self, slot: SlotId, change: &ConfChange) -> Option<Replica> {
         let (me, config) = (self.ctx.replica(), self.slots.membership(slot).filter(|_| self.slots.leads(slot))?);

@@ -38,7 +38,9 @@ const TRANSFER_TIMED_OUT: Refusal =
 /// API call may wait for SENDs, and both API calls and SENDs may wait for other leader requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum TransferPhase {
-    /// Waiting for started API calls and hook calls to finish.
+    /// Waiting for hook calls, which can take seconds. The slot still serves all requests.
+    DrainHooks,
+    /// Waiting for started API calls and recent hook calls to finish.
     DrainCalls,
     /// Waiting for the slot's channels to finish their SENDs.
     DrainSends,
@@ -50,7 +52,7 @@ enum TransferPhase {
 
 /// The reason for a transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum TransferCause {
+pub(super) enum TransferCause {
     Shutdown,
     /// This node yields the slot (see `cluster/health/mod.rs`).
     Impaired,
@@ -67,11 +69,13 @@ enum TransferCause {
 #[derive(Clone, Copy, Debug)]
 struct Transfer {
     to: Replica,
+    /// The fitness of `to` when the transfer started.
+    target_fitness: Option<Fitness>,
     cause: TransferCause,
     /// The epoch in which this shard led the slot when the transfer started.
     epoch: Epoch,
     phase: TransferPhase,
-    /// Deadline of the current phase.
+    /// Deadline of the current phase. For the limit of `DrainHooks`, see [`Shard::drain_hooks`].
     deadline: Instant,
     progress: TargetProgress,
 }
@@ -109,9 +113,21 @@ impl Transfers {
 
     /// Returns whether the request must wait for the end of a transfer.
     pub fn should_defer(&self, leader_request: &LeaderRequest) -> bool {
-        self.active
-            .get(&leader_request.slot)
-            .is_some_and(|transfer| leader_request.request.is_call() || transfer.phase >= TransferPhase::DrainRequests)
+        let request = &leader_request.request;
+        self.active.get(&leader_request.slot).is_some_and(|transfer| match transfer.phase {
+            TransferPhase::DrainHooks => match request {
+                // A slot has one transfer at a time.
+                ShardRequest::Call { request, .. } => matches!(**request, ApiRequest::TransferSlot(_)),
+                _ => false,
+            },
+            TransferPhase::DrainCalls | TransferPhase::DrainSends => request.is_call(),
+            TransferPhase::DrainRequests | TransferPhase::Election => true,
+        })
+    }
+
+    /// Returns whether the transfer of `slot` waits only for hook calls so far.
+    pub fn is_draining_hooks(&self, slot: SlotId) -> bool {
+        self.active.get(&slot).is_some_and(|transfer| transfer.phase == TransferPhase::DrainHooks)
     }
 
     /// Returns the node to which `slot` is being transferred, if any.
@@ -430,9 +446,24 @@ impl Shard {
     fn start_transfer(&mut self, slot: SlotId, to: Replica, cause: TransferCause) {
         let Some(epoch) = self.slots.leader_epoch(slot) else { return };
         let deadline = self.ctx.now.mono + limits::TRANSFER_DRAIN_TIMEOUT;
-        let (phase, progress) = (TransferPhase::DrainCalls, TargetProgress::new(self.ctx.now.mono));
-        self.transfers.active.insert(slot, Transfer { to, cause, epoch, phase, deadline, progress });
-        self.feeds.pause_slot(slot);
+        let phase = if self.drain_hooks(slot, cause) { TransferPhase::DrainCalls } else { TransferPhase::DrainHooks };
+        let progress = TargetProgress::new(self.ctx.now.mono);
+        let target_fitness = self.health.target_fitness(&self.ctx, to.node);
+        self.transfers.active.insert(slot, Transfer { to, target_fitness, cause, epoch, phase, deadline, progress });
+    }
+
+    /// Drains the hook calls of `slot` for as long as `cause` allows. Returns `true` if the leader change may proceed.
+    pub(super) fn drain_hooks(&mut self, slot: SlotId, cause: TransferCause) -> bool {
+        let shutdown_time = |deadline| (self.ctx.now.mono + limits::SHUTDOWN_GRACE).since(deadline);
+        let is_urgent = self.health.status().condition.fitness() != Fitness::Healthy
+            || self.shutdown_deadline.is_some_and(|deadline| shutdown_time(deadline) >= limits::SHUTDOWN_HOOK_WAIT);
+        let max_wait = match cause {
+            _ if is_urgent => Duration::ZERO,
+            TransferCause::Impaired | TransferCause::StalledSync => Duration::ZERO,
+            TransferCause::Operator(..) => limits::OPERATOR_HOOK_WAIT,
+            TransferCause::Shutdown | TransferCause::Balance | TransferCause::Move => limits::PLANNED_HOOK_WAIT,
+        };
+        self.feeds.drain_slot(&mut self.ctx, slot, max_wait)
     }
 
     /// Advances a transfer through its phases.
@@ -457,6 +488,16 @@ impl Shard {
         if is_impaired && !self.health.yields(slot) && self.shutdown_deadline.is_none() {
             // The other voters are no longer fitter than this node.
             return self.finish_transfer(slot, transfer);
+        }
+        if transfer.phase == TransferPhase::DrainHooks {
+            if self.health.target_fitness(&self.ctx, transfer.to.node) < transfer.target_fitness {
+                // The choice of the target is out of date.
+                return self.finish_transfer(slot, transfer);
+            }
+            if !self.drain_hooks(slot, transfer.cause) {
+                return;
+            }
+            (transfer.phase, transfer.deadline) = self.enter_next_phase(slot, transfer);
         }
         while transfer.phase != TransferPhase::Election {
             let is_text_saved = transfer.phase != TransferPhase::DrainRequests
@@ -500,6 +541,7 @@ impl Shard {
     fn enter_next_phase(&mut self, slot: SlotId, transfer: Transfer) -> (TransferPhase, Instant) {
         let Self { ctx, slots, channels, .. } = self;
         match transfer.phase {
+            TransferPhase::DrainHooks => (TransferPhase::DrainCalls, ctx.now.mono + limits::TRANSFER_DRAIN_TIMEOUT),
             TransferPhase::DrainCalls => {
                 slots.start_redirecting_sends(slot);
                 channels.return_waiting_sends(ctx, slots);

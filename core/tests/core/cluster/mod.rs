@@ -18,6 +18,7 @@ mod erasure;
 mod failover;
 mod full_disks;
 mod hidden_channels;
+mod hook_drain;
 mod impaired;
 mod intact_copies;
 mod interrupted_work;
