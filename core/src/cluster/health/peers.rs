@@ -164,7 +164,8 @@ impl PeerReports {
     /// and stable.
     fn is_outranked(&self, own: &NodeHealth, other: &NodeHealth) -> bool {
         if self.has_no_quorum && self.links.is_unreliable(other.node) {
-            return true;
+            // An end that still lists this node is in the minority too (`listed`), and may have no quorum either.
+            return !self.is_linked(own.node, other.node) || other.links > own.links;
         }
         if self.links.was_interrupted(other.node) && other.links != own.links {
             return other.links > own.links;

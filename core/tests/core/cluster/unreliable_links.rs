@@ -11,7 +11,7 @@ use wukong_core::ids::{Incarnation, LinkClass, LinkEnd};
 use wukong_core::impairment::Impairment;
 use wukong_core::state_machine::StateMachine;
 
-fn withdrawals(c: &Cluster) -> u64 {
+pub(super) fn withdrawals(c: &Cluster) -> u64 {
     sum_counter(c, |counters| counters.shard.withdrawals)
 }
 

@@ -5,7 +5,7 @@ use super::Cluster;
 use super::calls::call;
 use super::failover::OK;
 use super::impaired::impairments;
-use super::unreliable_links::flap;
+use super::unreliable_links::{flap, withdrawals};
 use crate::support::SECOND;
 use crate::wrong_clock::{clock_state, enforce_age, id_time_ms};
 use wukong_core::api::{ApiRequest, ApiResponse, ChangeList, ListChange};
@@ -20,7 +20,7 @@ use wukong_proto::ReasonCode;
 /// The nodes that keep a quorum of every ordinary slot in [`start`].
 const SURVIVORS: [usize; 2] = [1, 2];
 
-/// Starts four nodes with two slots, or five nodes with one. Nodes 0 to 2 vote in slot 0, and nodes 1 to 3 in slot 1.
+/// Starts four nodes with two slots, or more nodes with one. Nodes 0 to 2 vote in slot 0, and nodes 1 to 3 in slot 1.
 /// Of five nodes, the [`SURVIVORS`] are no quorum of the cluster slot.
 fn start(nodes: usize) -> Cluster {
     let mut c = Cluster::with_config(nodes, 1, |config| config.slots = if nodes == 4 { 2 } else { 1 });
@@ -69,6 +69,19 @@ fn zone_whose_links_flap_is_blamed_whatever_its_size() {
         c.log_in(2, 1, "bob");
         assert_eq!(c.send_acked(2, 1, "carol", "m1").0, OK);
     }
+}
+
+#[test]
+fn no_node_withdraws_if_the_links_between_all_zones_flap() {
+    let mut c = start(6);
+    c.advance(5 * SECOND);
+    // Each of three zones has two nodes and one voter.
+    let pairs = (0..6).flat_map(|a| (0..a).map(move |b| (a, b)));
+    let links = Vec::from_iter(pairs.filter(|(a, b)| a % 3 != b % 3));
+    (0..8).for_each(|_| flap(&mut c, &links, 2 * SECOND));
+    assert_eq!(withdrawals(&c), 0);
+    c.log_in(4, 1, "bob");
+    assert_eq!(c.send_acked(4, 1, "carol", "m1").0, OK);
 }
 
 #[test]
