@@ -10,7 +10,6 @@ use wukong_core::api::{ApiRequest, ApiResponse, SendResult};
 use wukong_core::error::Refusal;
 use wukong_http::api::{Api, BenchSettings, Settings, router};
 use wukong_net::cluster::Addresses;
-use wukong_net::inbox::{ConnPage, ShardMetrics};
 use wukong_net::shards::ShardApi;
 
 const MIB: usize = 1 << 20;
@@ -29,18 +28,6 @@ impl ShardApi for StubShards {
             _ => ApiResponse::Done,
         });
         Ok(receiver)
-    }
-
-    fn not_ready_reason(&self) -> Option<String> {
-        None
-    }
-
-    fn request_metrics(&self) -> Vec<oneshot::Receiver<ShardMetrics>> {
-        Vec::new()
-    }
-
-    fn request_connections(&self, _: usize, _: usize) -> Option<oneshot::Receiver<ConnPage>> {
-        None
     }
 }
 

@@ -13,7 +13,7 @@ use wukong_api::state_machine::{DrainState, LifecycleState};
 use wukong_api::status::MemberState;
 
 /// The interface through which the HTTP layer reaches the shards. It is a trait so that routes can be tested without a
-/// running node.
+/// running node. The default methods serve test doubles.
 pub trait ShardApi: Send + Sync {
     /// Queues a call at the local shard that is responsible for the request's channel, user or slot. Returns the
     /// `oneshot` receiver for the response.
@@ -23,7 +23,9 @@ pub trait ShardApi: Send + Sync {
     fn call(&self, request: ApiRequest) -> Result<oneshot::Receiver<ApiResponse>, Refusal>;
 
     /// Returns the reason why the node is not ready, or `None` if it is ready.
-    fn not_ready_reason(&self) -> Option<String>;
+    fn not_ready_reason(&self) -> Option<String> {
+        None
+    }
 
     /// Returns the node's impairments, and whether it has withdrawn. Does not wait for a shard, which may be stalled.
     fn health(&self) -> HealthStatus {
@@ -46,11 +48,15 @@ pub trait ShardApi: Send + Sync {
     }
 
     /// Requests the metrics of every shard. Returns one `oneshot` receiver per shard, in shard order.
-    fn request_metrics(&self) -> Vec<oneshot::Receiver<ShardMetrics>>;
+    fn request_metrics(&self) -> Vec<oneshot::Receiver<ShardMetrics>> {
+        Vec::new()
+    }
 
-    /// Requests one page of a shard's connections, starting at index `from` of its connection table. Returns `None` if
+    /// Requests one page of a shard's connections, starting at index `_from` of its connection table. Returns `None` if
     /// the shard does not exist.
-    fn request_connections(&self, shard: usize, from: usize) -> Option<oneshot::Receiver<ConnPage>>;
+    fn request_connections(&self, _shard: usize, _from: usize) -> Option<oneshot::Receiver<ConnPage>> {
+        None
+    }
 }
 
 impl dyn ShardApi {
@@ -92,6 +98,7 @@ pub struct Shards {
     pub states: Vec<watch::Receiver<LifecycleState>>,
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl ShardApi for Shards {
     fn call(&self, request: ApiRequest) -> Result<oneshot::Receiver<ApiResponse>, Refusal> {
         let shards = u8::try_from(self.inboxes.len()).unwrap_or(u8::MAX);

@@ -8,7 +8,6 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use wukong_api::api::{ApiRequest, ApiResponse};
 use wukong_api::error::Refusal;
-use wukong_net::inbox::{ConnPage, ShardMetrics};
 use wukong_net::shards::ShardApi;
 use wukong_util::sync::lock;
 
@@ -65,17 +64,5 @@ impl ShardApi for FakeShards {
             None => lock(&self.unanswered).push(sender),
         }
         Ok(receiver)
-    }
-
-    fn not_ready_reason(&self) -> Option<String> {
-        None
-    }
-
-    fn request_metrics(&self) -> Vec<oneshot::Receiver<ShardMetrics>> {
-        Vec::new()
-    }
-
-    fn request_connections(&self, _: usize, _: usize) -> Option<oneshot::Receiver<ConnPage>> {
-        None
     }
 }

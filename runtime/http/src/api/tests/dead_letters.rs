@@ -1,6 +1,6 @@
 //! Tests how `/hooks/dead_letters` reads the slots.
 
-use super::{Addresses, Api, ConnPage, Settings, ShardApi, ShardMetrics, router};
+use super::{Addresses, Api, Settings, ShardApi, router};
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
 use futures_util::FutureExt;
@@ -19,18 +19,6 @@ impl ShardApi for HeldCalls {
         let (sender, receiver) = oneshot::channel();
         lock(&self.0).push(sender);
         Ok(receiver)
-    }
-
-    fn not_ready_reason(&self) -> Option<String> {
-        None
-    }
-
-    fn request_metrics(&self) -> Vec<oneshot::Receiver<ShardMetrics>> {
-        Vec::new()
-    }
-
-    fn request_connections(&self, _: usize, _: usize) -> Option<oneshot::Receiver<ConnPage>> {
-        None
     }
 }
 
