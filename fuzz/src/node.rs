@@ -1,5 +1,4 @@
-//! An in-memory cluster for the `shard` fuzz target. It takes the place of the runtime: it executes each shard output
-//! and passes the result back to the shard.
+//! The cluster of the `shard` fuzz target: a `wukong_testkit::Cluster` with fuzzed clients and output checks.
 //!
 //! Operations normally complete immediately. The fuzz input can also *hold* some kinds of operations (see
 //! [`HoldFlags`]) and complete them later. A *persist* is a storage write, and a *load* is a storage read.
@@ -8,27 +7,19 @@ use crate::chat::ResponseIds;
 use crate::frames::ClientProtocol;
 use crate::hooks;
 use bytes::Bytes;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use wukong_core::api::ApiRequest;
 use wukong_core::api::hooks::{HookCall, HookResult};
-use wukong_core::config::HookConfig;
 use wukong_core::error::StoreFault;
-use wukong_core::ids::{CallId, ConnId, HookId, Incarnation, LinkEnd, NodeId, OpId, PeerProcess, ShardId, StoreId};
-use wukong_core::link::WIRE_VERSION;
-use wukong_core::raft::config::Replica;
-use wukong_core::rng::Seed;
-use wukong_core::shard_msg::ShardMsg;
-use wukong_core::store::topology::Topology;
-use wukong_core::store::{HeldSnapshots, Load, MemoryStore};
-use wukong_core::time::{Instant, Now, WallTime};
-use wukong_core::{BootInfo, CloseCause, Completion, Effect, Input, Output, Shard, ShardConfig, Transport};
+use wukong_core::ids::{CallId, ConnId, Incarnation, LinkEnd};
+use wukong_core::{CloseCause, Completion, Input, Output, Shard, ShardConfig, Transport};
 use wukong_proto::{Decoder, Frame};
+use wukong_testkit::{Observer, SECOND, START_WALL_MS, replica};
 
-/// Maximum number of steps in `run_until_idle`. Reaching it indicates a livelock.
-const STEPS_MAX: usize = 200_000;
-const START_WALL_MS: u64 = 1_700_000_000_000;
-/// One second in nanoseconds.
-const SECOND: u64 = 1_000_000_000;
+/// Maximum number of hook calls in `run_until_idle`. Reaching it indicates a livelock.
+const HOOK_CALLS_MAX: usize = 200_000;
+
+type Node = wukong_testkit::Node<NodeClients>;
 
 /// The size and configuration of the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,24 +36,95 @@ pub struct ClusterSetup {
     pub hooks_enabled: bool,
 }
 
-/// One node: its disk and its running shards.
-#[derive(Clone)]
-struct Process {
-    disk: MemoryStore,
-    snapshots: HeldSnapshots,
-    incarnation: u64,
-    shards: Vec<Shard>,
+impl ClusterSetup {
+    fn configure(self, config: &mut ShardConfig) {
+        config.slots = 2;
+        config.state = None;
+        config.read_receipts = true;
+        config.token_auth = self.token_auth;
+        config.person_whitelist = self.person_whitelist;
+        config.overlay_rows_max = if self.minimal_caches { 0 } else { 4_096 };
+        config.dedup_bytes_max = if self.minimal_caches { 0 } else { 1 << 20 };
+        config.slot_log_suffix = if self.minimal_caches { 2 } else { 10_000 };
+        if self.hooks_enabled {
+            config.hooks = hooks::default_config();
+        }
+    }
 }
 
-/// An open client connection.
-#[derive(Clone)]
+/// A client connection.
+#[derive(Clone, Copy)]
 pub struct Conn {
-    pub node: usize,
+    id: ConnId,
+    node: usize,
     shard: usize,
     pub protocol: ClientProtocol,
+}
+
+/// The client of an open connection.
+#[derive(Clone)]
+struct Client {
+    conn: Conn,
     decoder: Decoder,
     /// Bytes written to the client that have not been reported to the shard with `Input::ConnDrained` yet.
     unread_bytes: u32,
+}
+
+/// The clients and API callers of one node. A restart of the node drops them.
+#[derive(Clone, Default)]
+struct NodeClients {
+    clients: BTreeMap<ConnId, Client>,
+    /// All connections that the node has accepted.
+    opened: BTreeSet<ConnId>,
+    /// See [`HoldFlags::client_reads`].
+    hold_reads: bool,
+    /// The API calls that have no response yet.
+    calls: BTreeSet<CallId>,
+    /// `(message_id, message_seq)` of the RECVs that the cluster has not collected yet, oldest first.
+    recvs: Vec<(i64, u64)>,
+}
+
+impl Observer for NodeClients {
+    fn on_output(&mut self, output: &mut Output) -> Option<Input> {
+        match output {
+            Output::Write { conn, frames } => return self.on_write(*conn, frames),
+            Output::Close { conn, .. } => {
+                assert!(self.opened.contains(conn), "close of connection {conn}, which was never opened");
+                self.clients.remove(conn);
+            }
+            Output::ApiResponse { call, .. } => {
+                assert!(
+                    self.calls.remove(call),
+                    "call {call} must get exactly one response, on the node that received it"
+                );
+            }
+            Output::Topology(topology) => assert!(topology.is_valid(), "a shard adopted an invalid topology"),
+            // Formatting the observation must not panic.
+            Output::Observation(observation) => assert!(!format!("{observation:?}").is_empty()),
+            _ => {}
+        }
+        None
+    }
+}
+
+impl NodeClients {
+    fn on_write(&mut self, conn: ConnId, frames: &[Bytes]) -> Option<Input> {
+        assert!(self.opened.contains(&conn), "write to connection {conn}, which was never opened");
+        let client = self.clients.get_mut(&conn)?;
+        for frame in frames {
+            client.unread_bytes = client.unread_bytes.saturating_add(frame.len() as u32);
+            if client.conn.protocol.json {
+                continue;
+            }
+            client.decoder.feed(frame.clone());
+            while let Ok(Some(frame)) = client.decoder.next() {
+                if let Frame::Recv(recv) = frame {
+                    self.recvs.push((recv.message_id, recv.message_seq));
+                }
+            }
+        }
+        (!self.hold_reads).then(|| Input::ConnDrained { conn, bytes: std::mem::take(&mut client.unread_bytes) })
+    }
 }
 
 /// Selects which kinds of operations are held instead of completed immediately.
@@ -80,168 +142,106 @@ pub struct HoldFlags {
     pub output_polls: bool,
 }
 
-/// Index of a node and index of a shard within it.
-type ShardIndex = (usize, usize);
+impl HoldFlags {
+    fn apply(self, node: &mut Node) {
+        node.hold_loads = self.loads;
+        node.hold_shard_msgs = self.shard_msgs;
+        node.observer.hold_reads = self.client_reads;
+        if node.hold_writes && !self.persists {
+            node.release_writes();
+        }
+        node.hold_writes = self.persists;
+    }
+}
 
-/// The nodes, their client connections and all operations in flight.
+/// The nodes, all of which are running, and the values that the fuzzer has learned from their outputs.
 #[derive(Clone)]
 pub struct Cluster {
-    setup: ClusterSetup,
-    processes: Vec<Process>,
-    now: Now,
-    pub hold: HoldFlags,
-    persists: VecDeque<(ShardIndex, OpId)>,
-    loads: VecDeque<(ShardIndex, OpId, Load)>,
-    /// Undelivered shard messages as (source shard, index of the target shard on the same node, message).
-    shard_msgs: VecDeque<(ShardIndex, usize, ShardMsg)>,
-    /// Undelivered frames as (source node, target node, frame).
-    frames: VecDeque<(usize, usize, Bytes)>,
-    hooks: VecDeque<(ShardIndex, HookId, Box<HookCall>)>,
-    pub conns: BTreeMap<u64, Conn>,
+    driver: wukong_testkit::Cluster<NodeClients>,
+    hold: HoldFlags,
+    wall_ms: u64,
     conns_opened: u64,
-    links_opened: u64,
-    /// The node of each API call that has no response yet, by call ID.
-    calls: BTreeMap<u64, usize>,
     calls_started: u64,
     /// `(message_id, message_seq)` of the most recent RECVs, newest first.
     pub recent_recvs: Vec<(i64, u64)>,
     pub response_ids: ResponseIds,
 }
 
-fn replica(node: usize) -> Replica {
-    Replica { node: NodeId(node as u16 + 1), store: StoreId(node as u128 + 7) }
-}
-
 impl Cluster {
     /// Starts the nodes and runs them until all shards are ready.
     pub fn new(setup: ClusterSetup) -> Self {
-        let process = |_| Process {
-            disk: MemoryStore::default(),
-            snapshots: HeldSnapshots::default(),
-            incarnation: 0,
-            shards: Vec::new(),
-        };
         let mut cluster = Self {
-            setup,
-            processes: (0..setup.nodes).map(process).collect(),
-            now: Now { mono: Instant(0), wall: WallTime(START_WALL_MS) },
+            driver: wukong_testkit::Cluster::with_config(setup.nodes.into(), setup.shards, |c| setup.configure(c)),
             hold: HoldFlags::default(),
-            persists: VecDeque::new(),
-            loads: VecDeque::new(),
-            shard_msgs: VecDeque::new(),
-            frames: VecDeque::new(),
-            hooks: VecDeque::new(),
-            conns: BTreeMap::new(),
+            wall_ms: START_WALL_MS,
             conns_opened: 0,
-            links_opened: 0,
-            calls: BTreeMap::new(),
             calls_started: 0,
             recent_recvs: Vec::new(),
             response_ids: ResponseIds::default(),
         };
-        (0..usize::from(setup.nodes)).for_each(|n| cluster.start(n));
         for _ in 0..100 {
             cluster.advance_time(SECOND / 10, 100);
         }
-        assert!(cluster.shards().all(|s| s.view().is_ready()), "all shards must be ready after the initial elections");
+        assert!(cluster.nodes().all(Node::is_ready), "all shards must be ready after the initial elections");
         cluster
     }
 
-    fn shards(&self) -> impl Iterator<Item = &Shard> {
-        self.processes.iter().flat_map(|p| &p.shards)
+    fn nodes(&self) -> impl Iterator<Item = &Node> {
+        self.driver.nodes.iter().flatten()
     }
 
-    /// Starts `node`, or restarts it if it is running. All of the node's writes survive a restart, even those that have
-    /// not completed. Its connections and its other pending operations are dropped.
-    pub fn start(&mut self, node: usize) {
-        let previous_incarnation = self.processes[node].incarnation;
-        self.persists.retain(|(at, _)| at.0 != node);
-        self.loads.retain(|(at, ..)| at.0 != node);
-        self.shard_msgs.retain(|(at, ..)| at.0 != node);
-        self.frames.retain(|(from, to, _)| *from != node && *to != node);
-        self.hooks.retain(|(at, ..)| at.0 != node);
-        self.conns.retain(|_, c| c.node != node);
-        self.calls.retain(|_, at| *at != node);
-        let Replica { node: id, store } = replica(node);
-        let boot = BootInfo { store, incarnation: Incarnation(previous_incarnation + 1) };
-        let members: Vec<_> = (0..self.setup.nodes.into()).map(|n| (replica(n), format!("n{n}"))).collect();
-        let shards = (0..self.setup.shards).map(|shard| {
-            let config = ShardConfig {
-                node: id,
-                shard: ShardId(shard),
-                shards: self.setup.shards,
-                slots: 2,
-                read_receipts: true,
-                token_auth: self.setup.token_auth,
-                person_whitelist: self.setup.person_whitelist,
-                topology: (members.len() > 1).then(|| Topology::bootstrap(&members, 2, 3)),
-                overlay_rows_max: if self.setup.minimal_caches { 0 } else { 4_096 },
-                dedup_bytes_max: if self.setup.minimal_caches { 0 } else { 1 << 20 },
-                slot_log_suffix: if self.setup.minimal_caches { 2 } else { 10_000 },
-                hooks: if self.setup.hooks_enabled { hooks::default_config() } else { HookConfig::default() },
-                ..ShardConfig::default()
-            };
-            let jitter = [(node as u8 * 16 + shard).wrapping_add((previous_incarnation as u8).wrapping_mul(37)); 32];
-            Shard::new(config, boot, Seed { keys: [shard + 1; 32], jitter }, self.now)
-                .expect("shard configuration is valid")
-        });
-        let shards = shards.collect();
-        let process = &mut self.processes[node];
-        (process.shards, process.incarnation) = (shards, previous_incarnation + 1);
-        for other in (0..self.processes.len()).filter(|o| *o != node) {
-            if previous_incarnation != 0 {
-                self.link_down(other, node);
-            }
-            self.link_up(other, node);
+    fn shards(&self) -> impl Iterator<Item = &Shard> {
+        self.nodes().flat_map(|node| node.shards.iter().flatten())
+    }
+
+    /// Returns the first node, counting from `start` and wrapping around, for which `is_match` returns `true`.
+    fn find_node(&mut self, start: usize, is_match: impl Fn(&Node) -> bool) -> Option<usize> {
+        (start..self.driver.nodes.len()).chain(0..start).find(|n| is_match(self.driver.node(*n)))
+    }
+
+    /// Restarts node `n`. All of its writes survive, even those that have not completed. Its connections, its other
+    /// pending operations and the frames for it are dropped.
+    pub fn restart(&mut self, n: usize) {
+        let node = self.driver.node(n);
+        node.held_writes.iter().for_each(|(.., batch)| node.disk.write(batch));
+        self.driver.crash(n);
+        for other in self.driver.nodes.iter_mut().flatten() {
+            other.peer_frames.retain(|(to, _)| *to != replica(n).node);
         }
+        self.driver.start_with(n, |node| {
+            node.now.wall.0 = self.wall_ms;
+            self.hold.apply(node);
+        });
+        self.run_until_idle();
+    }
+
+    /// Replaces the hold flags, and completes the operations that are no longer held.
+    pub fn set_hold(&mut self, hold: HoldFlags) {
+        self.hold = hold;
+        let nodes = if hold.frames { self.driver.nodes.len() } else { 0 };
+        self.driver.delayed = (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to))).collect();
+        self.driver.nodes.iter_mut().flatten().for_each(|node| hold.apply(node));
         self.run_until_idle();
     }
 
     /// Reports a new link between nodes `a` and `b` to both of them.
     pub fn link_up(&mut self, a: usize, b: usize) {
-        self.links_opened += 1;
-        let link = self.links_opened;
-        for (at, node) in [(a, b), (b, a)] {
-            let Replica { node: id, store } = replica(node);
-            let incarnation = Incarnation(self.processes[node].incarnation);
-            // Incarnation 0 means that the node has not started yet.
-            if incarnation.0 != 0 {
-                let peer = PeerProcess {
-                    node: id,
-                    store,
-                    incarnation,
-                    shards: self.setup.shards,
-                    wire_version: WIRE_VERSION,
-                    link,
-                };
-                self.broadcast(at, &Input::PeerUp { peer });
-            }
-        }
+        self.driver.link_up(a, b);
     }
 
-    /// Reports to node `at` that its link to `node` is down.
+    /// Reports to node `at` that its link to `node` is down. The other end does not notice.
     pub fn link_down(&mut self, at: usize, node: usize) {
-        let incarnation = Incarnation(self.processes[node].incarnation);
+        let incarnation = Incarnation(self.driver.incarnations[node]);
         self.broadcast(at, &Input::PeerDown { node: replica(node).node, incarnation, end: LinkEnd::Lost });
     }
 
     /// Passes `input` to every shard of `node`.
     pub fn broadcast(&mut self, node: usize, input: &Input) {
-        for shard in 0..self.processes[node].shards.len() {
-            self.handle_input((node, shard), input.clone());
-        }
+        self.driver.feed_all_shards(node, input);
     }
 
-    /// Passes `input` to a shard without polling the shard's outputs. Returns `false`, and drops the input, if the
-    /// input is new work (a new connection, bytes from a client or an API call) and the shard does not accept new work
-    /// at the moment.
-    pub fn handle_input(&mut self, (node, shard): ShardIndex, input: Input) -> bool {
-        let shard = &mut self.processes[node].shards[shard];
-        if input.is_new_work() && !shard.wants_input() {
-            return false;
-        }
-        shard.handle(self.now, input);
-        true
+    fn shard(&mut self, node: usize, shard: usize) -> &Shard {
+        self.driver.node(node).shards[shard].as_ref().expect("all shards are running")
     }
 
     fn run_unless_held(&mut self) {
@@ -250,57 +250,62 @@ impl Cluster {
         }
     }
 
+    /// Opens a connection, unless the shard does not accept new work at the moment.
     pub fn open_conn(&mut self, node: usize, shard: u8, transport: Transport, protocol: ClientProtocol) {
-        let at = (node, usize::from(shard % self.setup.shards));
-        let conn = ConnId(self.conns_opened);
-        let peer = std::net::SocketAddr::from(([10, 0, 0, 1], 1));
-        if self.handle_input(at, Input::ConnOpened { conn, transport, peer }) {
+        let shard = usize::from(shard % self.driver.config.shards);
+        if self.shard(node, shard).wants_input() {
+            let conn = Conn { id: ConnId(self.conns_opened), node, shard, protocol };
             self.conns_opened += 1;
-            let version = protocol.version.clamp(1, wukong_proto::MAX_VERSION);
-            let decoder = Decoder::new(version);
-            self.conns.insert(conn.0, Conn { node, shard: at.1, protocol, decoder, unread_bytes: 0 });
+            let decoder = Decoder::new(protocol.version.clamp(1, wukong_proto::MAX_VERSION));
+            let node = self.driver.node(node);
+            node.observer.opened.insert(conn.id);
+            node.observer.clients.insert(conn.id, Client { conn, decoder, unread_bytes: 0 });
+            node.feed(shard, Input::ConnOpened { conn: conn.id, transport, peer: ([10, 0, 0, 1], 1).into() });
         }
         self.run_unless_held();
     }
 
-    /// Returns the ID of the `n`th open connection (wrapping around), or `None` if there is none.
-    pub fn pick_conn(&self, n: u8) -> Option<u64> {
-        let at = usize::from(n).checked_rem(self.conns.len())?;
-        self.conns.keys().nth(at).copied()
+    /// Returns the open connections, oldest first.
+    pub fn conns(&self) -> Vec<Conn> {
+        let mut conns: Vec<_> = self.nodes().flat_map(|node| node.observer.clients.values().map(|c| c.conn)).collect();
+        conns.sort_by_key(|conn| conn.id);
+        conns
     }
 
-    /// Passes `bytes` from connection `id` to its shard. Drops them if the shard does not accept input at the moment.
-    pub fn receive_bytes(&mut self, id: u64, bytes: Bytes) {
-        let Some(at) = self.conns.get(&id).map(|c| (c.node, c.shard)) else { return };
-        let conn = ConnId(id);
-        if self.processes[at.0].shards[at.1].wants_bytes(conn) {
-            self.handle_input(at, Input::ConnReceived { conn, bytes });
+    /// Passes `bytes` from `conn` to its shard. Drops them if the shard does not accept input at the moment.
+    pub fn receive_bytes(&mut self, conn: Conn, bytes: Bytes) {
+        let is_open = self.driver.node(conn.node).observer.clients.contains_key(&conn.id);
+        let shard = self.shard(conn.node, conn.shard);
+        if is_open && shard.wants_input() && shard.wants_bytes(conn.id) {
+            self.driver.node(conn.node).feed(conn.shard, Input::ConnReceived { conn: conn.id, bytes });
         }
         self.run_unless_held();
     }
 
-    /// Reports to the shard that the client of connection `id` has read all bytes written so far.
-    pub fn drain_conn(&mut self, id: u64) {
-        let Some(conn) = self.conns.get_mut(&id) else { return };
-        let (at, bytes) = ((conn.node, conn.shard), std::mem::take(&mut conn.unread_bytes));
-        self.handle_input(at, Input::ConnDrained { conn: ConnId(id), bytes });
+    /// Reports to the shard that the client of `conn` has read all bytes written so far.
+    pub fn drain_conn(&mut self, conn: Conn) {
+        let node = self.driver.node(conn.node);
+        let bytes = node.observer.clients.get_mut(&conn.id).map_or(0, |c| std::mem::take(&mut c.unread_bytes));
+        node.feed(conn.shard, Input::ConnDrained { conn: conn.id, bytes });
         self.run_unless_held();
     }
 
-    pub fn close_conn(&mut self, id: u64, cause: CloseCause) {
-        if let Some(conn) = self.conns.remove(&id) {
-            self.handle_input((conn.node, conn.shard), Input::ConnClosed { conn: ConnId(id), cause });
-            self.run_unless_held();
-        }
+    pub fn close_conn(&mut self, conn: Conn, cause: CloseCause) {
+        let node = self.driver.node(conn.node);
+        node.observer.clients.remove(&conn.id);
+        node.feed(conn.shard, Input::ConnClosed { conn: conn.id, cause });
+        self.run_unless_held();
     }
 
+    /// Starts an API call, unless the shard does not accept new work at the moment.
     pub fn call(&mut self, node: usize, request: ApiRequest) {
-        let shard = usize::from(request.target_shard(2, self.setup.shards).0);
-        let call = CallId(self.calls_started);
-        self.calls.insert(call.0, node);
-        self.calls_started += 1;
-        if !self.handle_input((node, shard), Input::Call { call, request }) {
-            self.calls.remove(&call.0);
+        let shard = usize::from(request.target_shard(self.driver.config.slots, self.driver.config.shards).0);
+        if self.shard(node, shard).wants_input() {
+            let call = CallId(self.calls_started);
+            self.calls_started += 1;
+            let node = self.driver.node(node);
+            node.observer.calls.insert(call);
+            node.feed(shard, Input::Call { call, request });
         }
         self.run_unless_held();
     }
@@ -308,164 +313,95 @@ impl Cluster {
     /// Advances the monotonic clock by `ns` nanoseconds, moves the wall clock forward or backward by `wall_ms`, and
     /// fires the expired timers.
     pub fn advance_time(&mut self, ns: u64, wall_ms: i64) {
-        self.now.mono.0 += ns;
+        self.driver.time += ns;
         // The wall clock is capped at 2^42 ms, which is in the year 2109.
-        self.now.wall.0 = self.now.wall.0.saturating_add_signed(wall_ms).min(1 << 42);
-        for node in 0..self.processes.len() {
-            self.broadcast(node, &Input::Deadline);
+        self.wall_ms = self.wall_ms.saturating_add_signed(wall_ms).min(1 << 42);
+        for node in self.driver.nodes.iter_mut().flatten() {
+            node.now.mono.0 = self.driver.time;
+            node.now.wall.0 = self.wall_ms;
+            node.feed_all_shards(&Input::Deadline);
         }
         self.run_unless_held();
     }
 
-    /// Runs the cluster until only held operations are left. Panics if that takes more than `STEPS_MAX` steps.
+    /// Runs the cluster until only held operations are left, and collects the new RECVs and responses.
     pub fn run_until_idle(&mut self) {
-        for _ in 0..STEPS_MAX {
-            if !self.step() {
-                return;
+        let is_idle = (0..HOOK_CALLS_MAX).any(|_| {
+            self.driver.run_until_idle();
+            self.hold.hooks || !self.complete_hook(0, 0, false, hooks::success_result)
+        });
+        assert!(is_idle, "the shards never stop calling hooks");
+        for node in self.driver.nodes.iter_mut().flatten() {
+            node.responses.drain(..).for_each(|response| self.response_ids.record(&response));
+            for recv in node.observer.recvs.drain(..) {
+                self.recent_recvs.truncate(32);
+                self.recent_recvs.insert(0, recv);
             }
         }
-        panic!("the shards never become idle");
     }
 
-    /// Handles all outputs, then at most one pending operation of each kind that is not held, then the expired timers.
-    /// Returns `false` if there was nothing to do.
-    fn step(&mut self) -> bool {
-        let mut progressed = false;
-        for node in 0..self.processes.len() {
-            for shard in 0..self.processes[node].shards.len() {
-                while let Some(output) = self.processes[node].shards[shard].poll_output() {
-                    progressed = true;
-                    self.handle_output((node, shard), output);
-                }
-            }
-        }
-        progressed |= !self.hold.loads && self.complete_load(None);
-        progressed |= !self.hold.persists && self.complete_persist();
-        progressed |= !self.hold.shard_msgs && self.deliver_shard_msg();
-        progressed |= !self.hold.hooks && self.complete_hook(0, false, hooks::success_result);
-        progressed |= !self.hold.frames && self.deliver_frame(|frame| Some(frame.clone()));
-        for node in 0..self.processes.len() {
-            for shard in 0..self.processes[node].shards.len() {
-                let due = self.processes[node].shards[shard].poll_timeout();
-                if due.is_some_and(|(at, _)| at <= self.now.mono) {
-                    progressed = true;
-                    self.handle_input((node, shard), Input::Deadline);
-                }
-            }
-        }
-        progressed
-    }
-
-    fn handle_output(&mut self, at: ShardIndex, output: Output) {
-        match output {
-            Output::Write { conn, frames } => self.on_write(conn, &frames),
-            Output::Close { conn, .. } => {
-                assert!(conn.0 < self.conns_opened);
-                self.conns.remove(&conn.0);
-                self.handle_input(at, Input::ConnClosed { conn, cause: CloseCause::Requested });
-            }
-            Output::ShardMsg { to, msg } => self.shard_msgs.push_back((at, usize::from(to.0), msg)),
-            Output::Start { op, effect: Effect::Persist { batch, .. } } => {
-                self.processes[at.0].disk.write(&batch);
-                self.persists.push_back((at, op));
-            }
-            Output::Start { op, effect: Effect::Load(load) } => self.loads.push_back((at, op, load)),
-            Output::ApiResponse { call, response } => {
-                self.response_ids.record(&response);
-                assert_eq!(
-                    self.calls.remove(&call.0),
-                    Some(at.0),
-                    "call {call} must get exactly one response, on the node that received it"
-                );
-            }
-            Output::PeerFrame { to, frame, .. } => {
-                let to = usize::from(to.0) - 1;
-                if to < self.processes.len() {
-                    self.frames.push_back((at.0, to, frame));
-                }
-            }
-            Output::Hook { id, call } => self.hooks.push_back((at, id, call)),
-            Output::PeerReset { to, incarnation } => {
-                self.broadcast(at.0, &Input::PeerDown { node: to, incarnation, end: LinkEnd::Lost });
-                let to = usize::from(to.0) - 1;
-                if to < self.processes.len() {
-                    self.link_up(at.0, to);
-                }
-            }
-            Output::Topology(topology) => assert!(topology.is_valid(), "a shard adopted an invalid topology"),
-            // Formatting the observation must not panic.
-            Output::Observation(observation) => assert!(!format!("{observation:?}").is_empty()),
+    /// Completes a node's oldest load, or fails it if `fault` is given. Like the following methods, this uses the first
+    /// node from `start` on that has such an operation.
+    pub fn complete_load(&mut self, start: usize, fault: Option<StoreFault>) {
+        let Some(n) = self.find_node(start, |node| !node.loads.is_empty()) else { return };
+        let node = self.driver.node(n);
+        if let Some(fault) = fault
+            && let Some((shard, op, _)) = node.loads.pop_front()
+        {
+            node.feed(shard, Input::Completed { op, completion: Completion::Loaded(Err(fault)) });
+        } else {
+            node.complete_next_load();
         }
     }
 
-    fn on_write(&mut self, id: ConnId, frames: &[Bytes]) {
-        assert!(id.0 < self.conns_opened, "write to connection {id}, which was never opened");
-        let Some(conn) = self.conns.get_mut(&id.0) else { return };
-        for frame in frames {
-            conn.unread_bytes = conn.unread_bytes.saturating_add(frame.len() as u32);
-            if conn.protocol.json {
-                continue;
-            }
-            conn.decoder.feed(frame.clone());
-            while let Ok(Some(frame)) = conn.decoder.next() {
-                if let Frame::Recv(recv) = frame {
-                    self.recent_recvs.truncate(32);
-                    self.recent_recvs.insert(0, (recv.message_id, recv.message_seq));
-                }
-            }
-        }
-        if !self.hold.client_reads {
-            let (at, bytes) = ((conn.node, conn.shard), std::mem::take(&mut conn.unread_bytes));
-            self.handle_input(at, Input::ConnDrained { conn: id, bytes });
+    /// Completes a node's oldest persist successfully.
+    pub fn complete_persist(&mut self, start: usize) {
+        if let Some(n) = self.find_node(start, |node| !node.held_writes.is_empty()) {
+            self.driver.node(n).sync_next_write();
         }
     }
 
-    /// Completes the oldest load, or fails it if `fault` is given. Returns `false` if no load is pending.
-    pub fn complete_load(&mut self, fault: Option<StoreFault>) -> bool {
-        let Some((at, op, load)) = self.loads.pop_front() else { return false };
-        let Process { disk, snapshots, .. } = &mut self.processes[at.0];
-        let result = fault.map_or(snapshots.execute(disk, &load), Err);
-        self.handle_input(at, Input::Completed { op, completion: Completion::Loaded(result) })
-    }
-
-    /// Completes the oldest persist successfully. Returns `false` if no persist is pending.
-    pub fn complete_persist(&mut self) -> bool {
-        let Some((at, op)) = self.persists.pop_front() else { return false };
-        self.handle_input(at, Input::Completed { op, completion: Completion::Persisted(Ok(())) })
-    }
-
-    /// Completes the `n`th pending hook call (wrapping around) with the result of `respond`. With `duplicate`, the call
-    /// stays pending and is completed again later. Returns `false` if no call is pending.
-    pub fn complete_hook(&mut self, n: u8, duplicate: bool, respond: impl FnOnce(&HookCall) -> HookResult) -> bool {
-        let chosen = usize::from(n).checked_rem(self.hooks.len());
-        let Some((at, id, call)) = chosen.and_then(|n| self.hooks.remove(n)) else { return false };
-        let result = respond(&call);
-        self.hooks.extend(duplicate.then_some((at, id, call)));
-        self.handle_input(at, Input::HookCompleted { id, result })
-    }
-
-    /// Delivers the oldest shard message. Returns `false` if there is none.
-    pub fn deliver_shard_msg(&mut self) -> bool {
-        let Some(((node, from), to, msg)) = self.shard_msgs.pop_front() else { return false };
-        self.handle_input((node, to), Input::ShardMsg { from: ShardId(from as u8), msg })
-    }
-
-    /// Delivers the oldest frame between nodes after applying `transform`. The frame is lost if `transform` returns
-    /// `None`. Returns `false` if no frame is queued.
-    pub fn deliver_frame(&mut self, transform: impl FnOnce(&Bytes) -> Option<Bytes>) -> bool {
-        let Some((from, to, frame)) = self.frames.pop_front() else { return false };
-        if let Some(frame) = transform(&frame) {
-            self.inject_frame(to, from, frame);
-        }
+    /// Completes a node's `index`th hook call (wrapping around) with the result of `respond`. With `duplicate`, the
+    /// call stays pending and is completed again later. Returns `false` if no call is pending.
+    pub fn complete_hook(
+        &mut self,
+        start: usize,
+        index: u8,
+        duplicate: bool,
+        respond: impl FnOnce(&HookCall) -> HookResult,
+    ) -> bool {
+        let Some(n) = self.find_node(start, |node| !node.hook_calls.is_empty()) else { return false };
+        let node = self.driver.node(n);
+        let index = usize::from(index) % node.hook_calls.len();
+        let (shard, id, call) = node.hook_calls.remove(index).expect("the index is in range");
+        node.feed(shard, Input::HookCompleted { id, result: respond(&call) });
+        node.hook_calls.extend(duplicate.then_some((shard, id, call)));
         true
     }
 
-    /// Passes `frame` from node `from` to node `at`. The frame's header selects the shard.
+    /// Delivers the oldest message of shard `from`, or else that of the other shard. Only node 0 can have two shards.
+    pub fn deliver_shard_msg(&mut self, from: usize) {
+        let node = self.driver.node(0);
+        if !node.feed_shard_msg(from, 1 - from) {
+            node.feed_shard_msg(1 - from, from);
+        }
+    }
+
+    /// Delivers a node's oldest frame after applying `transform`. The frame is lost if `transform` returns `None`.
+    pub fn deliver_frame(&mut self, start: usize, transform: impl FnOnce(&Bytes) -> Option<Bytes>) {
+        if let Some(from) = self.find_node(start, |node| !node.peer_frames.is_empty())
+            && let Some((to, frame)) = self.driver.node(from).peer_frames.pop_front()
+            && let Some(frame) = transform(&frame)
+        {
+            self.inject_frame(usize::from(to.0) - 1, from, frame);
+        }
+    }
+
+    /// Passes `frame` from node `from`, which need not exist, to node `at`. The frame's header selects the shard.
     pub fn inject_frame(&mut self, at: usize, from: usize, frame: Bytes) {
-        let shard = wukong_proto::peer::frame_shard(&frame).unwrap_or(0) % self.setup.shards;
-        let incarnation = Incarnation(self.processes.get(from).map_or(1, |p| p.incarnation));
-        let node = NodeId(from as u16 + 1);
-        self.handle_input((at, usize::from(shard)), Input::PeerFrame { node, incarnation, frame });
+        let shard = wukong_proto::peer::frame_shard(&frame).unwrap_or(0) % self.driver.config.shards;
+        let incarnation = Incarnation(self.driver.incarnations.get(from).copied().unwrap_or(1));
+        self.driver.node(at).feed(shard.into(), Input::PeerFrame { node: replica(from).node, incarnation, frame });
     }
 
     /// Releases all held operations. Checks that every call gets a response, that the numbers of channels, connections
@@ -474,15 +410,16 @@ impl Cluster {
     /// If a storage fault has halted any shard, the check for responses is skipped. A halted shard does not have to
     /// complete the shutdown.
     pub fn finish(mut self) {
-        self.hold = HoldFlags::default();
-        let nodes = self.processes.len();
+        self.set_hold(HoldFlags::default());
+        let nodes = self.driver.nodes.len();
         (0..nodes).for_each(|n| self.broadcast(n, &Input::DiskSpace { low: false }));
         self.run_until_idle();
         for seconds in [1, 4, 6] {
             self.advance_time(seconds * SECOND, seconds as i64 * 1_000);
         }
         let halted = self.shards().any(|s| s.view().is_halted());
-        assert!(halted || self.calls.is_empty(), "calls {:?} never got a response", self.calls);
+        let calls: Vec<_> = self.nodes().flat_map(|node| &node.observer.calls).collect();
+        assert!(halted || calls.is_empty(), "calls {calls:?} never got a response");
         for shard in self.shards() {
             let view = shard.view();
             assert!(view.channels() <= 2_000 && view.connections() as u64 <= self.conns_opened);

@@ -35,8 +35,8 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("check", &["api"]),
     ("sim", &["flight", "check", "client"]),
     ("mutants", &[]),
-    ("fuzz", &["flight"]),
-    ("benches", &["runtime"]),
+    ("fuzz", &["flight", "testkit"]),
+    ("benches", &["runtime", "testkit"]),
     ("tests", &["client"]),
 ];
 

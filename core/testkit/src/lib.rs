@@ -1,6 +1,6 @@
-//! Runs shards in memory, with a manual clock. A [`Node`] executes the outputs of its shards, and a [`Cluster`] connects
-//! several nodes. To control the order of events, a test can *hold* writes, loads (storage reads), shard messages and
-//! peer frames, and complete them later.
+//! Runs shards in memory, with a manual clock. A [`Node`] executes the outputs of its shards, and a [`Cluster`]
+//! connects several nodes. To control the order of events, a test can *hold* writes, loads (storage reads), shard
+//! messages and peer frames, and complete them later.
 //!
 //! An [`Observer`] plays the clients of a node. Scripted tests use [`Clients`]. The fuzz target and the benchmarks have
 //! their own observers.

@@ -14,7 +14,7 @@ use crate::chat;
 use crate::frames::{self, ClientProtocol};
 use crate::hooks;
 use crate::input::FuzzInput;
-use crate::node::{Cluster, ClusterSetup, HoldFlags};
+use crate::node::{Cluster, ClusterSetup, Conn, HoldFlags};
 use bytes::Bytes;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -58,55 +58,60 @@ fn run_action(cluster: &mut Cluster, setup: ClusterSetup, f: &mut FuzzInput<'_>)
     let node = usize::from(n >> 5) % usize::from(setup.nodes);
     match n & 31 {
         0..3 => login(cluster, node, f),
-        3..9 => with_conn(cluster, f, |cluster, id, f| {
-            let bytes = frames::frame(f, cluster.conns[&id].protocol, &cluster.recent_recvs);
-            cluster.receive_bytes(id, bytes);
+        3..9 => with_conn(cluster, f, |cluster, conn, f| {
+            let bytes = frames::frame(f, conn.protocol, &cluster.recent_recvs);
+            cluster.receive_bytes(conn, bytes);
         }),
-        9 => with_conn(cluster, f, |cluster, id, f| {
-            let bytes = frames::frame(f, cluster.conns[&id].protocol, &cluster.recent_recvs);
-            cluster.receive_bytes(id, frames::corrupt_byte(&bytes, f));
+        9 => with_conn(cluster, f, |cluster, conn, f| {
+            let bytes = frames::frame(f, conn.protocol, &cluster.recent_recvs);
+            cluster.receive_bytes(conn, frames::corrupt_byte(&bytes, f));
         }),
-        10 => {
-            with_conn(cluster, f, |cluster, id, f| cluster.receive_bytes(id, Bytes::copy_from_slice(f.short_bytes())))
-        }
+        10 => with_conn(cluster, f, |cluster, conn, f| {
+            cluster.receive_bytes(conn, Bytes::copy_from_slice(f.short_bytes()));
+        }),
         // Action 11 splits a frame into two chunks. Action 12 repeats a frame many times.
-        11 => with_conn(cluster, f, |cluster, id, f| {
-            let mut bytes = frames::frame(f, cluster.conns[&id].protocol, &cluster.recent_recvs);
+        11 => with_conn(cluster, f, |cluster, conn, f| {
+            let mut bytes = frames::frame(f, conn.protocol, &cluster.recent_recvs);
             let front = bytes.split_to(bytes.len().min(f.u8().into()));
-            cluster.receive_bytes(id, front);
-            cluster.receive_bytes(id, bytes);
+            cluster.receive_bytes(conn, front);
+            cluster.receive_bytes(conn, bytes);
         }),
-        12 => with_conn(cluster, f, |cluster, id, f| {
-            let bytes = frames::frame(f, cluster.conns[&id].protocol, &cluster.recent_recvs);
+        12 => with_conn(cluster, f, |cluster, conn, f| {
+            let bytes = frames::frame(f, conn.protocol, &cluster.recent_recvs);
             if bytes.len() < 1_000 {
-                cluster.receive_bytes(id, bytes.repeat(usize::from(f.u8())).into());
+                cluster.receive_bytes(conn, bytes.repeat(usize::from(f.u8())).into());
             }
         }),
-        13 => with_conn(cluster, f, |cluster, id, _| cluster.drain_conn(id)),
-        14 => with_conn(cluster, f, |cluster, id, f| {
-            cluster.close_conn(id, if f.flag() { CloseCause::Peer } else { CloseCause::Transport });
+        13 => with_conn(cluster, f, |cluster, conn, _| cluster.drain_conn(conn)),
+        14 => with_conn(cluster, f, |cluster, conn, f| {
+            cluster.close_conn(conn, if f.flag() { CloseCause::Peer } else { CloseCause::Transport });
         }),
         15..23 => cluster.call(node, calls::api_request(f)),
         23 | 24 => advance_time(cluster, f),
         25 | 26 => set_hold_flags(cluster, f),
-        27 => release_one(cluster, f),
+        27 => release_one(cluster, node, usize::from(n >> 5) % 2, f),
         28 => link_action(cluster, setup, node, f),
         29 => cluster.broadcast(node, &Input::DiskSpace { low: f.flag() }),
-        30 if f.u8() > 200 => cluster.start(node),
+        30 if f.u8() > 200 => cluster.restart(node),
         30 => hook_action(cluster, node, f),
         _ => match f.u8() {
             0..200 => cluster.call(node, chat::request(f, cluster.response_ids, &cluster.recent_recvs)),
-            200..231 => with_conn(cluster, f, |cluster, id, f| {
-                cluster.receive_bytes(id, frames::encode_frame(&frames::enable_hints(f), cluster.conns[&id].protocol));
+            200..231 => with_conn(cluster, f, |cluster, conn, f| {
+                cluster.receive_bytes(conn, frames::encode_frame(&frames::enable_hints(f), conn.protocol));
             }),
             _ => cluster.broadcast(node, &Input::Shutdown),
         },
     }
 }
 
-fn with_conn(cluster: &mut Cluster, f: &mut FuzzInput<'_>, action: impl FnOnce(&mut Cluster, u64, &mut FuzzInput<'_>)) {
-    if let Some(id) = cluster.pick_conn(f.u8()) {
-        action(cluster, id, f);
+fn with_conn(
+    cluster: &mut Cluster,
+    f: &mut FuzzInput<'_>,
+    action: impl FnOnce(&mut Cluster, Conn, &mut FuzzInput<'_>),
+) {
+    let conns = cluster.conns();
+    if let Some(index) = usize::from(f.u8()).checked_rem(conns.len()) {
+        action(cluster, conns[index], f);
     }
 }
 
@@ -116,10 +121,10 @@ fn login(cluster: &mut Cluster, node: usize, f: &mut FuzzInput<'_>) {
     cluster.open_conn(node, f.u8(), transport, protocol);
     // Usually send a CONNECT. Otherwise the connection stays unauthenticated.
     if f.u8() < 240
-        && let Some(id) = cluster.conns.keys().last().copied()
+        && let Some(conn) = cluster.conns().pop()
     {
         let connect = frames::connect(f, protocol.version);
-        cluster.receive_bytes(id, frames::encode_frame(&connect, protocol));
+        cluster.receive_bytes(conn, frames::encode_frame(&connect, protocol));
     }
 }
 
@@ -141,7 +146,7 @@ fn advance_time(cluster: &mut Cluster, f: &mut FuzzInput<'_>) {
 fn set_hold_flags(cluster: &mut Cluster, f: &mut FuzzInput<'_>) {
     let n = f.u8();
     let is_set = |bit: u8| n & (1 << bit) != 0;
-    cluster.hold = HoldFlags {
+    cluster.set_hold(HoldFlags {
         persists: is_set(0),
         loads: is_set(1),
         shard_msgs: is_set(2),
@@ -149,22 +154,23 @@ fn set_hold_flags(cluster: &mut Cluster, f: &mut FuzzInput<'_>) {
         client_reads: is_set(4),
         hooks: is_set(7),
         output_polls: is_set(5) && is_set(6),
-    };
-    cluster.run_until_idle();
+    });
 }
 
-/// Completes, fails, drops or corrupts one held operation.
-fn release_one(cluster: &mut Cluster, f: &mut FuzzInput<'_>) {
+/// Completes, fails, drops or corrupts one held operation, preferably of `node`, or of `shard` for a shard message.
+fn release_one(cluster: &mut Cluster, node: usize, shard: usize, f: &mut FuzzInput<'_>) {
     match f.below(8) {
-        0 | 1 => cluster.complete_load(None),
-        2 => cluster
-            .complete_load(Some([StoreFault::Io, StoreFault::Full, StoreFault::Corrupt][usize::from(f.below(3))])),
-        3 => cluster.complete_persist(),
-        4 => cluster.deliver_shard_msg(),
-        5 => cluster.deliver_frame(|frame| Some(frame.clone())),
-        6 => cluster.deliver_frame(|_| None),
-        _ => cluster.deliver_frame(|frame| Some(frames::corrupt_byte(frame, f))),
-    };
+        0 | 1 => cluster.complete_load(node, None),
+        2 => {
+            let fault = [StoreFault::Io, StoreFault::Full, StoreFault::Corrupt][usize::from(f.below(3))];
+            cluster.complete_load(node, Some(fault));
+        }
+        3 => cluster.complete_persist(node),
+        4 => cluster.deliver_shard_msg(shard),
+        5 => cluster.deliver_frame(node, |frame| Some(frame.clone())),
+        6 => cluster.deliver_frame(node, |_| None),
+        _ => cluster.deliver_frame(node, |frame| Some(frames::corrupt_byte(frame, f))),
+    }
     cluster.run_until_idle();
 }
 
@@ -173,7 +179,7 @@ fn hook_action(cluster: &mut Cluster, node: usize, f: &mut FuzzInput<'_>) {
         0 => cluster.broadcast(node, &Input::Hooks(Box::new(hooks::config(f)))),
         1 | 2 => cluster.call(node, hooks::request(f)),
         n => {
-            cluster.complete_hook(f.u8(), n == 3, |call| hooks::arbitrary_result(f, call));
+            cluster.complete_hook(node, f.u8(), n == 3, |call| hooks::arbitrary_result(f, call));
         }
     }
     cluster.run_until_idle();
