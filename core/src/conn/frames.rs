@@ -4,6 +4,7 @@
 //! A connection is *blocked* while none of its frames may be handled, for example during the login or while it has too
 //! many SENDs without a SENDACK (see `Conn::is_blocked`).
 
+use super::connect_chain::{self, ConnectContext, Rejection};
 use super::limits;
 use super::rate_limit::is_oversized;
 use super::send::CachedSendBan;
@@ -12,9 +13,8 @@ use super::wire::{ConnDecoder, DecodeResult};
 use super::{ConnRun, ConnState, Conns, PendingAck, crypto};
 use crate::api::hooks::SendingDevice;
 use crate::ctx::Ctx;
-use crate::error::{CloseReason, LoginError};
-use crate::ids::channel::check_uid;
-use crate::ids::{ConnId, kind};
+use crate::error::CloseReason;
+use crate::ids::ConnId;
 use crate::observation::Observation;
 use crate::router::Router;
 use crate::shard_msg::{ConnectEvent, SendEvent};
@@ -22,7 +22,6 @@ use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::string::ToString;
 use bytes::Bytes;
-use subtle::ConstantTimeEq;
 use wukong_proto::{Connect, Detection, ForeignProtocol, Frame, Protocol, ReasonCode, Send, Text, detect};
 
 /// Whether the next frame may be handled now.
@@ -30,14 +29,6 @@ enum FrameFlow {
     Continue,
     /// Stop decoding. The connection is scheduled again when it is unblocked.
     Wait,
-}
-
-fn check_fields(connect: &Connect) -> Result<(), LoginError> {
-    check_uid(&connect.uid).map_err(|_| LoginError::InvalidUid)?;
-    if connect.token.len() > limits::TOKEN_MAX {
-        return Err(LoginError::TokenTooLong);
-    }
-    if connect.device_id.len() > limits::DEVICE_ID_MAX { Err(LoginError::DeviceIdTooLong) } else { Ok(()) }
 }
 
 impl Conns {
@@ -266,36 +257,23 @@ impl Conns {
         // The uid lives as long as the connection. Copy it so that it does not keep the receive buffer alive.
         let uid = connect.uid.detached();
         conn.uid = uid.clone();
-        if let Err(error) = check_fields(&connect) {
-            return self.refuse(ctx, id, error);
-        }
-        let key = match crypto::parse_client_key(&connect.client_key) {
-            _ if conn.decoder.is_json() => None,
-            Ok(key) => Some(key),
-            Err(crypto::KeyError::Empty) => return self.refuse(ctx, id, LoginError::NoClientKey),
-            Err(crypto::KeyError::Invalid) => return self.refuse(ctx, id, LoginError::InvalidClientKey),
+        let input = ConnectContext {
+            connect: &connect,
+            is_json: conn.decoder.is_json(),
+            network: handshake.network,
+            address_limiter: &mut self.address_limiter,
+            anonymous: &self.anonymous,
+            client_key: None,
         };
-        if let Some(network) = handshake.network.filter(|_| uid == ctx.config.manager_uid) {
-            // The user authority decides the login. This comparison only counts wrong tokens without waiting for it.
-            let is_correct =
-                ctx.config.manager_tokens().any(|token| bool::from(token.as_bytes().ct_eq(connect.token.as_bytes())));
-            if !self.address_limiter.try_manager_login(ctx.now.mono, network, is_correct) {
-                return self.refuse(ctx, id, LoginError::TooManyGuesses);
+        handshake.client_key = match connect_chain::run_chain(ctx, input) {
+            Ok(key) => key,
+            Err(Rejection::Refused(error)) => return self.refuse(ctx, id, error),
+            Err(Rejection::VisitorRate) => return self.refuse_visitor(ctx, id),
+            Err(Rejection::TokenCheckRate) => {
+                ctx.counters.conn.logins_over_token_check_rate += 1;
+                return self.close(ctx, id, CloseReason::ConnectUnavailable);
             }
-        }
-        // Only the user authority knows whether the visitor is anonymous, but a login there causes hook events.
-        if kind::is_visitor(&uid)
-            && handshake.network.is_some_and(|network| self.anonymous.is_over_login_rate(ctx.now.mono, network))
-        {
-            return self.refuse_visitor(ctx, id);
-        }
-        if let Some(network) = handshake.network.filter(|_| ctx.config.hooks.token_check.is_some())
-            && !self.address_limiter.try_token_check(ctx.now.mono, network)
-        {
-            ctx.counters.conn.logins_over_token_check_rate += 1;
-            return self.close(ctx, id, CloseReason::ConnectUnavailable);
-        }
-        handshake.client_key = key;
+        };
         handshake.client_timestamp = connect.client_timestamp;
         conn.state = ConnState::Authenticating;
         let timeout = if handshake.needs_conn_ack { limits::FLUTTER_AUTH_TIMEOUT } else { limits::AUTH_TIMEOUT };

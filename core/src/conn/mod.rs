@@ -10,6 +10,7 @@
 pub mod address;
 mod anonymous;
 pub mod chain;
+pub(crate) mod connect_chain;
 mod counters;
 mod deleted_ids;
 pub mod deliver;

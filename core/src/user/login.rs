@@ -2,7 +2,7 @@
 //!
 //! The *owner*, the shard that holds the client's socket, forwards each CONNECT to the user authority. The decision
 //! depends on two stored rows. The *device row* holds the token and the device level (0 is slave, 1 is master) for one
-//! *device flag* (device type) of the user. The *user record* is a [`ChannelRecord`] that holds the user's ban flags.
+//! *device flag* (device type) of the user. The *user record* is a `ChannelRecord` that holds the user's ban flags.
 //! If a token check hook is configured, the backend checks the token instead, and the device row is not used.
 //! A valid JWT replaces both checks, and needs the row with the user's forced logouts instead (`jwt.rs`).
 //!
@@ -10,33 +10,27 @@
 //! visitor needs no token until one is registered or a JWT has reserved the uid (`visitors.rs`).
 //!
 //! Each CONNECT is checked independently, so a failed login does not affect the sessions or other logins of the same
-//! user.
+//! user. The checks are in [`chain`].
 
+use super::chain::{self, AcceptedLogin, NewLogin, token_matches};
 use super::jwt::{self, JwtState};
 use super::limits;
-use super::sessions::AcceptedCredential;
 use super::{UserLoad, Users, send_verdict, visitors};
 use crate::api::hooks::TokenCheck;
-use crate::config::TokenSource;
-use crate::ctx::{Ctx, Handler, Queue};
-use crate::error::{JwtError, LoginError};
+use crate::ctx::{Handler, Queue};
+use crate::error::LoginError;
 use crate::ids::channel::person_key;
 use crate::ids::{ConnId, ConnRef, ShardAddr, SlotId, kind, slot_of};
 use crate::router::Router;
 use crate::shard_msg::{ConnectEvent, ConnectVerdict, ShardRequest, WorkClass};
 use crate::slot::{SlotWaiter, Slots};
-use crate::store::lists::{ChannelFlags, ChannelRecord};
-use crate::store::rows::{Device, RowFormat};
+use crate::store::lists::ChannelFlags;
 use crate::store::{Family, Query, QueryResult, keys};
 use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use subtle::ConstantTimeEq;
 use wukong_proto::Text;
-
-/// The highest device flag that clients use (0 is app, 1 is web, 2 is PC).
-const DEVICE_FLAG_PC: u8 = 2;
 
 /// A CONNECT that is waiting for its rows to load or for the backend to check its token.
 #[derive(Clone, Debug)]
@@ -45,12 +39,12 @@ pub(super) struct PendingLogin {
     user_index: u32,
     pub event: Box<ConnectEvent>,
     /// `true` if the token must be checked against the stored device row.
-    check_token: bool,
+    pub check_token: bool,
     /// `true` if the login needs no token, unless the visitor has a device row or a reservation.
-    may_be_anonymous: bool,
-    jwt: JwtState,
+    pub may_be_anonymous: bool,
+    pub jwt: JwtState,
     /// The device level that the backend's token check returned. 0 if there is no such check.
-    level: u8,
+    pub level: u8,
     /// `true` if the load includes the device row, or the logouts row for a valid JWT.
     loads_device: bool,
     /// The user's new flags, if the user record changed after the login started. They override the flags in the loaded
@@ -61,6 +55,18 @@ pub(super) struct PendingLogin {
     abandoned: bool,
     /// The time at which the load or the token check started.
     started_at: Instant,
+}
+
+/// The loaded rows that decide a login.
+pub(super) struct LoginRows {
+    /// `true` if the user record or the token row could not be read.
+    pub is_unreadable: bool,
+    /// The user record, if the user has one.
+    pub record: Option<Bytes>,
+    /// The logouts row for a valid JWT, and otherwise the device row. `None` if there is none or it is not needed.
+    pub token_row: Option<Bytes>,
+    /// Whether the visitor has any device row or a reservation. `None` if these rows were not read.
+    pub is_known_visitor: Option<bool>,
 }
 
 impl Users {
@@ -121,8 +127,8 @@ impl Users {
         ctx.finish_handler(call);
     }
 
-    /// Checks a CONNECT. The manager uid is checked against the configured manager token. All other users are checked
-    /// against their stored rows or by the backend.
+    /// Checks a CONNECT. The manager uid is checked against the configured manager token. All other users pass the
+    /// chains of `chain.rs`.
     fn precheck(
         &mut self,
         ctx: &mut Router,
@@ -141,28 +147,8 @@ impl Users {
             return Ok(());
         }
         let slot = slot_of(&event.uid, ctx.config.slots);
-        // During a rolling restart, the owner's node may check tokens while this node does not. The connection outlives
-        // the restart of this node, so it must not be accepted unchecked.
-        let check_token = match (ctx.config.token_source(), event.token_source) {
-            _ if matches!(jwt, JwtState::Valid(_)) => false,
-            (TokenSource::Stored, _) | (TokenSource::Unchecked, TokenSource::Stored) => true,
-            (TokenSource::Backend, _) | (TokenSource::Unchecked, TokenSource::Unchecked) => false,
-            (TokenSource::Unchecked, TokenSource::Backend) => return Err(ConnectVerdict::Unavailable),
-        };
-        if !slots.leads(slot) {
-            return Err(ConnectVerdict::Unavailable);
-        }
-        let device = check_token.then(|| keys::device(slot, &event.uid, event.device_flag));
-        // Reject from the cache when possible, so that repeated failed logins cause no disk reads.
-        if let Some(row) = device.as_ref().and_then(|key| slots.cached_row(slot, key))
-            && let Some(Err(error)) = check_device_token(row.as_ref(), &event)
-        {
-            return Err(ConnectVerdict::Refused(refine_login_error(slots, slot, &event, error)));
-        }
-        ctx.record_queue(Queue::Logins, self.logins.len(), None);
-        if self.logins.len() >= limits::logins_max(event.token.len()) {
-            return Err(ConnectVerdict::Unavailable);
-        }
+        let input = NewLogin { event: &event, jwt, slots, slot, logins_in_flight: self.logins.len(), device: None };
+        let device = chain::precheck(ctx, input)?;
         self.load_rows(ctx, slots, event, device, jwt);
         Ok(())
     }
@@ -265,7 +251,9 @@ impl Users {
         self.logins_by_user.remove(&(index, login.event.conn, login_id));
         ctx.record_wait(Handler::LoginLoadWait, login.started_at, results.is_none());
         let call = ctx.start_handler(Handler::LoginAuthenticate);
-        let decision = decide_login(ctx, slots, &login, results);
+        let slot = slot_of(&login.event.uid, ctx.config.slots);
+        let rows = finish_load(slots, slot, &login, results);
+        let decision = chain::authenticate(ctx, &login, &rows);
         ctx.finish_handler(call);
         if decision.is_err() {
             ctx.count_error(Handler::LoginAuthenticate);
@@ -274,9 +262,11 @@ impl Users {
         match decision {
             _ if login.abandoned => {}
             Ok(_) if !self.try_charge_login(ctx, index) => send_verdict(ctx, event.conn, ConnectVerdict::Unavailable),
-            Ok((level, flags, accepted)) => self.register(ctx, index, event, level, Some(flags.send_ban), accepted),
+            Ok(AcceptedLogin { level, flags, credential }) => {
+                self.register(ctx, index, event, level, Some(flags.send_ban), credential);
+            }
             Err(ConnectVerdict::Refused(error)) => {
-                let error = refine_login_error(slots, slot_of(&event.uid, ctx.config.slots), event, error);
+                let error = chain::refine_login_error(slots, slot, event, error);
                 send_verdict(ctx, event.conn, login.jwt.refine(ConnectVerdict::Refused(error)));
             }
             Err(other) => send_verdict(ctx, event.conn, other),
@@ -336,91 +326,23 @@ impl Users {
     }
 }
 
-/// Decides a login from its loaded rows: checks the token first, then the ban. On success, returns the device level,
-/// the user's flags and the credential to record.
-fn decide_login(
-    ctx: &Ctx,
-    slots: &mut Slots,
-    login: &PendingLogin,
-    results: Option<Vec<QueryResult>>,
-) -> Result<(u8, ChannelFlags, Option<AcceptedCredential>), ConnectVerdict> {
+/// Sorts the `results` of the load that [`Users::load_rows`] has started, and unpins the token row in the cache.
+fn finish_load(slots: &mut Slots, slot: SlotId, login: &PendingLogin, results: Option<Vec<QueryResult>>) -> LoginRows {
     let event = &login.event;
     let mut results = results.unwrap_or_default().into_iter();
     let mut next_row = || results.next()?.into_row().ok();
     let record = next_row();
     let loaded = if login.loads_device { next_row() } else { None };
-    let unreadable = record.is_none() || login.loads_device && loaded.is_none();
-    let (mut level, mut accepted) = (login.level, None);
-    let slot = slot_of(&event.uid, ctx.config.slots);
-    if let JwtState::Valid(claims) = &login.jwt {
-        let logouts = slots.finish_read(slot, &jwt::logouts_key(slot, &event.uid), loaded);
-        if jwt::is_revoked(logouts.as_ref(), claims).map_err(|_| ConnectVerdict::Unavailable)? {
-            return Err(ConnectVerdict::Refused(LoginError::Jwt(JwtError::Revoked)));
-        }
-        level = u8::from(claims.device_level == 1 && !kind::is_visitor(&event.uid));
-        accepted = Some(AcceptedCredential::for_jwt(ctx, &event.token, claims));
-    } else if login.check_token {
-        // Call `finish_read` even if the load failed, because it also unpins the row.
-        let row = slots.finish_read(slot, &keys::device(slot, &event.uid, event.device_flag), loaded);
-        if unreadable {
-            return Err(ConnectVerdict::Unavailable);
-        }
-        // The last two queries are made only if the login may be anonymous.
-        let has_any_device = results.next().and_then(|page| page.into_page().ok()).map(|(rows, _)| !rows.is_empty());
-        let is_reserved = results.next().and_then(|row| row.into_row().ok()).map(|row| row.is_some());
-        match (check_device_token(row.as_ref(), event), has_any_device.zip(is_reserved)) {
-            (Some(result), _) => level = result.map_err(ConnectVerdict::Refused)?,
-            (None, Some((false, false))) if login.may_be_anonymous => accepted = Some(AcceptedCredential::ANONYMOUS),
-            (None, None) if login.may_be_anonymous => return Err(ConnectVerdict::Unavailable),
-            (None, _) => return Err(ConnectVerdict::Refused(missing_token_error(event))),
-        }
-    }
-    let flags = match (login.updated_flags, record.flatten().map(|r| ChannelRecord::decode(&r))) {
-        _ if unreadable => return Err(ConnectVerdict::Unavailable),
-        (Some(flags), _) => flags,
-        (None, None) => ChannelFlags::default(),
-        (None, Some(Ok(record))) => record.flags,
-        (None, Some(Err(_))) => return Err(ConnectVerdict::Unavailable),
+    let is_unreadable = record.is_none() || login.loads_device && loaded.is_none();
+    let token_key = match login.jwt {
+        JwtState::Valid(_) => Some(jwt::logouts_key(slot, &event.uid)),
+        _ => login.check_token.then(|| keys::device(slot, &event.uid, event.device_flag)),
     };
-    if flags.ban { Err(ConnectVerdict::Refused(LoginError::Banned)) } else { Ok((level, flags, accepted)) }
-}
-
-/// Checks the token of a CONNECT against the device row, and returns the device level on success. Returns `None` for a
-/// visitor without this device row. The caller must then decide whether that visitor needs a token.
-fn check_device_token(row: Option<&Bytes>, event: &ConnectEvent) -> Option<Result<u8, LoginError>> {
-    let visitor = kind::is_visitor(&event.uid);
-    match row.map(Device::decode) {
-        None if visitor => None,
-        Some(Ok(device)) if token_matches(&device.token, &event.token) => {
-            Some(Ok(if visitor { 0 } else { device.level }))
-        }
-        // Revoking a token leaves a row with an empty token. Such a row reaches the last arm, so a signed-out user
-        // cannot log in, even as a visitor.
-        Some(Ok(device)) if !device.token.is_empty() && !event.token.is_empty() => Some(Err(LoginError::WrongToken)),
-        _ => Some(Err(missing_token_error(event))),
-    }
-}
-
-fn missing_token_error(event: &ConnectEvent) -> LoginError {
-    if event.token.is_empty() { LoginError::NoToken } else { LoginError::NoTokenRegistered(event.device_flag) }
-}
-
-/// Returns `WrongDeviceFlag` if the rejected token is registered for another device flag of the user, which is the most
-/// common backend mistake. Otherwise returns `error`.
-///
-/// Only cached rows are checked, so a failed login causes no extra disk reads.
-fn refine_login_error(slots: &Slots, slot: SlotId, event: &ConnectEvent, error: LoginError) -> LoginError {
-    let announced = event.device_flag;
-    let has_matching_token = |flag: &u8| {
-        let row = slots.cached_row(slot, &keys::device(slot, &event.uid, *flag)).flatten();
-        let device = row.and_then(|row| Device::decode(&row).ok());
-        *flag != announced && device.is_some_and(|device| token_matches(&device.token, &event.token))
-    };
-    let registered = if error.is_wrong_token() { (0..=DEVICE_FLAG_PC).find(has_matching_token) } else { None };
-    registered.map_or(error, |registered| LoginError::WrongDeviceFlag { announced, registered })
-}
-
-/// Compares tokens in constant time, so the timing reveals only the length. An empty token never matches.
-pub fn token_matches(expected: &Text, actual: &Text) -> bool {
-    !expected.is_empty() && bool::from(expected.as_bytes().ct_eq(actual.as_bytes()))
+    // Call `finish_read` even if the load failed, because it also unpins the row.
+    let token_row = token_key.and_then(|key| slots.finish_read(slot, &key, loaded));
+    // The last two queries are made only if the login may be anonymous.
+    let has_any_device = results.next().and_then(|page| page.into_page().ok()).map(|(rows, _)| !rows.is_empty());
+    let is_reserved = results.next().and_then(|row| row.into_row().ok()).map(|row| row.is_some());
+    let is_known_visitor = has_any_device.zip(is_reserved).map(|(has_device, is_reserved)| has_device || is_reserved);
+    LoginRows { is_unreadable, record: record.flatten(), token_row, is_known_visitor }
 }

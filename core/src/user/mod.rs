@@ -5,6 +5,7 @@
 
 mod arrivals;
 pub mod ban;
+pub(crate) mod chain;
 mod counters;
 pub mod jwt;
 mod limits;
@@ -22,7 +23,7 @@ mod waiters;
 pub(crate) use counters::UserCounters;
 pub(crate) use waiters::{UserLoad, UserRun, UserTimer};
 
-pub use login::token_matches;
+pub use chain::token_matches;
 pub use register::Kick;
 
 use crate::config::UserLimits;
