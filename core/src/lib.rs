@@ -1,6 +1,6 @@
 //! The state machines of the server: connections, users, channels, slots, pushers and hooks, combined in a [`Shard`].
 //! They use no I/O, clock, entropy, threads or async. This crate also re-exports the modules of `wukong-api`, which
-//! define the inputs and outputs.
+//! define the inputs and outputs. To follow a message through the code, start at [`pools`].
 //!
 //! A *driver* owns a [`Shard`] and performs its I/O. The production runtime and the simulator are both drivers. A
 //! driver repeats three steps:
@@ -88,6 +88,7 @@ pub mod conn;
 mod ctx;
 mod hook;
 pub mod instrument;
+pub mod pools;
 pub mod pusher;
 mod rate_limit;
 mod reclaim;

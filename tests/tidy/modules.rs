@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The modules of `core/src`, lowest layer first. A module may import from its own layer and from lower ones. The
 /// modules in `cluster/` count as top-level modules.
 const CORE_LAYERS: &[&[&str]] = &[
-    &["ctx", "instrument"],
+    &["ctx", "instrument", "pools"],
     &["router"],
     &["rate_limit", "reclaim", "system"],
     &["clock_monitor", "conn", "controller", "health", "hook", "pusher", "slot", "store_check", "user"],

@@ -4,8 +4,8 @@
 //! Each check is a *stage*, and the ordered list of stages is the *chain*.
 
 use super::limits;
-use crate::ctx::Handler;
 use crate::ids::{ChannelKey, ShardAddr, SlotLeader, channel, kind};
+use crate::pools::Handler;
 use crate::router::Router;
 use crate::shard_msg::{SendEvent, WorkClass};
 use wukong_proto::ReasonCode;
@@ -27,7 +27,7 @@ pub enum StageResult {
 }
 
 /// The context in which a stage checks a SEND.
-struct SenderContext<'a> {
+pub(crate) struct SenderContext<'a> {
     /// The shard's shared context, such as its clock, configuration and credits.
     ctx: &'a mut Router,
     /// `true` if the sender's user record has the send ban flag.
@@ -65,7 +65,7 @@ pub(crate) fn run_chain(ctx: &mut Router, send_ban: bool, event: &mut SendEvent)
 
 /// Checks the field sizes, the channel ID and the channel type. Sets `event.channel` to the key under which the channel
 /// is stored (semantics 4.4.1). Also applies the allow list for commands and system messages.
-fn validate(sender: &mut SenderContext<'_>, event: &mut SendEvent) -> StageResult {
+pub(crate) fn validate(sender: &mut SenderContext<'_>, event: &mut SendEvent) -> StageResult {
     if event.payload.len() > limits::PAYLOAD_MAX || event.client_msg_no.len() > limits::CLIENT_MSG_NO_MAX {
         return StageResult::Reject(ReasonCode::NOT_ALLOW_SEND);
     }
@@ -106,7 +106,7 @@ fn check_content(ctx: &mut Router, key: &ChannelKey, event: &SendEvent) -> Stage
 
 /// Rejects a SEND from a visitor (a uid that ends in `___vstr`) unless that visitor may send to the channel (semantics
 /// 3.2.4).
-fn check_visitor(_: &mut SenderContext<'_>, event: &mut SendEvent) -> StageResult {
+pub(crate) fn check_visitor(_: &mut SenderContext<'_>, event: &mut SendEvent) -> StageResult {
     if event.channel.as_ref().is_some_and(|key| !kind::passes_visitor_rule(key, &event.from_uid)) {
         return StageResult::Reject(ReasonCode::NOT_ALLOW_SEND);
     }
@@ -114,13 +114,13 @@ fn check_visitor(_: &mut SenderContext<'_>, event: &mut SendEvent) -> StageResul
 }
 
 /// Rejects a SEND from a user with a send ban. Such a user can still receive messages (semantics 4.4.3).
-fn check_send_ban(sender: &mut SenderContext<'_>, _: &mut SendEvent) -> StageResult {
+pub(crate) fn check_send_ban(sender: &mut SenderContext<'_>, _: &mut SendEvent) -> StageResult {
     if sender.send_ban { StageResult::Reject(ReasonCode::SEND_BAN) } else { StageResult::Continue }
 }
 
 /// Selects the channel authority as the destination. Returns `Wait` if the authority is on this node and there is no
 /// credit to send to it.
-fn route(sender: &mut SenderContext<'_>, event: &mut SendEvent) -> StageResult {
+pub(crate) fn route(sender: &mut SenderContext<'_>, event: &mut SendEvent) -> StageResult {
     let ctx = &sender.ctx;
     let Some(channel) = &event.channel else {
         return StageResult::Reject(ReasonCode::CHANNEL_ID_ERROR);

@@ -7,11 +7,11 @@
 
 use super::lagging::DeliveryDecision;
 use super::{ConnState, Conns, crypto, limits};
-use crate::ctx::Handler;
 use crate::error::CloseReason;
 use crate::histograms::since_send;
 use crate::ids::channel::{SYSTEM_UID, base_id, peer};
 use crate::ids::{ConnId, ConnRef, channel_type};
+use crate::pools::Handler;
 use crate::router::Router;
 use crate::shard_msg::{Content, Delivery};
 use crate::store::Record;

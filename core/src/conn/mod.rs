@@ -28,7 +28,7 @@ mod retry;
 mod send;
 mod shed;
 pub mod stats;
-mod subscriptions;
+pub(crate) mod subscriptions;
 mod timers;
 mod unauthenticated;
 mod undecided;

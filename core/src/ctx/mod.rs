@@ -14,7 +14,7 @@ mod levels;
 pub mod limits;
 mod macros;
 mod members;
-mod pools;
+mod pool_metrics;
 mod pushes;
 mod store_io;
 mod time;
@@ -23,7 +23,6 @@ mod waiters;
 
 pub use keys::{Counters, LoadWaiter, PersistWaiter, RunKey, Timer};
 pub use members::Members;
-pub use pools::{Handler, Queue};
 pub use store_io::OpResult;
 pub use time::TimerState;
 pub use waiters::RunQueue;
@@ -45,6 +44,7 @@ use alloc::collections::VecDeque;
 use disk_space::DiskSpace;
 use health::LocalHealth;
 use hooks::SharedHooks;
+use pool_metrics::PoolMetrics;
 use pushes::SharedPushes;
 use store_io::StoreIo;
 
@@ -68,7 +68,7 @@ pub struct Ctx {
     feature_level: u16,
     pub counters: Counters,
     pub histograms: Histograms,
-    pub pools: pools::Pools,
+    pub pools: PoolMetrics,
     pub timeline: Timeline,
     /// The instrumentation for the simulator.
     pub instruments: Instruments,
@@ -102,7 +102,7 @@ impl Ctx {
                 now.mono,
             ),
             feature_level: config.levels.stored,
-            pools: pools::Pools::new(config.queue_divisor),
+            pools: PoolMetrics::new(config.queue_divisor),
             io: StoreIo::new(hash_seed),
             disk: DiskSpace::new(&config),
             health: LocalHealth::new(&config),

@@ -10,8 +10,9 @@
 
 use super::limits;
 use super::{Pusher, PusherTimer, send_push_ack};
-use crate::ctx::{Ctx, Handler};
+use crate::ctx::Ctx;
 use crate::ids::{Epoch, Feed, ShardAddr, SlotId};
+use crate::pools::Handler;
 use crate::raft::group::RaftGroup;
 use crate::router::Router;
 use crate::shard_msg::{Delivery, Notification, Push, PushId, PushOutcome, PushSlots};

@@ -25,11 +25,12 @@ pub(crate) use waiters::{PusherRun, PusherTimer};
 
 pub use confirm::{is_outdated, on_delivery_barrier};
 
-use crate::ctx::{Ctx, Handler, TimerState};
+use crate::ctx::{Ctx, TimerState};
 use crate::hook::offline;
 use crate::ids::channel::SYSTEM_UID;
 use crate::ids::{Epoch, Feed, ShardAddr, SlotId, SlotSet};
 use crate::map::BTreeMap;
+use crate::pools::Handler;
 use crate::router::Router;
 use crate::shard_msg::{
     Deliveries, Delivery, Notification, Push, PushAck, PushId, PushOutcome, PushSlots, ShardResponse, SlotRecipients,

@@ -9,10 +9,11 @@
 
 use super::PusherRun;
 use super::limits;
-use crate::ctx::{Ctx, Handler, Queue};
+use crate::ctx::Ctx;
 use crate::error::CloseReason;
 use crate::ids::{ChannelKey, ConnId, ConnRef, Epoch, ShardAddr, SlotId};
 use crate::map::{BTreeMap, BTreeSet};
+use crate::pools::{Handler, Queue};
 use crate::router::Router;
 use crate::shard_msg::{Deliveries, Delivery, Notification, Work, WorkClass};
 use alloc::collections::VecDeque;

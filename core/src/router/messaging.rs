@@ -9,10 +9,11 @@ use super::limits;
 use super::{CreditRun, Router};
 use crate::clock::ClockMsg;
 use crate::config::ShardConfig;
-use crate::ctx::{Queue, RunKey};
+use crate::ctx::RunKey;
 use crate::ids::NodeId;
 use crate::ids::ShardAddr;
 use crate::output::Output;
+use crate::pools::Queue;
 use crate::shard_msg::{
     Delivery, MsgRun, Notification, Push, SendEvent, SendOutcome, ShardMsg, ShardRequest, ShardResponse, Work,
     WorkClass,

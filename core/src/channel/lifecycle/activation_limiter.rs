@@ -13,9 +13,10 @@
 use super::activation_queue::ActivationQueue;
 use crate::channel::limits;
 use crate::channel::{Channel, ChannelTimer, Channels};
-use crate::ctx::{Handler, TimerState};
+use crate::ctx::TimerState;
 use crate::ids::{ChannelKey, NodeId};
 use crate::map::BTreeSet;
+use crate::pools::Handler;
 use crate::raft::group::RaftGroup;
 use crate::raft::leader::Progress;
 use crate::router::{Router, ack_unstored};

@@ -10,11 +10,12 @@
 
 use crate::channel::access_rows::ListGenerations;
 use crate::channel::{ChannelLoad, ChannelRun, Channels};
-use crate::ctx::{Ctx, Handler};
+use crate::ctx::Ctx;
 use crate::hook::intercept::is_intercepted;
 use crate::ids::channel::CMD_SUFFIX;
 use crate::ids::{ChannelKey, SlotId, kind};
 use crate::map::BTreeMap;
+use crate::pools::Handler;
 use crate::router::Router;
 use crate::shard_msg::{ChannelRef, CheckRequester, ContactCheckRequest, ContactMetadata, SendEvent, ShardRequest};
 use crate::store::QueryResult;

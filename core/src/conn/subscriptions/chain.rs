@@ -2,12 +2,13 @@
 //! the chain (`channel/fanout/watches/authorize.rs`).
 
 use super::{Subscriptions, limits};
-use crate::ctx::{Ctx, Handler};
+use crate::ctx::Ctx;
 use crate::ids::{ChannelKey, ConnId, channel, kind};
+use crate::pools::Handler;
 use wukong_proto::{ReasonCode, Sub, Text};
 
 /// The input of a stage.
-pub(super) struct SubContext<'a> {
+pub(crate) struct SubContext<'a> {
     pub sub: &'a Sub,
     pub key: &'a ChannelKey,
     pub conn: ConnId,
@@ -32,7 +33,7 @@ pub(super) fn run_chain(ctx: &mut Ctx, input: &SubContext<'_>) -> Result<(), Rea
     })
 }
 
-fn validate(_: &Ctx, input: &SubContext<'_>) -> Result<(), ReasonCode> {
+pub(crate) fn validate(_: &Ctx, input: &SubContext<'_>) -> Result<(), ReasonCode> {
     if input.is_kicked {
         return Err(ReasonCode::CONNECT_KICK);
     }
@@ -45,7 +46,7 @@ fn validate(_: &Ctx, input: &SubContext<'_>) -> Result<(), ReasonCode> {
     channel::stored_key("", &input.key.id, input.key.kind).map(drop)
 }
 
-fn check_limits(_: &Ctx, input: &SubContext<'_>) -> Result<(), ReasonCode> {
+pub(crate) fn check_limits(_: &Ctx, input: &SubContext<'_>) -> Result<(), ReasonCode> {
     let all = input.subscriptions;
     let watcher = all.ids.get(input.key).and_then(|id| all.watchers.get(id));
     let is_full = match watcher.and_then(|watcher| watcher.subscribers.get(&input.conn)) {

@@ -4,7 +4,7 @@
 //! followed channel (`watcher.rs`). The watcher gets each message once from the channel authority, and writes it to all
 //! subscribers of the shard.
 
-mod chain;
+pub(crate) mod chain;
 mod limits;
 mod subscriber;
 mod watcher;

@@ -3,8 +3,9 @@
 use super::respond;
 use crate::channel::access_rows::ListGenerations;
 use crate::channel::{ChannelLoad, Channels};
-use crate::ctx::{Ctx, Handler};
+use crate::ctx::Ctx;
 use crate::ids::slot_of;
+use crate::pools::Handler;
 use crate::router::Router;
 use crate::shard_msg::watch::{WatchOp, WatchRequest, WatchResponse};
 use crate::slot::Slots;

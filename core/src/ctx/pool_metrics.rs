@@ -1,84 +1,18 @@
-//! Measures the queues and handlers of a shard. A *pool* is one stage of event processing (user, channel or pusher),
-//! and a *chain* is the sequence of handlers that an event passes through. docs/operations/monitoring.md describes each
-//! queue and handler for operators.
+//! Measures the queues and handlers that [`crate::pools`] lists.
 //!
 //! The time does not advance while the core handles an input, so the run time of a handler is measured with a
 //! *stopwatch* that the driver provides. Its readings go only into the metrics and never affect an output.
 
 use super::Ctx;
-use super::limits;
 use crate::ids::ChannelKey;
 use crate::observation::Observation;
-use crate::pools::{HandlerMetrics, QueueMetrics};
+use crate::pools::{HANDLERS, Handler, HandlerMetrics, QUEUES, Queue, QueueMetrics};
 use crate::time::Instant;
 use alloc::vec::Vec;
 
 /// One in this many calls of a handler is timed. Reading a clock takes longer than most handlers. The number is prime,
 /// so that the samples do not keep hitting the same position in batches of equal size.
 const TIMED_ONE_IN: u64 = 127;
-
-/// Declares [`Queue`] from the pool, name and capacity of each kind of queue.
-macro_rules! queues {
-    ($($(#[$doc:meta])* $variant:ident = $pool:literal $queue:literal $capacity:expr,)*) => {
-        /// A kind of queue.
-        #[derive(Clone, Copy, Debug)]
-        pub enum Queue { $($(#[$doc])* $variant,)* }
-
-        const QUEUES: &[QueueMetrics] = &[$(QueueMetrics::new($pool, $queue, $capacity),)*];
-    };
-}
-
-queues! {
-    /// Logins that wait for a quorum, or for their rows or token check.
-    Logins = "user" "logins" limits::LOGINS_MAX,
-    /// SENDs that wait at their connection for a lookup, a lease or credit.
-    SendBytes = "user" "send_bytes" limits::SENDS_BUFFERED_BYTES_MAX,
-    /// SENDs that were routed to their channel and have no outcome yet.
-    RoutedBytes = "user" "routed_bytes" limits::SENDS_BUFFERED_BYTES_MAX,
-    /// The SENDs of one channel that wait for their append or ack.
-    ChannelSends = "channel" "sends" limits::CHANNEL_QUEUE_MAX,
-    /// The messages of one channel that wait for distribution.
-    ChannelOutgoing = "channel" "outgoing" limits::OUTGOING_ENTRIES_MAX,
-    /// Pushes to one shard that it has not finished.
-    Pushes = "pusher" "pushes" limits::PUSHES_MAX,
-    /// Deliveries that wait to be sent to one shard of another node.
-    OwnerBytes = "pusher" "owner_bytes" limits::OWNER_QUEUE_BYTES,
-}
-
-/// Declares [`Handler`] from the chain and name of each handler.
-macro_rules! handlers {
-    ($($variant:ident = $chain:literal $handler:literal,)*) => {
-        /// A handler of a chain. A handler whose name ends in `Wait` waits for the disk, another node or a hook.
-        #[derive(Clone, Copy, Debug)]
-        pub enum Handler { $($variant,)* }
-
-        const HANDLERS: &[(&str, &str)] = &[$(($chain, $handler),)*];
-    };
-}
-
-handlers! {
-    LoginQuorumWait = "login" "quorum_wait",
-    LoginPrecheck = "login" "precheck",
-    LoginLoadWait = "login" "load_wait",
-    LoginAuthenticate = "login" "authenticate",
-    LoginRegister = "login" "register",
-    SendValidate = "send" "validate",
-    SendVisitor = "send" "visitor",
-    SendSendBan = "send" "send_ban",
-    SendRoute = "send" "route",
-    ChannelEnqueue = "channel" "enqueue",
-    ChannelAuthorize = "channel" "authorize",
-    ChannelDedup = "channel" "dedup",
-    ChannelAppend = "channel" "append",
-    ChannelCommitWait = "channel" "commit_wait",
-    PushLookup = "push" "lookup",
-    PushDispatch = "push" "dispatch",
-    PushRecv = "push" "recv",
-    PushConfirmWait = "push" "confirm_wait",
-    SubValidate = "sub" "validate",
-    SubLimit = "sub" "limit",
-    SubAuthorize = "sub" "authorize",
-}
 
 /// A running call of a handler.
 #[must_use]
@@ -90,7 +24,7 @@ pub struct HandlerCall {
 
 /// The metrics of a shard's queues and handlers.
 #[derive(Clone, Debug)]
-pub struct Pools {
+pub struct PoolMetrics {
     /// The metrics of each [`Queue`].
     pub queues: Vec<QueueMetrics>,
     /// The metrics of each [`Handler`].
@@ -99,7 +33,7 @@ pub struct Pools {
     pub stopwatch: Option<fn() -> u64>,
 }
 
-impl Pools {
+impl PoolMetrics {
     /// Creates empty metrics. `divisor` shrinks the queues for SENDs and for pushes to other nodes.
     pub fn new(divisor: usize) -> Self {
         let mut queues = QUEUES.to_vec();
