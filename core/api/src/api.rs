@@ -3,8 +3,8 @@
 //! The HTTP layer only parses and formats; the core makes all decisions. A request that is being executed is a *call*.
 //! References such as "http-api 8.1" name a section of a file in docs/spec.
 //!
-//! Each request is a struct that implements [`RequestSpec`], in the module of its feature. This file lists the requests and
-//! the types of their responses.
+//! Each request is a struct that implements [`RequestSpec`], in the module of its feature. This file lists the
+//! requests and the types of their responses.
 //!
 //! A channel id has one of two forms. The *client form* is the id as a user writes it, for example the other user's uid
 //! for a person channel. The *stored form* is the same for all users, for example `bob@alice`. Unless a field says

@@ -5,8 +5,8 @@ pub(crate) use wukong_api::limits::*;
 use core::time::Duration;
 
 /// Flow control window in bytes for Control frames to one shard of a peer (cluster-and-raft 4.21). Raft traffic has
-/// three [link classes](wukong_api::ids::LinkClass): Data (log entries), Bulk (snapshot chunks and bulk sync) and Control
-/// (everything else).
+/// three [link classes](wukong_api::ids::LinkClass): Data (log entries), Bulk (snapshot chunks and bulk sync) and
+/// Control (everything else).
 ///
 /// The windows bound how much a slow peer has to buffer. Control traffic does not normally fill its window: idle groups
 /// use about 100 bytes per heartbeat, and fencing 10,000 channels before a leader change uses 1 MiB.

@@ -4,8 +4,8 @@
 //! entropy. This library defines a panic handler and an allocator. `std` also defines a panic handler, so the build
 //! fails with E0152 (duplicate lang item) if any dependency links `std`. This code never runs.
 //!
-//! `scripts/no-std-check.sh` builds this library. With `--self-test`, the script also verifies that linking `std` fails the
-//! build.
+//! `scripts/no-std-check.sh` builds this library. With `--self-test`, the script also verifies that linking `std`
+//! fails the build.
 #![no_std]
 
 extern crate alloc;

@@ -321,7 +321,8 @@ tables! {
         USER_PROFILE = 0x3a, "user profiles", user_profile(uid: UidTail) -> members::profiles::Profile, owner: User
             .loss("Users may have lost their names and avatars");
         /// The name and the avatar of each group.
-        GROUP_PROFILE = 0x3b, "group profiles", group_profile(channel: Channel) -> members::profiles::Profile, owner: Channel
+        GROUP_PROFILE = 0x3b, "group profiles",
+            group_profile(channel: Channel) -> members::profiles::Profile, owner: Channel
             .loss("Groups may have lost their names and avatars");
         /// The number of groups that each user has created on the day of the latest one.
         GROUP_QUOTA = 0x3c, "group quotas", group_quota(uid: UidTail) -> members::groups::GroupQuota, owner: User;
