@@ -1,6 +1,7 @@
 //! API calls for profiles, groups with roles, and blocking (http-api 6.12). The slot command checks the roles.
 
-use super::ChangeListCall;
+use super::finish_list_change;
+use super::list_writer::{ListWriter, edit_command};
 use super::reads::read_page;
 use crate::api::{
     ApiResponse, BlockUsers, ChangeGroup, CreateGroup, GroupOp, MemberPage, ProfileView, ReadList, ReadMembers,
@@ -19,35 +20,12 @@ use crate::tables::members::ListEdit;
 use crate::tables::members::groups::{GroupCommand, group_key};
 use crate::tables::{Command, table};
 use alloc::boxed::Box;
+use alloc::vec::Vec;
 use wukong_proto::hints::Hint;
 use wukong_proto::{Actor, ReasonCode, Text, Uid};
 
 /// The number of members up to which users can extend a group.
 const MEMBERS_MAX: u64 = 500;
-
-/// The part of a [`ChangeGroup`] that accompanies its list change.
-#[derive(Clone, Debug)]
-pub(super) struct GroupAction {
-    actor: Actor,
-    op: GroupOp,
-}
-
-impl GroupAction {
-    pub fn command(&self, env: &CallEnv<'_>, edit: ListEdit) -> Command {
-        let hooks = env.ctx.config.hooks.update_params(FeedKind::Members, &edit.channel, env.ctx.steady_ms());
-        Command::Group(Box::new(GroupCommand { actor: self.actor.clone(), op: self.op.clone(), edit, hooks }))
-    }
-
-    /// Sends the hints, and ends the call once no former leader uses the previous record.
-    pub fn finish(&self, env: &mut CallEnv<'_>, channel: &ChannelKey, uids: &[Text]) -> StepResult {
-        let slot = env.slot_of(&channel.id);
-        let hint = if uids.is_empty() { Hint::ChannelUpdated } else { Hint::MembersChanged };
-        hint_group(env, channel, if self.op == GroupOp::Remove { uids } else { &[] }, &hint);
-        let is_new = matches!(self.op, GroupOp::Create(_));
-        let response = if is_new { ApiResponse::from(channel.clone()) } else { ApiResponse::Done };
-        env.invalidate(slot, &Invalidation::FormerLeader, response)
-    }
-}
 
 /// Sends `hint` to the members of a group, and to the users who were just `removed` from it.
 pub(super) fn hint_group(env: &mut CallEnv<'_>, channel: &ChannelKey, removed: &[Text], hint: &Hint) {
@@ -59,7 +37,10 @@ pub(super) fn hint_group(env: &mut CallEnv<'_>, channel: &ChannelKey, removed: &
 
 impl Execute for BlockUsers {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
-        ChangeListCall::atomic(deny_list_change(&self), Self::BLOCKED_MAX.into(), None).start(env)
+        let count_max = Self::BLOCKED_MAX.into();
+        let build = move |env: &CallEnv<'_>, edit| edit_command(env, ListEdit { count_max, ..edit });
+        let writer = ListWriter::atomic(deny_list_change(&self));
+        writer.run(env, build, |env, writer| finish_list_change(env, writer, Vec::new()))
     }
 }
 
@@ -138,9 +119,33 @@ fn change_unless_denied(env: &mut CallEnv<'_>, request: ChangeGroup) -> StepResu
 }
 
 fn change_members(env: &mut CallEnv<'_>, request: ChangeGroup) -> StepResult {
-    let (change, count_max) = (member_change(&request), if request.actor.is_backend() { 0 } else { MEMBERS_MAX });
-    let action = GroupAction { actor: request.actor, op: request.op };
-    ChangeListCall::atomic(change, count_max, Some(Box::new(action))).start(env)
+    let writer = ListWriter::atomic(member_change(&request));
+    let ChangeGroup { actor, op, .. } = request;
+    let count_max = if actor.is_backend() { 0 } else { MEMBERS_MAX };
+    let command_op = op.clone();
+    let build = move |env: &CallEnv<'_>, edit: ListEdit| {
+        let hooks = env.ctx.config.hooks.update_params(FeedKind::Members, &edit.channel, env.ctx.steady_ms());
+        let edit = ListEdit { count_max, ..edit };
+        Command::Group(Box::new(GroupCommand { actor: actor.clone(), op: command_op.clone(), edit, hooks }))
+    };
+    writer.run(env, build, move |env, writer| {
+        // A repeated creation sends no hint, because its user may no longer be a member.
+        if !writer.has_applied_edits() {
+            return respond(writer.request.channel);
+        }
+        writer
+            .await_outbox(env, move |env, writer| finish_group_change(env, &op, &writer.request.channel, writer.uids()))
+    })
+}
+
+/// Sends the hints, and ends the call once no former leader uses the previous record.
+fn finish_group_change(env: &mut CallEnv<'_>, op: &GroupOp, channel: &ChannelKey, uids: &[Text]) -> StepResult {
+    let slot = env.slot_of(&channel.id);
+    let hint = if uids.is_empty() { Hint::ChannelUpdated } else { Hint::MembersChanged };
+    hint_group(env, channel, if *op == GroupOp::Remove { uids } else { &[] }, &hint);
+    let is_new = matches!(op, GroupOp::Create(_));
+    let response = if is_new { ApiResponse::from(channel.clone()) } else { ApiResponse::Done };
+    env.invalidate(slot, &Invalidation::FormerLeader, response)
 }
 
 /// Runs `next` unless the user, whose slot this shard leads, has a send ban.

@@ -9,7 +9,7 @@ use super::direct_send::DirectSend;
 use super::events;
 use crate::api::{SendBatch, SendRequest, SendResult};
 use crate::call::{Ack, CallEnv, Execute, StepResult, respond, wait};
-use crate::chat::members::ChangeListCall;
+use crate::chat::members::temp_channel::create_temp_channel;
 use crate::conn::chain::{StageResult, run_chain};
 use crate::error::Refusal;
 use crate::hook::intercept::is_intercepted;
@@ -49,9 +49,9 @@ impl Execute for SendRequest {
             let event = build_event(env, None, &self)?;
             return DirectSend { event, uids: self.subscribers }.start(env);
         }
-        let channel = ChannelKey { id: channel::temp_channel_id(&self.subscribers), kind: channel_type::TEMP };
-        let uids = self.subscribers.clone();
-        ChangeListCall::with_send(channel, uids, Self { subscribers: Vec::new(), ..self })?.start(env)
+        let uids = self.subscribers;
+        let send = Self { subscribers: Vec::new(), ..self };
+        create_temp_channel(env, uids, move |env, channel| send_to_temp_channel(env, channel, send))
     }
 }
 
@@ -87,7 +87,7 @@ fn check_and_send(env: &mut CallEnv<'_>, send: SendRequest) -> StepResult {
 }
 
 /// Sends a command message to a temporary channel. Called once the channel's member list is stored.
-pub(crate) fn send_to_temp_channel(env: &mut CallEnv<'_>, channel: ChannelKey, send: SendRequest) -> StepResult {
+fn send_to_temp_channel(env: &mut CallEnv<'_>, channel: ChannelKey, send: SendRequest) -> StepResult {
     let id = channel::command_id(&channel.id);
     let send = SendRequest { channel_id: channel.id, channel_type: channel.kind, ..send };
     send_to_channel(env, ChannelKey { id, kind: channel.kind }, send)
