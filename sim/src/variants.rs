@@ -36,7 +36,7 @@ input_names! {
 }
 
 macro_rules! request_names {
-    ($($name:ident $((Box<$boxed:ty>))?,)*) => {
+    ($($name:ident,)*) => {
         /// The names of all variants of [`ApiRequest`].
         pub const REQUESTS: &[&str] = &[$(stringify!($name),)*];
 

@@ -3,8 +3,8 @@
 //! The HTTP layer only parses and formats; the core makes all decisions. A request that is being executed is a *call*.
 //! References such as "http-api 8.1" name a section of a file in docs/spec.
 //!
-//! Each request is a struct that implements [`RequestSpec`], in the module of its feature. This file lists the
-//! requests and the types of their responses.
+//! Each request is a struct that implements [`Validate`], in the module of its feature. The table in `requests.rs`
+//! declares its response and its routing. This file lists the types of the responses.
 //!
 //! A channel id has one of two forms. The *client form* is the id as a user writes it, for example the other user's uid
 //! for a person channel. The *stored form* is the same for all users, for example `bob@alice`. Unless a field says
@@ -32,6 +32,7 @@ mod messages;
 pub mod notifications;
 mod reactions;
 mod receipts;
+mod requests;
 pub mod retention;
 mod settings;
 mod spec;
@@ -44,25 +45,15 @@ pub use members::*;
 pub use messages::*;
 pub use reactions::*;
 pub use receipts::*;
+pub use requests::ApiRequest;
 pub use settings::*;
-pub use spec::{CheckResult, Properties, RequestSpec, ResponseData, RetryPolicy, Target};
+pub use spec::{CheckResult, Properties, RequestSpec, ResponseData, RetryPolicy, Target, Validate};
 pub use users::*;
 
 use crate::clock::ClockStatus;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use auth::{Authenticate, RenewSession};
-use hooks::{
-    DropDeadLetter, ListChannels, ListDeadLetters, ReadDeadLetter, ReadHookState, ReplayChannel, RetryDeadLetter,
-};
-use notifications::{
-    FinishNotification, ListDueNotifications, ListMentions, PrepareNotification, QueueNotifications,
-    ReadNotifiedMembers, RegisterTarget, UnregisterTarget,
-};
-use retention::{
-    Deletion, EraseRows, FindUserLists, ReadAppliedIndex, ReadClock, ReadLocalStatus, ReadLogStates, ReadRules,
-    ScanHookRows, ScanRetention, SetRule, TruncateLog,
-};
+use retention::Deletion;
 use serde::{Deserialize, Serialize};
 use wukong_base::error::Refusal;
 use wukong_base::ids::{ChannelKey, DeadLetterId};
@@ -70,149 +61,6 @@ use wukong_proto::{ReasonCode, Text};
 use wukong_store::hooks::DeadLetter;
 use wukong_store::lists::ChannelRecord;
 use wukong_store::retention::RetentionRule;
-
-/// Passes the list of all API requests to the macro `$generate`. A plain name is a struct and its variant of
-/// [`ApiRequest`]. A large struct is listed as `Variant(Box<Struct>)`.
-///
-/// The position of an entry is its number between nodes, so append new entries at the end.
-#[macro_export]
-macro_rules! with_api_requests {
-    ($generate:ident) => {
-        $generate! {
-            SetToken,
-            QuitDevices,
-            CloseConn,
-            OnlineStatus,
-            ChangeSystemUids,
-            SystemUids,
-            SendBatch,
-            Import,
-            SetChannel,
-            Disband,
-            ReadChannel,
-            ChangeList,
-            ReadList,
-            MessageSync,
-            FindMessages,
-            LastMessage,
-            Authorize,
-            ConversationSync,
-            SyncByChannels,
-            ConversationChannels,
-            UserChannels,
-            ReadableChannels,
-            MoveCursor,
-            CommandSync,
-            CommandAck,
-            ReadHookState,
-            ListDeadLetters,
-            ReadDeadLetter,
-            RetryDeadLetter,
-            DropDeadLetter,
-            ListChannels,
-            ReplayChannel,
-            SetRule,
-            ReadRules,
-            ReadLocalStatus,
-            ReadLogStates,
-            FindUserLists,
-            EraseRows(Box<EraseRows>),
-            ReadAppliedIndex,
-            TruncateLog,
-            ReadClock,
-            TransferSlot,
-            Send(Box<SendRequest>),
-            AppendEvent(Box<EventRequest>),
-            EventSync(Box<EventSync>),
-            Delete(Box<Deletion>),
-            ChangeCluster(Box<ChangeCluster>),
-            ScanRetention(Box<ScanRetention>),
-            MarkRead,
-            ReadReceipts,
-            ListConversations,
-            RetryConversations,
-            ActivateConversation,
-            BindCommands,
-            Authenticate(Box<Authenticate>),
-            UpdateMessage(Box<UpdateMessage>),
-            ReadUpdates(Box<ReadUpdates>),
-            ReadConversationFloor,
-            RenewSession(Box<RenewSession>),
-            SetSendBan,
-            ReadSettings(Box<ReadSettings>),
-            ChangeSettings(Box<ChangeSettings>),
-            SetConversationSettings(Box<SetConversationSettings>),
-            ReadConversationSettings(Box<ReadConversationSettings>),
-            SyncConversationSettings(Box<SyncConversationSettings>),
-            React(Box<React>),
-            ReadReactions(Box<ReadReactions>),
-            CountUnread,
-            SyncReadState(Box<SyncReadState>),
-            CreateFile(Box<CreateFile>),
-            CheckFile(Box<CheckFile>),
-            ScanFiles(Box<ScanFiles>),
-            RemoveFile(Box<RemoveFile>),
-            SetUserProfile(Box<SetUserProfile>),
-            ReadProfile(Box<ReadProfile>),
-            CreateGroup(Box<CreateGroup>),
-            ChangeGroup(Box<ChangeGroup>),
-            ReadMembers(Box<ReadMembers>),
-            BlockUsers(Box<BlockUsers>),
-            RegisterTarget(Box<RegisterTarget>),
-            UnregisterTarget(Box<UnregisterTarget>),
-            ListMentions(Box<ListMentions>),
-            ReadNotifiedMembers(Box<ReadNotifiedMembers>),
-            QueueNotifications(Box<QueueNotifications>),
-            ListDueNotifications(Box<ListDueNotifications>),
-            PrepareNotification(Box<PrepareNotification>),
-            FinishNotification(Box<FinishNotification>),
-            ScanHookRows(Box<ScanHookRows>),
-        }
-    };
-}
-
-macro_rules! define_requests {
-    ($($name:ident $((Box<$boxed:ty>))?,)*) => {
-        /// Any API request.
-        #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-        pub enum ApiRequest {
-            $(
-                #[doc = concat!("The `", stringify!($name), "` request.")]
-                $name(define_requests!(@field $name $($boxed)?)),
-            )*
-        }
-
-        impl ApiRequest {
-            /// Returns the request's [`RequestSpec::min_level`].
-            #[must_use]
-            pub fn min_level(&self) -> u16 {
-                match self {
-                    $(Self::$name(request) => request.min_level(),)*
-                }
-            }
-
-            /// Returns the request's [`RequestSpec::properties`].
-            #[must_use]
-            pub fn properties(&self) -> Properties<'_> {
-                match self {
-                    $(Self::$name(request) => request.properties(),)*
-                }
-            }
-        }
-
-        $(define_requests!(@convert $name $($boxed)?);)*
-    };
-    (@field $name:ident) => { $name };
-    (@field $name:ident $boxed:ty) => { Box<$boxed> };
-    (@convert $name:ident) => { define_requests!(@convert $name $name); };
-    (@convert $name:ident $request:ty) => {
-        impl From<$request> for ApiRequest {
-            fn from(request: $request) -> Self { Self::$name(request.into()) }
-        }
-    };
-}
-
-with_api_requests!(define_requests);
 
 /// Defines [`ApiResponse`] with one variant per type of response data. A type that contains messages is followed by a
 /// function that returns their size in bytes. A large type is listed as `Box<Type>`, and `Type` is its response data.

@@ -20,7 +20,7 @@ pub(crate) use waiters::{CallLoad, CallTimer};
 pub use wait::{Ack, CallInput};
 
 use crate::api::hooks::SendCheck;
-use crate::api::{ApiRequest, ApiResponse, RequestSpec};
+use crate::api::{ApiRequest, ApiResponse, Validate};
 use crate::channel::ChangeFilter;
 use crate::chat::ChatState;
 use crate::conn::id_allocator::MessageIdAllocator;
@@ -250,7 +250,7 @@ pub(crate) fn check_outcome(outcome: &Outcome) -> Result<(), Refusal> {
 }
 
 macro_rules! define_execute {
-    ($($name:ident $((Box<$boxed:ty>))?,)*) => {
+    ($($name:ident,)*) => {
         /// Validates a request and runs the first step of its call.
         fn execute(env: &mut CallEnv<'_>, request: ApiRequest) -> StepResult {
             match request {

@@ -21,7 +21,7 @@ use core::fmt;
 
 /// The execution of an API request.
 pub(crate) trait Execute: RequestSpec {
-    /// Runs the first step. The request has passed [`RequestSpec::check`].
+    /// Runs the first step. The request has passed [`Validate::check`](crate::api::Validate::check).
     fn start(self, env: &mut CallEnv<'_>) -> StepResult;
 }
 

@@ -1,6 +1,6 @@
 //! API requests that manage the cluster.
 
-use super::spec::{CheckResult, NO_MESSAGES, Properties, RequestSpec, Target};
+use super::spec::{CheckResult, Validate};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
@@ -21,13 +21,7 @@ pub struct TransferSlot {
     pub to: NodeId,
 }
 
-impl RequestSpec for TransferSlot {
-    type Response = ();
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(Target::Slot(self.slot), NO_MESSAGES)
-    }
-
+impl Validate for TransferSlot {
     fn check(&self) -> CheckResult {
         // The call compares both fields with the configuration of the cluster.
         Ok(())
@@ -67,13 +61,7 @@ pub enum ChangeResponse {
     },
 }
 
-impl RequestSpec for ChangeCluster {
-    type Response = ChangeResponse;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::local(Target::ClusterSlot)
-    }
-
+impl Validate for ChangeCluster {
     fn check(&self) -> CheckResult {
         // `Topology::apply_change` validates all fields.
         Ok(())

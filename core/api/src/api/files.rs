@@ -1,7 +1,7 @@
 //! API requests for attachments (docs/guide/files.md). The runtime signs the URLs and deletes the objects.
 
 use super::ChannelLocator;
-use super::spec::{CheckResult, NO_MESSAGES, Properties, RequestSpec, Target, check_cursor, check_sender, invalid};
+use super::spec::{CheckResult, Target, Validate, check_cursor, check_sender, invalid};
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use wukong_base::error::ErrorCode;
@@ -25,7 +25,7 @@ fn is_media_type(text: &str) -> bool {
     text.len() <= NAME_MAX && text.split_once('/').is_some_and(|(kind, subtype)| is_token(kind) && is_token(subtype))
 }
 
-fn file_target(id: &str) -> Target<'static> {
+pub(super) fn file_target(id: &str) -> Target<'static> {
     Target::Slot(slot_of_file(id).unwrap_or_default())
 }
 
@@ -62,24 +62,18 @@ impl CreateFile {
             name: Text::EMPTY,
         }
     }
+
+    pub(super) fn target(&self) -> Target<'_> {
+        let locator = &self.locator;
+        if locator.channel_id.is_empty() { Target::Key(locator.actor.login_uid()) } else { locator.target() }
+    }
 }
 
 /// The id of a new file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CreatedFile(pub Text);
 
-impl RequestSpec for CreateFile {
-    type Response = CreatedFile;
-
-    fn properties(&self) -> Properties<'_> {
-        let locator = &self.locator;
-        Properties::write(if locator.channel_id.is_empty() {
-            Target::Key(locator.actor.login_uid())
-        } else {
-            locator.target()
-        })
-    }
-
+impl Validate for CreateFile {
     fn check(&self) -> CheckResult {
         let ChannelLocator { actor, channel_id, channel_type } = &self.locator;
         let Some(uploader) = actor.uid() else { return invalid("login_uid is required") };
@@ -144,13 +138,7 @@ pub enum FileState {
     },
 }
 
-impl RequestSpec for CheckFile {
-    type Response = FileState;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(file_target(&self.id), NO_MESSAGES)
-    }
-
+impl Validate for CheckFile {
     fn check(&self) -> CheckResult {
         slot_of_file(&self.id).map(drop).ok_or(ErrorCode::FileNotFound.into())
     }
@@ -174,13 +162,7 @@ pub struct FileCandidates {
     pub next: Option<Text>,
 }
 
-impl RequestSpec for ScanFiles {
-    type Response = FileCandidates;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(Target::Slot(self.slot), NO_MESSAGES)
-    }
-
+impl Validate for ScanFiles {
     fn check(&self) -> CheckResult {
         self.after.as_ref().map_or(Ok(()), check_cursor)
     }
@@ -193,13 +175,7 @@ pub struct RemoveFile {
     pub id: Text,
 }
 
-impl RequestSpec for RemoveFile {
-    type Response = ();
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::removal(file_target(&self.id))
-    }
-
+impl Validate for RemoveFile {
     fn check(&self) -> CheckResult {
         slot_of_file(&self.id).map(drop).ok_or(ErrorCode::FileNotFound.into())
     }

@@ -10,7 +10,7 @@
 //! A channel id in *client form* is the id as a user writes it, for example the other user's uid. The *stored form* is
 //! the same for all users, for example `bob@alice`.
 
-use super::spec::{CheckResult, NO_MESSAGES, Properties, RequestSpec, Target, check_cursor, invalid};
+use super::spec::{CheckResult, Validate, check_cursor, invalid};
 use crate::limits;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -170,13 +170,7 @@ pub struct ReadHookState {
     pub shard: ShardId,
 }
 
-impl RequestSpec for ReadHookState {
-    type Response = HookState;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::local(Target::Shard(self.shard))
-    }
-
+impl Validate for ReadHookState {
     fn check(&self) -> CheckResult {
         Ok(())
     }
@@ -251,13 +245,7 @@ pub struct ListDeadLetters {
     pub after: Option<DeadLetterId>,
 }
 
-impl RequestSpec for ListDeadLetters {
-    type Response = Vec<(DeadLetterId, DeadLetter)>;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(Target::Slot(self.slot), NO_MESSAGES)
-    }
-
+impl Validate for ListDeadLetters {
     fn check(&self) -> CheckResult {
         Ok(())
     }
@@ -270,13 +258,7 @@ pub struct ReadDeadLetter {
     pub id: DeadLetterId,
 }
 
-impl RequestSpec for ReadDeadLetter {
-    type Response = DeadLetterItems;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(Target::Slot(self.id.slot), NO_MESSAGES)
-    }
-
+impl Validate for ReadDeadLetter {
     fn check(&self) -> CheckResult {
         Ok(())
     }
@@ -299,13 +281,7 @@ pub struct RetryDeadLetter {
     pub id: DeadLetterId,
 }
 
-impl RequestSpec for RetryDeadLetter {
-    type Response = ();
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::cleanup(Target::Slot(self.id.slot))
-    }
-
+impl Validate for RetryDeadLetter {
     fn check(&self) -> CheckResult {
         Ok(())
     }
@@ -318,13 +294,7 @@ pub struct DropDeadLetter {
     pub id: DeadLetterId,
 }
 
-impl RequestSpec for DropDeadLetter {
-    type Response = ();
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::cleanup(Target::Slot(self.id.slot))
-    }
-
+impl Validate for DropDeadLetter {
     fn check(&self) -> CheckResult {
         Ok(())
     }
@@ -339,13 +309,7 @@ pub struct ListChannels {
     pub after: Option<ChannelKey>,
 }
 
-impl RequestSpec for ListChannels {
-    type Response = Vec<ChannelKey>;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(Target::Slot(self.slot), NO_MESSAGES)
-    }
-
+impl Validate for ListChannels {
     fn check(&self) -> CheckResult {
         self.after.iter().try_for_each(|after| check_cursor(&after.id))
     }
@@ -360,13 +324,7 @@ pub struct ReplayChannel {
     pub channel: ChannelKey,
 }
 
-impl RequestSpec for ReplayChannel {
-    type Response = ();
-
-    fn properties(&self) -> Properties<'_> {
-        Properties { reads_slot: true, ..Properties::write(Target::Key(&self.channel.id)) }
-    }
-
+impl Validate for ReplayChannel {
     fn check(&self) -> CheckResult {
         if self.channel.id.len() > limits::LINK_CHANNEL_ID_MAX {
             return invalid("channel_id must be at most 255 bytes");

@@ -1,6 +1,6 @@
 //! API requests that set a reaction, and that read a channel's feed of reactions (http-api 4.14, 4.15).
 
-use super::spec::{CheckResult, Properties, RequestSpec, check_sender, invalid};
+use super::spec::{CheckResult, Validate, check_sender, invalid};
 use super::{ChangeCursor, ChannelLocator, ReadUpdates};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -26,14 +26,7 @@ pub struct React {
     pub as_backend: bool,
 }
 
-impl RequestSpec for React {
-    type Response = ();
-
-    fn properties(&self) -> Properties<'_> {
-        // Nothing deduplicates a retry, so an abandoned attempt could undo the user's next reaction.
-        Properties { reads_slot: true, ..Properties::write(self.locator.target()) }
-    }
-
+impl Validate for React {
     fn check(&self) -> CheckResult {
         let Some(uid) = self.locator.actor.uid() else { return invalid("login_uid is required") };
         if self.message_id == 0 {
@@ -53,14 +46,7 @@ pub struct ReadReactions {
     pub query: ReadUpdates,
 }
 
-impl RequestSpec for ReadReactions {
-    type Response = ReactionPage;
-
-    fn properties(&self) -> Properties<'_> {
-        // The call reads the messages, to learn whether the user may see them.
-        self.query.properties()
-    }
-
+impl Validate for ReadReactions {
     fn check(&self) -> CheckResult {
         self.query.check()
     }

@@ -2,7 +2,7 @@
 //! marked as read in a channel. Unlike the read cursor, it never moves back, and other users can see it.
 
 use super::ChannelLocator;
-use super::spec::{CheckResult, Properties, RequestSpec, Target, check_sender, check_uid, invalid};
+use super::spec::{CheckResult, Validate, check_sender, check_uid, invalid};
 use crate::limits;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
@@ -22,13 +22,7 @@ pub struct MarkRead {
     pub seq: u64,
 }
 
-impl RequestSpec for MarkRead {
-    type Response = ();
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::write(Target::Key(&self.uid))
-    }
-
+impl Validate for MarkRead {
     fn check(&self) -> CheckResult {
         check_uid(&self.uid)?;
         if self.seq == 0 { invalid("message_seq is required: give the seq of the last read message") } else { Ok(()) }
@@ -64,13 +58,7 @@ impl ReadReceipts {
     }
 }
 
-impl RequestSpec for ReadReceipts {
-    type Response = ReceiptPage;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(self.locator.target(), limits::PAYLOAD_MAX)
-    }
-
+impl Validate for ReadReceipts {
     fn check(&self) -> CheckResult {
         if self.after.len() > limits::UID_MAX {
             return invalid("cursor must be the next_cursor of the previous page");

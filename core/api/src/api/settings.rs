@@ -1,6 +1,6 @@
 //! The API requests that read and change a [setting group](wukong_store::tables::settings).
 
-use super::spec::{CheckResult, NO_MESSAGES, Properties, RequestSpec, Target, invalid};
+use super::spec::{CheckResult, Validate, invalid};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -31,13 +31,7 @@ pub struct SettingsPage {
     pub more: bool,
 }
 
-impl RequestSpec for ReadSettings {
-    type Response = SettingsPage;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(Target::Key(&self.group), NO_MESSAGES)
-    }
-
+impl Validate for ReadSettings {
     fn check(&self) -> CheckResult {
         let is_valid = self.after.iter().chain([&self.group]).all(|name| name.len() <= NAME_BYTES_MAX);
         if is_valid { Ok(()) } else { invalid("the name of the setting is too long") }
@@ -46,13 +40,7 @@ impl RequestSpec for ReadSettings {
 
 /// The request fails with `Busy` if the group has another version. It works while disk space is low, because a sign-out
 /// must not wait.
-impl RequestSpec for ChangeSettings {
-    type Response = ();
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::cleanup(Target::Key(&self.group))
-    }
-
+impl Validate for ChangeSettings {
     fn check(&self) -> CheckResult {
         if self.is_valid() { Ok(()) } else { invalid("the settings are too large, or their keys are not sorted") }
     }

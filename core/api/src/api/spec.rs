@@ -1,4 +1,4 @@
-//! The trait that defines an API request, the properties that it declares, and validation helpers for all requests.
+//! The traits that define an API request, the properties that it declares, and validation helpers for all requests.
 
 use super::{ApiRequest, ApiResponse};
 use crate::limits;
@@ -9,23 +9,23 @@ use wukong_proto::Text;
 /// The result of validating a request. The error is [`Refusal::Invalid`] for the first invalid field.
 pub type CheckResult = Result<(), Refusal>;
 
-/// The definition of an API request.
-pub trait RequestSpec: Into<ApiRequest> + Clone + Send + Sync + 'static {
+/// The definition of an API request. The table in `requests.rs` implements this trait.
+pub trait RequestSpec: Validate + Into<ApiRequest> + Clone + Send + Sync + 'static {
     /// The data of a successful response.
     type Response: ResponseData;
 
-    /// The feature level that has introduced the request. Below that level, the shard that receives the request
+    /// Returns the feature level that has introduced the request. Below that level, the shard that receives the request
     /// responds with [`Refusal::FeatureLevelTooLow`] and does not forward it.
-    const MIN_LEVEL: u16 = wukong_store::levels::FIRST_LEVEL;
-
-    /// Returns [`Self::MIN_LEVEL`]. A request overrides this method if its level depends on a field.
     fn min_level(&self) -> u16 {
-        Self::MIN_LEVEL
+        wukong_store::levels::FIRST_LEVEL
     }
 
     /// Returns where the request is executed, and how it may be forwarded and retried.
     fn properties(&self) -> Properties<'_>;
+}
 
+/// The validation of an API request.
+pub trait Validate {
     /// Validates the request without reading stored data. The shard calls this before it executes the request, because
     /// it does not trust its callers. The length of every value that becomes part of a storage key must be limited.
     ///
@@ -101,7 +101,7 @@ impl Target<'_> {
 pub(super) const NO_MESSAGES: usize = 0;
 
 /// The routing, retry and admission rules of one request (cluster-and-raft 4.24). There is no default: each request
-/// starts from the constructor that describes what it does.
+/// starts from the function that describes what it does.
 #[derive(Clone, Copy, Debug)]
 pub struct Properties<'a> {
     /// The value that selects the request's slot or shard.
@@ -120,37 +120,46 @@ pub struct Properties<'a> {
     pub bytes_max: usize,
 }
 
-impl<'a> Properties<'a> {
-    /// Describes a request that always commits a log entry. The commit proves the leadership.
-    pub(super) const fn write(target: Target<'a>) -> Self {
-        Self { is_write: true, reads_slot: false, ..Self::cleanup(target) }
+impl Properties<'_> {
+    /// Marks a write that may also respond from the slot's tables, without a commit.
+    pub(super) const fn reading_slot(self) -> Self {
+        Self { reads_slot: true, ..self }
     }
 
-    /// Describes a [`Self::write`] that an erasure needs, so that it must work while disk space is low.
-    pub(super) const fn removal(target: Target<'a>) -> Self {
-        Self { is_write: false, ..Self::write(target) }
+    pub(super) const fn with_retry(self, retry_policy: RetryPolicy) -> Self {
+        Self { retry_policy, ..self }
     }
+}
 
-    /// Describes a request that reads and changes the slot's tables, and must work while disk space is low.
-    pub(super) const fn cleanup(target: Target<'a>) -> Self {
-        Self { retry_policy: RetryPolicy::Never, ..Self::read_slot(target, NO_MESSAGES) }
-    }
+/// Describes a request that always commits a log entry. The commit proves the leadership.
+pub(super) const fn write(target: Target<'_>) -> Properties<'_> {
+    Properties { is_write: true, reads_slot: false, ..cleanup(target) }
+}
 
-    /// Describes an idempotent request whose response depends on the slot's tables.
-    pub(super) const fn read_slot(target: Target<'a>, bytes_max: usize) -> Self {
-        let retry_policy = RetryPolicy::AnyOrder;
-        Self { target, is_forwarded: true, is_write: false, retry_policy, reads_slot: true, bytes_max }
-    }
+/// Describes a [`write()`] that an erasure needs, so that it must work while disk space is low.
+pub(super) const fn removal(target: Target<'_>) -> Properties<'_> {
+    Properties { is_write: false, ..write(target) }
+}
 
-    /// Describes a request that reads only a channel's log. The channel confirms its own leadership.
-    pub(super) const fn read_log(target: Target<'a>, bytes_max: usize) -> Self {
-        Self { reads_slot: false, ..Self::read_slot(target, bytes_max) }
-    }
+/// Describes a request that reads and changes the slot's tables, and must work while disk space is low.
+pub(super) const fn cleanup(target: Target<'_>) -> Properties<'_> {
+    read_slot(target, NO_MESSAGES).with_retry(RetryPolicy::Never)
+}
 
-    /// Describes a request that the receiving shard serves itself, and that must work while disk space is low.
-    pub(super) const fn local(target: Target<'a>) -> Self {
-        Self { is_forwarded: false, ..Self::read_log(target, NO_MESSAGES) }
-    }
+/// Describes an idempotent request whose response depends on the slot's tables.
+pub(super) const fn read_slot(target: Target<'_>, bytes_max: usize) -> Properties<'_> {
+    let retry_policy = RetryPolicy::AnyOrder;
+    Properties { target, is_forwarded: true, is_write: false, retry_policy, reads_slot: true, bytes_max }
+}
+
+/// Describes a request that reads only a channel's log. The channel confirms its own leadership.
+pub(super) const fn read_log(target: Target<'_>, bytes_max: usize) -> Properties<'_> {
+    Properties { reads_slot: false, ..read_slot(target, bytes_max) }
+}
+
+/// Describes a request that the receiving shard serves itself, and that must work while disk space is low.
+pub(super) const fn local(target: Target<'_>) -> Properties<'_> {
+    Properties { is_forwarded: false, ..read_log(target, NO_MESSAGES) }
 }
 
 impl ApiRequest {

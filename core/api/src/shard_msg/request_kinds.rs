@@ -5,7 +5,7 @@
 use super::validate::{are_valid_names, is_valid_channel};
 use super::watch::{WatchOp, WatchResponse};
 use super::{Access, ContactMetadata, ReadResponse, ShardRequest, ShardResponse};
-use crate::api::{ApiResponse, RequestSpec, RetryPolicy};
+use crate::api::{ApiResponse, RetryPolicy, Validate};
 use crate::limits;
 use alloc::boxed::Box;
 use wukong_base::error::Refusal;

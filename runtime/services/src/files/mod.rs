@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 use wukong_api::api::retention::ReadLocalStatus;
-use wukong_api::api::{CheckFile, CreateFile, FileState, FileTimeouts, RemoveFile, RequestSpec, ScanFiles};
+use wukong_api::api::{CheckFile, CreateFile, FileState, FileTimeouts, RemoveFile, RequestSpec, ScanFiles, Validate};
 use wukong_api::error::{ErrorCode, Refusal};
 use wukong_api::ids::SlotId;
 use wukong_api::limits::CALL_TIMEOUT;

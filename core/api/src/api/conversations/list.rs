@@ -1,6 +1,6 @@
 //! API requests for the conversation routes of upstream WuKongIM v3 (http-api 7.10 to 7.12).
 
-use crate::api::spec::{CheckResult, Properties, RequestSpec, Target, check_stored_id, check_uid, invalid};
+use crate::api::spec::{CheckResult, Validate, check_stored_id, check_uid, invalid};
 use crate::limits;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
@@ -9,7 +9,7 @@ use wukong_proto::Text;
 use wukong_store::Record;
 
 /// Upper bound on the memory, in bytes, that the messages of a page occupy while it is built.
-const CALL_BYTES_MAX: usize = ConversationPage::BYTES_MAX + limits::CALL_READS_BYTES;
+pub(crate) const LIST_BYTES_MAX: usize = ConversationPage::BYTES_MAX + limits::CALL_READS_BYTES;
 
 /// Reads one page of a user's conversations, most recently activated first (`POST /conversation/list`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,13 +22,7 @@ pub struct ListConversations {
     pub limit: u32,
 }
 
-impl RequestSpec for ListConversations {
-    type Response = ConversationPage;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(Target::Key(&self.uid), CALL_BYTES_MAX)
-    }
-
+impl Validate for ListConversations {
     fn check(&self) -> CheckResult {
         if self.limit as usize > ConversationPage::CHANNELS_MAX {
             return invalid("limit must be at most 200");
@@ -49,13 +43,7 @@ pub struct RetryConversations {
     pub channels: Vec<ChannelKey>,
 }
 
-impl RequestSpec for RetryConversations {
-    type Response = ConversationPage;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(Target::Key(&self.uid), CALL_BYTES_MAX)
-    }
-
+impl Validate for RetryConversations {
     fn check(&self) -> CheckResult {
         if !(1..=ConversationPage::CHANNELS_MAX).contains(&self.channels.len()) {
             return invalid("channels must contain 1 to 200 channels");
@@ -132,13 +120,7 @@ pub struct ActivateConversation {
     pub channel_type: u8,
 }
 
-impl RequestSpec for ActivateConversation {
-    type Response = ();
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::write(Target::Key(&self.uid))
-    }
-
+impl Validate for ActivateConversation {
     fn check(&self) -> CheckResult {
         check_uid(&self.uid)
     }
@@ -157,13 +139,7 @@ pub struct BindCommands {
     pub bind: bool,
 }
 
-impl RequestSpec for BindCommands {
-    type Response = ();
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::write(Target::Key(&self.uid))
-    }
-
+impl Validate for BindCommands {
     fn check(&self) -> CheckResult {
         check_uid(&self.uid)
     }

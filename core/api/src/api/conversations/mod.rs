@@ -9,9 +9,7 @@ pub use settings::*;
 pub use unread_total::*;
 
 use super::Events;
-use super::spec::{
-    CheckResult, NO_MESSAGES, Properties, RequestSpec, RetryPolicy, Target, check_cursor, check_uid, invalid,
-};
+use super::spec::{CheckResult, Validate, check_cursor, check_uid, invalid};
 use crate::limits;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
@@ -21,7 +19,7 @@ use wukong_proto::Text;
 use wukong_store::Record;
 
 /// Returns the most memory, in bytes, that the messages of a list of conversations occupy while it is built.
-const fn sync_bytes_max(is_small: bool) -> usize {
+pub(super) const fn sync_bytes_max(is_small: bool) -> usize {
     limits::CALL_READS_BYTES + if is_small { limits::SMALL_SYNC_BYTES_MAX } else { limits::CONVERSATION_NEWEST_BYTES }
 }
 
@@ -58,13 +56,7 @@ impl ConversationSync {
     pub const NOT_SMALL: Refusal = Refusal::invalid("the conversations exceed the limits of a small sync");
 }
 
-impl RequestSpec for ConversationSync {
-    type Response = Vec<Conversation>;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(Target::Key(&self.uid), sync_bytes_max(self.is_small))
-    }
-
+impl Validate for ConversationSync {
     fn check(&self) -> CheckResult {
         if self.last_seqs.len() > limits::LAST_SEQS_MAX {
             return invalid("last_msg_seqs has more than 100000 entries: send only those of the most recent channels");
@@ -89,13 +81,7 @@ pub struct SyncByChannels {
     pub is_small: bool,
 }
 
-impl RequestSpec for SyncByChannels {
-    type Response = Vec<Conversation>;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(Target::Key(&self.uid), sync_bytes_max(self.is_small))
-    }
-
+impl Validate for SyncByChannels {
     fn check(&self) -> CheckResult {
         check_uid(&self.uid)?;
         if self.channels.len() > limits::FIND_MESSAGES_MAX {
@@ -150,13 +136,7 @@ pub struct ConversationChannels {
     pub uid: Text,
 }
 
-impl RequestSpec for ConversationChannels {
-    type Response = Vec<ChannelKey>;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(Target::Key(&self.uid), NO_MESSAGES)
-    }
-
+impl Validate for ConversationChannels {
     fn check(&self) -> CheckResult {
         check_uid(&self.uid)
     }
@@ -173,13 +153,7 @@ pub struct UserChannels {
     pub limit: u32,
 }
 
-impl RequestSpec for UserChannels {
-    type Response = Vec<ChannelKey>;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(Target::Key(&self.uid), NO_MESSAGES)
-    }
-
+impl Validate for UserChannels {
     fn check(&self) -> CheckResult {
         self.after.iter().try_for_each(|after| check_cursor(&after.id))?;
         check_uid(&self.uid)
@@ -196,13 +170,7 @@ pub struct ReadableChannels {
     pub only_channel: Option<ChannelKey>,
 }
 
-impl RequestSpec for ReadableChannels {
-    type Response = Vec<(ChannelKey, u64)>;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(Target::Key(&self.uid), NO_MESSAGES)
-    }
-
+impl Validate for ReadableChannels {
     fn check(&self) -> CheckResult {
         check_uid(&self.uid)?;
         match &self.only_channel {
@@ -225,13 +193,7 @@ pub struct MoveCursor {
     pub to: CursorMove,
 }
 
-impl RequestSpec for MoveCursor {
-    type Response = ();
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::write(Target::Key(&self.uid))
-    }
-
+impl Validate for MoveCursor {
     fn check(&self) -> CheckResult {
         check_uid(&self.uid)
     }
@@ -263,15 +225,7 @@ pub struct CommandSync {
     pub device: Option<u64>,
 }
 
-impl RequestSpec for CommandSync {
-    type Response = CommandPage;
-
-    fn properties(&self) -> Properties<'_> {
-        let bytes_max = 2 * limits::SYNC_BYTES_MAX as usize + limits::CALL_READS_BYTES;
-        // The call records which commands it returns, so a retry could overwrite the record of a later call.
-        Properties { retry_policy: RetryPolicy::Never, ..Properties::read_slot(Target::Key(&self.uid), bytes_max) }
-    }
-
+impl Validate for CommandSync {
     fn check(&self) -> CheckResult {
         check_uid(&self.uid)
     }
@@ -295,13 +249,7 @@ pub struct CommandAck {
     pub device: Option<u64>,
 }
 
-impl RequestSpec for CommandAck {
-    type Response = ();
-
-    fn properties(&self) -> Properties<'_> {
-        Properties { reads_slot: true, ..Properties::write(Target::Key(&self.uid)) }
-    }
-
+impl Validate for CommandAck {
     fn check(&self) -> CheckResult {
         check_uid(&self.uid)
     }

@@ -1,6 +1,6 @@
 //! API requests about a user's settings and read state of conversations (http-api 7.13, 7.14, 7.16).
 
-use crate::api::spec::{CheckResult, NO_MESSAGES, Properties, RequestSpec, Target, check_uid, invalid};
+use crate::api::spec::{CheckResult, Validate, check_uid, invalid};
 use crate::limits;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
@@ -31,13 +31,7 @@ impl SetConversationSettings {
         Refusal::invalid("this user has settings for 10,000 conversations; reset one to the defaults first");
 }
 
-impl RequestSpec for SetConversationSettings {
-    type Response = ();
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::write(Target::Key(&self.uid))
-    }
-
+impl Validate for SetConversationSettings {
     fn check(&self) -> CheckResult {
         if self.patch == SettingsPatch::default() {
             return invalid("at least one of notify, mute_until and pinned is required");
@@ -59,13 +53,7 @@ pub struct ReadConversationSettings {
     pub channels: Vec<ChannelKey>,
 }
 
-impl RequestSpec for ReadConversationSettings {
-    type Response = Vec<ConversationSettingsRow>;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(Target::Key(&self.uid), NO_MESSAGES)
-    }
-
+impl Validate for ReadConversationSettings {
     fn check(&self) -> CheckResult {
         if self.channels.len() > limits::CONVERSATIONS_MAX as usize {
             return invalid("channels must contain at most 10,000 channels");
@@ -93,13 +81,7 @@ impl SyncConversationSettings {
     }
 }
 
-impl RequestSpec for SyncConversationSettings {
-    type Response = SettingsChanges;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(Target::Key(&self.uid), NO_MESSAGES)
-    }
-
+impl Validate for SyncConversationSettings {
     fn check(&self) -> CheckResult {
         check_uid(&self.uid)
     }
@@ -112,13 +94,7 @@ pub struct SyncReadState {
     pub page: SyncConversationSettings,
 }
 
-impl RequestSpec for SyncReadState {
-    type Response = ReadStateChanges;
-
-    fn properties(&self) -> Properties<'_> {
-        self.page.properties()
-    }
-
+impl Validate for SyncReadState {
     fn check(&self) -> CheckResult {
         self.page.check()
     }

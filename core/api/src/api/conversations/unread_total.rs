@@ -1,7 +1,6 @@
 //! The request for a user's total of unread messages (http-api 7.15).
 
-use crate::api::spec::{CheckResult, Properties, RequestSpec, Target, check_uid};
-use crate::limits;
+use crate::api::spec::{CheckResult, Validate, check_uid};
 use serde::{Deserialize, Serialize};
 use wukong_proto::Text;
 
@@ -14,13 +13,7 @@ pub struct CountUnread {
     pub include_muted: bool,
 }
 
-impl RequestSpec for CountUnread {
-    type Response = UnreadTotal;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(Target::Key(&self.uid), limits::CALL_READS_BYTES)
-    }
-
+impl Validate for CountUnread {
     fn check(&self) -> CheckResult {
         check_uid(&self.uid)
     }

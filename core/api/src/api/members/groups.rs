@@ -1,7 +1,7 @@
 //! API requests about profiles, groups with roles, and blocking (http-api 6.12).
 
 use super::{ListPage, check_channel};
-use crate::api::spec::{CheckResult, NO_MESSAGES, Properties, RequestSpec, Target, check_uid, invalid};
+use crate::api::spec::{CheckResult, Validate, check_uid, invalid};
 use crate::limits;
 use alloc::format;
 use alloc::vec::Vec;
@@ -57,13 +57,7 @@ fn check_group(actor: &Actor, channel: &ChannelKey) -> CheckResult {
     check_actor(actor).and(check_channel(channel))
 }
 
-impl RequestSpec for SetUserProfile {
-    type Response = ();
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::write(Target::Key(&self.uid))
-    }
-
+impl Validate for SetUserProfile {
     fn check(&self) -> CheckResult {
         check_uid(&self.uid).and(check_profile(&self.patch))
     }
@@ -78,13 +72,7 @@ pub struct ReadProfile {
     pub channel: ChannelKey,
 }
 
-impl RequestSpec for ReadProfile {
-    type Response = ProfileView;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(Target::Key(&self.channel.id), NO_MESSAGES)
-    }
-
+impl Validate for ReadProfile {
     fn check(&self) -> CheckResult {
         match self.channel.kind {
             channel_type::PERSON => check_actor(&self.viewer).and(check_uid(&self.channel.id)),
@@ -117,13 +105,7 @@ pub struct CreateGroup {
     pub patch: GroupPatch,
 }
 
-impl RequestSpec for CreateGroup {
-    type Response = ChannelKey;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::write(Target::Key(&self.owner))
-    }
-
+impl Validate for CreateGroup {
     fn check(&self) -> CheckResult {
         check_length("request_id", self.request_id.len(), "bytes", 1..=64)?;
         check_uids(&self.uids, 0..=UIDS_MAX)?;
@@ -144,13 +126,7 @@ pub struct ChangeGroup {
     pub uids: Vec<Text>,
 }
 
-impl RequestSpec for ChangeGroup {
-    type Response = ();
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::write(Target::Key(&self.channel.id))
-    }
-
+impl Validate for ChangeGroup {
     fn check(&self) -> CheckResult {
         check_group(&self.actor, &self.channel)?;
         match &self.op {
@@ -176,13 +152,7 @@ pub struct ReadMembers {
     pub limit: u32,
 }
 
-impl RequestSpec for ReadMembers {
-    type Response = MemberPage;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(Target::Key(&self.channel.id), NO_MESSAGES)
-    }
-
+impl Validate for ReadMembers {
     fn check(&self) -> CheckResult {
         check_length("cursor", self.after.len(), "bytes", 0..=limits::UID_MAX)?;
         check_group(&self.viewer, &self.channel)
@@ -212,13 +182,7 @@ impl BlockUsers {
     pub const BLOCKED_MAX: u32 = 1_000;
 }
 
-impl RequestSpec for BlockUsers {
-    type Response = ();
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::write(Target::Key(&self.uid))
-    }
-
+impl Validate for BlockUsers {
     fn check(&self) -> CheckResult {
         check_uid(&self.uid).and(check_uids(&self.uids, 1..=UIDS_MAX))
     }

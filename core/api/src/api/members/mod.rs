@@ -6,14 +6,13 @@ mod send_ban;
 pub use groups::*;
 pub use send_ban::*;
 
-use super::spec::{CheckResult, NO_MESSAGES, Properties, RequestSpec, Target, check_cursor, invalid};
+use super::spec::{CheckResult, Validate, check_cursor, invalid};
 use crate::limits;
-use alloc::boxed::Box;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::{ChannelKey, channel, channel_type};
 use wukong_proto::Text;
-use wukong_store::lists::{ChannelFlags, ChannelRecord, ListKind};
+use wukong_store::lists::{ChannelFlags, ListKind};
 
 /// Checks that `channel` is a valid key for a channel record. For a person channel, the id may be the combined id of
 /// two users, or a single uid. The record under a single uid holds that user's own flags and lists (http-api 6).
@@ -31,7 +30,7 @@ pub(super) fn check_channel(channel: &ChannelKey) -> CheckResult {
     Ok(())
 }
 
-/// Creates or overwrites a [`ChannelRecord`] (`POST /channel` and `/channel/info`, http-api 6.1 and 6.2). Members are
+/// Creates or overwrites a channel record (`POST /channel` and `/channel/info`, http-api 6.1 and 6.2). Members are
 /// changed separately, with [`ChangeList`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetChannel {
@@ -41,19 +40,13 @@ pub struct SetChannel {
     pub flags: ChannelFlags,
 }
 
-impl RequestSpec for SetChannel {
-    type Response = ();
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::write(Target::Key(&self.channel.id))
-    }
-
+impl Validate for SetChannel {
     fn check(&self) -> CheckResult {
         check_channel(&self.channel)
     }
 }
 
-/// Marks a channel as disbanded (`POST /channel/delete`, http-api 6.3). If the channel has no [`ChannelRecord`], none
+/// Marks a channel as disbanded (`POST /channel/delete`, http-api 6.3). If the channel has no record, none
 /// is created.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Disband {
@@ -61,33 +54,21 @@ pub struct Disband {
     pub channel: ChannelKey,
 }
 
-impl RequestSpec for Disband {
-    type Response = ();
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::write(Target::Key(&self.channel.id))
-    }
-
+impl Validate for Disband {
     fn check(&self) -> CheckResult {
         check_channel(&self.channel)
     }
 }
 
 /// Reads a channel's flags and the sizes of its lists (`GET /channel/info`). The response is `None` if the channel has
-/// no [`ChannelRecord`].
+/// no record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadChannel {
     /// The channel to read.
     pub channel: ChannelKey,
 }
 
-impl RequestSpec for ReadChannel {
-    type Response = Option<Box<ChannelRecord>>;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(Target::Key(&self.channel.id), NO_MESSAGES)
-    }
-
+impl Validate for ReadChannel {
     fn check(&self) -> CheckResult {
         check_channel(&self.channel)
     }
@@ -105,18 +86,7 @@ pub struct ChangeList {
     pub change: ListChange,
 }
 
-impl RequestSpec for ChangeList {
-    type Response = ();
-
-    fn properties(&self) -> Properties<'_> {
-        let target = Target::Key(&self.channel.id);
-        match &self.change {
-            ListChange::Remove(_) => Properties::removal(target),
-            ListChange::Set(uids) if uids.is_empty() => Properties::removal(target),
-            ListChange::Add(_) | ListChange::Set(_) => Properties::write(target),
-        }
-    }
-
+impl Validate for ChangeList {
     fn check(&self) -> CheckResult {
         check_channel(&self.channel)?;
         if self.channel.kind == channel_type::PERSON && self.list == ListKind::Members {
@@ -151,13 +121,7 @@ pub struct ReadList {
     pub limit: u32,
 }
 
-impl RequestSpec for ReadList {
-    type Response = ListPage;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(Target::Key(&self.channel.id), NO_MESSAGES)
-    }
-
+impl Validate for ReadList {
     fn check(&self) -> CheckResult {
         check_cursor(&self.after)?;
         check_channel(&self.channel)

@@ -1,7 +1,7 @@
 //! The API request that changes a send ban.
 
 use super::check_channel;
-use crate::api::spec::{CheckResult, Properties, RequestSpec, Target};
+use crate::api::spec::{CheckResult, Validate};
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::ChannelKey;
 
@@ -16,13 +16,7 @@ pub struct SetSendBan {
     pub expected_version: Option<u64>,
 }
 
-impl RequestSpec for SetSendBan {
-    type Response = SendBanVersion;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::write(Target::Key(&self.channel.id))
-    }
-
+impl Validate for SetSendBan {
     fn check(&self) -> CheckResult {
         check_channel(&self.channel)
     }

@@ -1,6 +1,6 @@
 //! API requests that append and read the events of a message.
 
-use crate::api::spec::{CheckResult, NO_MESSAGES, Properties, RequestSpec, Target, check_sender, invalid, is_blank};
+use crate::api::spec::{CheckResult, Validate, check_sender, invalid, is_blank};
 use crate::limits;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -47,15 +47,7 @@ pub struct EventRequest {
     pub payload: Bytes,
 }
 
-impl RequestSpec for EventRequest {
-    type Response = EventResponse;
-
-    fn properties(&self) -> Properties<'_> {
-        // The message's stream session is stored in the slot that the client form of the channel id hashes to, so the
-        // id is not converted here.
-        Properties { reads_slot: self.needs_session(), ..Properties::write(Target::Key(&self.channel_id)) }
-    }
-
+impl Validate for EventRequest {
     fn check(&self) -> CheckResult {
         if !is_valid_name(&self.channel_id, limits::CHANNEL_ID_MAX)
             || !is_valid_name(&self.client_msg_no, limits::CLIENT_MSG_NO_MAX)
@@ -142,13 +134,7 @@ pub struct EventSync {
     pub for_message_id: i64,
 }
 
-impl RequestSpec for EventSync {
-    type Response = LanePage;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_log(Target::Channel(self.reader(), &self.channel_id, self.channel_type), NO_MESSAGES)
-    }
-
+impl Validate for EventSync {
     fn check(&self) -> CheckResult {
         if is_blank(&self.channel_id) || !is_valid_name(&self.client_msg_no, limits::CLIENT_MSG_NO_MAX) {
             return invalid("channel_id and client_msg_no must be 1 to 255 bytes");

@@ -8,7 +8,7 @@ pub use events::*;
 pub use send::*;
 pub use updates::*;
 
-use super::spec::{CheckResult, NO_MESSAGES, Properties, RequestSpec, Target, check_uid, invalid};
+use super::spec::{CheckResult, Target, Validate, check_uid, invalid};
 use crate::limits;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
@@ -20,7 +20,7 @@ use wukong_store::access::Action;
 use wukong_store::retention::SeqSet;
 
 /// Returns an upper bound on the size, in bytes, of a page of `count` messages.
-fn page_bytes(count: usize) -> usize {
+pub(super) fn page_bytes(count: usize) -> usize {
     limits::PAYLOAD_MAX.saturating_mul(count).min(limits::SYNC_BYTES_MAX as usize + limits::PAYLOAD_MAX)
 }
 
@@ -92,20 +92,15 @@ impl MessageSync {
     pub const fn new(actor: Actor) -> Self {
         Self { actor, channel_id: Text::EMPTY, channel_type: 0, start: 0, end: 0, limit: 0, pull_up: false, floor: 0 }
     }
-}
 
-impl RequestSpec for MessageSync {
-    type Response = MessagePage;
-
-    fn properties(&self) -> Properties<'_> {
+    pub(super) fn bytes_max(&self) -> usize {
         let count = usize::try_from(self.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
         // The factor 2 reserves as much memory for the messages' events as for the messages themselves.
-        Properties::read_log(
-            Target::Channel(self.actor.login_uid(), &self.channel_id, self.channel_type),
-            2 * page_bytes(count),
-        )
+        2 * page_bytes(count)
     }
+}
 
+impl Validate for MessageSync {
     fn check(&self) -> CheckResult {
         if self.actor.is_backend() { invalid("login_uid is required") } else { Ok(()) }
     }
@@ -130,17 +125,17 @@ pub struct FindMessages {
     pub from_uid: Text,
 }
 
-impl RequestSpec for FindMessages {
-    type Response = MessagePage;
-
-    fn properties(&self) -> Properties<'_> {
+impl FindMessages {
+    pub(super) fn bytes_max(&self) -> usize {
         let matches_max = limits::SAME_CLIENT_MSG_NO_MAX as usize * self.client_msg_nos.len();
         let response_bytes = page_bytes(self.seqs.len() + self.ids.len() + matches_max);
         // The storage read in flight holds at most `FIND_PAGE` messages.
         let read_bytes = limits::PAYLOAD_MAX * matches_max.min(limits::FIND_PAGE);
-        Properties::read_log(self.locator.target(), response_bytes + read_bytes)
+        response_bytes + read_bytes
     }
+}
 
+impl Validate for FindMessages {
     fn check(&self) -> CheckResult {
         self.locator.check()?;
         if self.from_uid.len() > limits::UID_MAX {
@@ -166,13 +161,7 @@ pub struct LastMessage {
     pub locator: ChannelLocator,
 }
 
-impl RequestSpec for LastMessage {
-    type Response = MessagePage;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_log(self.locator.target(), page_bytes(1))
-    }
-
+impl Validate for LastMessage {
     fn check(&self) -> CheckResult {
         self.locator.check()
     }
@@ -189,13 +178,7 @@ pub struct ReadConversationFloor {
     pub locator: ChannelLocator,
 }
 
-impl RequestSpec for ReadConversationFloor {
-    type Response = Floor;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(Target::Key(self.locator.actor.login_uid()), NO_MESSAGES)
-    }
-
+impl Validate for ReadConversationFloor {
     fn check(&self) -> CheckResult {
         check_uid(self.locator.actor.login_uid())
     }
@@ -210,13 +193,7 @@ pub struct Authorize {
     pub action: Action,
 }
 
-impl RequestSpec for Authorize {
-    type Response = Floor;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_log(self.locator.target(), NO_MESSAGES)
-    }
-
+impl Validate for Authorize {
     fn check(&self) -> CheckResult {
         // The call validates the locator when it converts the channel id to its stored form.
         Ok(())

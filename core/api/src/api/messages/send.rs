@@ -1,8 +1,6 @@
 //! API requests that send or import messages.
 
-use crate::api::spec::{
-    CheckResult, Properties, RequestSpec, RetryPolicy, Target, check_sender, check_uid, invalid, is_blank,
-};
+use crate::api::spec::{CheckResult, Validate, check_sender, check_uid, invalid, is_blank};
 use crate::limits;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -77,25 +75,7 @@ impl Default for SendRequest {
     }
 }
 
-impl RequestSpec for SendRequest {
-    type Response = SendResult;
-
-    fn properties(&self) -> Properties<'_> {
-        let sender = if self.from_uid.is_empty() { channel::SYSTEM_UID } else { self.from_uid.as_str() };
-        let target = if self.check {
-            Target::Key(sender)
-        } else if self.channel_id.is_empty() {
-            Target::TempChannel(&self.subscribers)
-        } else {
-            Target::Channel(sender, &self.channel_id, self.channel_type)
-        };
-        let is_write = !self.flags.no_persist();
-        // The server can detect a duplicate only if the message is stored and has a `client_msg_no`.
-        let retry_policy =
-            if is_write && !is_blank(&self.client_msg_no) { RetryPolicy::InOrder } else { RetryPolicy::Never };
-        Properties { is_write, retry_policy, reads_slot: self.check, ..Properties::write(target) }
-    }
-
+impl Validate for SendRequest {
     fn check(&self) -> CheckResult {
         check_payload(&self.payload)?;
         match (self.channel_id.is_empty(), self.subscribers.is_empty()) {
@@ -200,15 +180,7 @@ pub struct SendBatch {
     pub payload: Bytes,
 }
 
-impl RequestSpec for SendBatch {
-    type Response = Vec<(Text, ReasonCode)>;
-
-    fn properties(&self) -> Properties<'_> {
-        // The receiving shard splits the request among several leaders, so it does not forward the whole request.
-        let is_write = !self.flags.no_persist();
-        Properties { is_write, is_forwarded: false, ..Properties::write(Target::Key(&self.from_uid)) }
-    }
-
+impl Validate for SendBatch {
     fn check(&self) -> CheckResult {
         let Self { from_uid, subscribers, payload, .. } = self;
         if is_blank(from_uid) {
@@ -234,13 +206,7 @@ pub struct Import {
     pub messages: Vec<Record>,
 }
 
-impl RequestSpec for Import {
-    type Response = ();
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::write(Target::Key(&self.channel.id))
-    }
-
+impl Validate for Import {
     fn check(&self) -> CheckResult {
         // The checks depend on the stored form of the channel and on the clock, so the call makes them.
         Ok(())

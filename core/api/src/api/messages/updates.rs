@@ -1,6 +1,6 @@
 //! API requests that edit or recall a message, and that read a channel's update feed (semantics 6.10).
 
-use crate::api::spec::{CheckResult, Properties, RequestSpec, RetryPolicy, check_uid, invalid, is_blank};
+use crate::api::spec::{CheckResult, Validate, check_uid, invalid, is_blank};
 use crate::api::{ChannelLocator, Events, total_bytes};
 use crate::limits;
 use alloc::vec::Vec;
@@ -59,14 +59,7 @@ pub struct AuthorRule {
     pub window_ms: u64,
 }
 
-impl RequestSpec for UpdateMessage {
-    type Response = UpdatedMessage;
-
-    fn properties(&self) -> Properties<'_> {
-        let write = Properties::write(self.locator.target());
-        Properties { retry_policy: RetryPolicy::InOrder, reads_slot: true, ..write }
-    }
-
+impl Validate for UpdateMessage {
     fn check(&self) -> CheckResult {
         if self.author_rule.is_some() {
             check_uid(self.locator.actor.login_uid())?;
@@ -112,18 +105,16 @@ impl ReadUpdates {
     pub fn page_size(&self) -> usize {
         (if self.limit == 0 { FEED_PAGE_DEFAULT } else { self.limit.min(FEED_PAGE_MAX) }) as usize
     }
-}
 
-impl RequestSpec for ReadUpdates {
-    type Response = UpdatePage;
-
-    fn properties(&self) -> Properties<'_> {
+    pub(crate) fn bytes_max(&self) -> usize {
         let count = if self.cursor.is_some() { self.page_size() } else { 0 };
         let page_bytes = (count * limits::PAYLOAD_MAX).min(limits::SYNC_BYTES_MAX as usize);
         // The read holds the original payloads, and the current payloads or the streamed content.
-        Properties::read_slot(self.locator.target(), 2 * page_bytes)
+        2 * page_bytes
     }
+}
 
+impl Validate for ReadUpdates {
     fn check(&self) -> CheckResult {
         // The call validates the locator when it converts the channel id to its stored form.
         Ok(())

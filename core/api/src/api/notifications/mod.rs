@@ -14,7 +14,7 @@ pub use wukong_store::tables::notifications::{
     DueNotification, NewMessages, NotificationAttempt, NotificationTarget, Platform, Registration,
 };
 
-use super::spec::{CheckResult, NO_MESSAGES, Properties, RequestSpec, Target, check_stored_id, check_uid, invalid};
+use super::spec::{CheckResult, Validate, check_stored_id, check_uid, invalid};
 use crate::limits;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
@@ -49,13 +49,7 @@ pub struct RegisterTarget {
     pub login_index: Option<u64>,
 }
 
-impl RequestSpec for RegisterTarget {
-    type Response = ();
-
-    fn properties(&self) -> Properties<'_> {
-        Properties { reads_slot: true, ..Properties::write(Target::Key(&self.target.address)) }
-    }
-
+impl Validate for RegisterTarget {
     fn check(&self) -> CheckResult {
         if !(1..=2_048).contains(&self.target.address.len()) || self.target.keys.len() > 128 {
             return invalid("endpoint or token must have 1 to 2,048 bytes, and keys at most 128");
@@ -73,13 +67,7 @@ pub struct UnregisterTarget {
     pub device_id: Text,
 }
 
-impl RequestSpec for UnregisterTarget {
-    type Response = ();
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::removal(Target::Key(&self.uid))
-    }
-
+impl Validate for UnregisterTarget {
     fn check(&self) -> CheckResult {
         check_device(&self.uid, &self.device_id)
     }
@@ -93,13 +81,7 @@ pub struct ListMentions {
     pub uid: Text,
 }
 
-impl RequestSpec for ListMentions {
-    type Response = Vec<(ChannelKey, u64)>;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(Target::Key(&self.uid), limits::PAYLOAD_MAX)
-    }
-
+impl Validate for ListMentions {
     fn check(&self) -> CheckResult {
         check_uid(&self.uid)
     }
@@ -116,13 +98,7 @@ pub struct QueueNotifications {
     pub delay_ms: u32,
 }
 
-impl RequestSpec for QueueNotifications {
-    type Response = ();
-
-    fn properties(&self) -> Properties<'_> {
-        Properties { is_write: true, ..Properties::read_slot(Target::Slot(self.slot), NO_MESSAGES) }
-    }
-
+impl Validate for QueueNotifications {
     fn check(&self) -> CheckResult {
         if !(1..=QUEUED_MAX).contains(&self.conversations.len()) {
             return invalid("conversations must have 1 to 500 entries");
@@ -143,13 +119,7 @@ pub struct ListDueNotifications {
     pub overdue_ms_max: u64,
 }
 
-impl RequestSpec for ListDueNotifications {
-    type Response = Vec<DueNotification>;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::local(Target::Slot(self.slot))
-    }
-
+impl Validate for ListDueNotifications {
     fn check(&self) -> CheckResult {
         Ok(())
     }
@@ -162,13 +132,7 @@ pub struct PrepareNotification {
     pub entry: DueNotification,
 }
 
-impl RequestSpec for PrepareNotification {
-    type Response = PreparedNotification;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(Target::Key(&self.entry.uid), 3 * limits::PAYLOAD_MAX)
-    }
-
+impl Validate for PrepareNotification {
     fn check(&self) -> CheckResult {
         check_conversation(&self.entry.uid, &self.entry.channel)
     }
@@ -203,13 +167,7 @@ pub struct FinishNotification {
     pub delay_ms: u32,
 }
 
-impl RequestSpec for FinishNotification {
-    type Response = ();
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::removal(Target::Key(&self.attempt.entry.uid))
-    }
-
+impl Validate for FinishNotification {
     fn check(&self) -> CheckResult {
         if self.attempt.completed.len().max(self.attempt.ended.len()) > TARGETS_MAX {
             return invalid("an attempt has at most 10 targets");

@@ -3,9 +3,7 @@
 
 use super::{NewMessages, QUEUED_MAX, QueueNotifications};
 use crate::api::hooks::HookItem;
-use crate::api::spec::{
-    CheckResult, NO_MESSAGES, Properties, RequestSpec, Target, check_stored_id, check_uid, invalid,
-};
+use crate::api::spec::{CheckResult, Validate, check_stored_id, check_uid, invalid};
 use crate::config::{ChannelTypes, FeedConfig};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -43,13 +41,7 @@ pub struct ReadNotifiedMembers {
     pub announcers: BTreeSet<Text>,
 }
 
-impl RequestSpec for ReadNotifiedMembers {
-    type Response = NotifiedMembers;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(Target::Key(&self.channel.id), NO_MESSAGES)
-    }
-
+impl Validate for ReadNotifiedMembers {
     fn check(&self) -> CheckResult {
         if self.mentioned.len() > LOOKUPS_MAX {
             return invalid("mentioned must have at most 500 uids");

@@ -1,9 +1,7 @@
 //! The API request that runs one step of a deletion of messages (semantics 6.9).
 
 use super::{HookRowPage, HookRowPosition};
-use crate::api::spec::{
-    CheckResult, NO_MESSAGES, Properties, RequestSpec, Target, check_stored_id, check_uid, invalid,
-};
+use crate::api::spec::{CheckResult, Validate, check_stored_id, check_uid, invalid};
 use crate::limits;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
@@ -73,14 +71,7 @@ pub struct Deletion {
     pub progress: DeletionProgress,
 }
 
-impl RequestSpec for Deletion {
-    type Response = Self;
-
-    fn properties(&self) -> Properties<'_> {
-        // A step is idempotent, so it may be retried. It frees disk space, so it must work while space is low.
-        Properties::read_slot(Target::Key(&self.channel.id), NO_MESSAGES)
-    }
-
+impl Validate for Deletion {
     fn check(&self) -> CheckResult {
         check_stored_id(&self.channel.id)?;
         check_stored_id(self.actor.login_uid())?;

@@ -14,8 +14,7 @@ mod deletion;
 pub use deletion::{Deletion, DeletionProgress, DeletionStage, Selection};
 pub use wukong_store::tables::cleanup::RowSubject;
 
-use super::spec::{CheckResult, NO_MESSAGES, Properties, RequestSpec, Target, check_stored_id, check_uid, invalid};
-use crate::clock::ClockStatus;
+use super::spec::{CheckResult, Validate, check_stored_id, check_uid, invalid};
 use crate::limits;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -37,13 +36,7 @@ pub struct SetRule {
     pub rule: Option<RetentionRule>,
 }
 
-impl RequestSpec for SetRule {
-    type Response = ();
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::cleanup(Target::Key(&self.scope.id))
-    }
-
+impl Validate for SetRule {
     fn check(&self) -> CheckResult {
         check_stored_id(&self.scope.id)
     }
@@ -56,13 +49,7 @@ pub struct ReadRules {
     pub id: Text,
 }
 
-impl RequestSpec for ReadRules {
-    type Response = Vec<(u8, RetentionRule)>;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(Target::Key(&self.id), NO_MESSAGES)
-    }
-
+impl Validate for ReadRules {
     fn check(&self) -> CheckResult {
         check_stored_id(&self.id)
     }
@@ -87,13 +74,7 @@ pub struct ScanRetention {
     pub after: Option<ChannelKey>,
 }
 
-impl RequestSpec for ScanRetention {
-    type Response = RetentionCandidates;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(Target::Slot(self.slot), NO_MESSAGES)
-    }
-
+impl Validate for ScanRetention {
     fn check(&self) -> CheckResult {
         if self.defaults.len() > 1 << u8::BITS {
             return invalid("specify at most one default rule per channel type");
@@ -121,13 +102,7 @@ pub struct ReadLocalStatus {
     pub slot: SlotId,
 }
 
-impl RequestSpec for ReadLocalStatus {
-    type Response = LocalStatus;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::local(Target::Slot(self.slot))
-    }
-
+impl Validate for ReadLocalStatus {
     fn check(&self) -> CheckResult {
         Ok(())
     }
@@ -154,13 +129,7 @@ pub struct ReadLogStates {
     pub channels: Vec<ChannelKey>,
 }
 
-impl RequestSpec for ReadLogStates {
-    type Response = Vec<LogState>;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(Target::Slot(self.slot), NO_MESSAGES)
-    }
-
+impl Validate for ReadLogStates {
     fn check(&self) -> CheckResult {
         if !(1..=limits::LOG_STATES_MAX).contains(&self.channels.len()) {
             return invalid("specify 1 to 256 channels per call");
@@ -189,13 +158,7 @@ pub struct FindUserLists {
     pub after: Option<ChannelKey>,
 }
 
-impl RequestSpec for FindUserLists {
-    type Response = UserLists;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(Target::Slot(self.slot), NO_MESSAGES)
-    }
-
+impl Validate for FindUserLists {
     fn check(&self) -> CheckResult {
         check_uid(&self.uid)?;
         self.after.iter().try_for_each(|after| check_stored_id(&after.id))
@@ -236,14 +199,7 @@ impl EraseRows {
     }
 }
 
-impl RequestSpec for EraseRows {
-    type Response = ErasedRows;
-
-    fn properties(&self) -> Properties<'_> {
-        let target = Target::Slot(self.slot);
-        if self.dry_run { Properties::read_slot(target, NO_MESSAGES) } else { Properties::cleanup(target) }
-    }
-
+impl Validate for EraseRows {
     fn check(&self) -> CheckResult {
         match &self.subject {
             RowSubject::User(uid) => check_uid(uid),
@@ -280,13 +236,7 @@ pub struct ScanHookRows {
     pub position: HookRowPosition,
 }
 
-impl RequestSpec for ScanHookRows {
-    type Response = HookRowPage;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(Target::Slot(self.slot), NO_MESSAGES)
-    }
-
+impl Validate for ScanHookRows {
     fn check(&self) -> CheckResult {
         Ok(())
     }
@@ -310,13 +260,7 @@ pub struct ReadAppliedIndex {
     pub slot: SlotId,
 }
 
-impl RequestSpec for ReadAppliedIndex {
-    type Response = u64;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(Target::Slot(self.slot), NO_MESSAGES)
-    }
-
+impl Validate for ReadAppliedIndex {
     fn check(&self) -> CheckResult {
         Ok(())
     }
@@ -334,13 +278,7 @@ pub struct TruncateLog {
     pub up_to: u64,
 }
 
-impl RequestSpec for TruncateLog {
-    type Response = bool;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::local(Target::Slot(self.slot))
-    }
-
+impl Validate for TruncateLog {
     fn check(&self) -> CheckResult {
         Ok(())
     }
@@ -353,13 +291,7 @@ pub struct ReadClock {
     pub confirm: bool,
 }
 
-impl RequestSpec for ReadClock {
-    type Response = ClockStatus;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::local(Target::Slot(SlotId(0)))
-    }
-
+impl Validate for ReadClock {
     fn check(&self) -> CheckResult {
         Ok(())
     }

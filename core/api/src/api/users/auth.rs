@@ -1,9 +1,9 @@
 //! The claims of a JWT, and the requests that authenticate a user and renew a session (semantics 3.9).
 
-use crate::api::spec::{CheckResult, NO_MESSAGES, Properties, RequestSpec, Target, check_uid, invalid};
+use crate::api::spec::{CheckResult, Validate, check_uid, invalid};
 use crate::limits::{DEVICE_ID_MAX, TOKEN_MAX};
 use serde::{Deserialize, Serialize};
-use wukong_base::error::{JwtError, LoginError};
+use wukong_base::error::JwtError;
 use wukong_base::ids::Receiver;
 use wukong_proto::Text;
 
@@ -57,13 +57,7 @@ pub struct Authenticate {
     pub credential: Credential,
 }
 
-impl RequestSpec for Authenticate {
-    type Response = Option<LoginError>;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(Target::Key(&self.uid), NO_MESSAGES)
-    }
-
+impl Validate for Authenticate {
     fn check(&self) -> CheckResult {
         check_uid(&self.uid)
     }
@@ -95,13 +89,7 @@ pub enum RenewalResult {
     Rejected(JwtError),
 }
 
-impl RequestSpec for RenewSession {
-    type Response = RenewalResult;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(Target::Key(&self.uid), NO_MESSAGES)
-    }
-
+impl Validate for RenewSession {
     fn check(&self) -> CheckResult {
         if self.token.len().max(self.previous_token.len()) > TOKEN_MAX || self.device_id.len() > DEVICE_ID_MAX {
             return invalid("token, previous_token or device_id is too long; send values that a login accepts");

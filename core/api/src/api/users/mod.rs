@@ -2,11 +2,11 @@
 
 pub mod auth;
 
-use super::spec::{CheckResult, NO_MESSAGES, Properties, RequestSpec, Target, check_uid, invalid};
+use super::spec::{CheckResult, Validate, check_uid, invalid};
 use crate::limits;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
-use wukong_base::ids::{ConnRef, SlotId};
+use wukong_base::ids::ConnRef;
 use wukong_proto::Text;
 
 /// Stores the login token of a device type (`POST /user/token`, http-api 8.1).
@@ -22,13 +22,7 @@ pub struct SetToken {
     pub device_level: u8,
 }
 
-impl RequestSpec for SetToken {
-    type Response = ();
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::write(Target::Key(&self.uid))
-    }
-
+impl Validate for SetToken {
     fn check(&self) -> CheckResult {
         check_uid(&self.uid)?;
         if self.token.is_empty() || self.token.len() > limits::TOKEN_MAX {
@@ -48,13 +42,7 @@ pub struct QuitDevices {
     pub flags: Vec<u8>,
 }
 
-impl RequestSpec for QuitDevices {
-    type Response = ();
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::removal(Target::Key(&self.uid))
-    }
-
+impl Validate for QuitDevices {
     fn check(&self) -> CheckResult {
         check_uid(&self.uid)
     }
@@ -73,13 +61,7 @@ pub struct CloseConn {
     pub kick: bool,
 }
 
-impl RequestSpec for CloseConn {
-    type Response = ();
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::local(Target::Shard(self.conn.shard.id()))
-    }
-
+impl Validate for CloseConn {
     fn check(&self) -> CheckResult {
         Ok(())
     }
@@ -92,15 +74,7 @@ pub struct OnlineStatus {
     pub uids: Vec<Text>,
 }
 
-impl RequestSpec for OnlineStatus {
-    type Response = Vec<OnlineDevice>;
-
-    fn properties(&self) -> Properties<'_> {
-        // The receiving shard splits the request among several leaders. If it forwarded the whole request first, each
-        // part would be forwarded twice.
-        Properties::local(self.uids.first().map_or(Target::Slot(SlotId(0)), |uid| Target::Key(uid)))
-    }
-
+impl Validate for OnlineStatus {
     fn check(&self) -> CheckResult {
         if self.uids.len() > limits::ONLINE_UIDS_MAX {
             return invalid("too many uids: request at most 10000 per call");
@@ -127,13 +101,7 @@ pub struct ChangeSystemUids {
     pub add: bool,
 }
 
-impl RequestSpec for ChangeSystemUids {
-    type Response = ();
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::write(Target::Slot(SlotId(0)))
-    }
-
+impl Validate for ChangeSystemUids {
     fn check(&self) -> CheckResult {
         // The limits apply to the distinct uids and to the stored accounts, so the call checks them.
         Ok(())
@@ -144,13 +112,7 @@ impl RequestSpec for ChangeSystemUids {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SystemUids;
 
-impl RequestSpec for SystemUids {
-    type Response = Vec<Text>;
-
-    fn properties(&self) -> Properties<'_> {
-        Properties::read_slot(Target::Slot(SlotId(0)), NO_MESSAGES)
-    }
-
+impl Validate for SystemUids {
     fn check(&self) -> CheckResult {
         Ok(())
     }

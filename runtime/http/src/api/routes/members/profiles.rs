@@ -7,7 +7,7 @@ use crate::api::routes::prelude::*;
 use std::collections::BTreeSet;
 use wukong_api::api::{
     BlockUsers, ChangeGroup, ChangeList, GroupOp, GroupPatch, ListChange, OnlineStatus, ProfilePatch, ProfileView,
-    ReadList, ReadProfile, RequestSpec, SetUserProfile,
+    ReadList, ReadProfile, SetUserProfile, Validate,
 };
 use wukong_api::config::HistoryVisibility;
 use wukong_api::error::{ErrorCode, Refusal};

@@ -7,7 +7,7 @@ use crate::api::routes::prelude::*;
 use crate::api::streaming;
 use axum::http::StatusCode;
 use std::time::Duration;
-use wukong_api::api::{CommandAck, CommandPage, CommandSync, RequestSpec, SendBatch, SendRequest, SendResult};
+use wukong_api::api::{CommandAck, CommandPage, CommandSync, SendBatch, SendRequest, SendResult, Validate};
 use wukong_api::error::Refusal;
 use wukong_api::ids::channel::command_id;
 use wukong_api::limits;

@@ -2,7 +2,7 @@
 
 use crate::api::routes::prelude::*;
 use crate::api::user_auth::describe_rejection;
-use wukong_api::api::RequestSpec;
+use wukong_api::api::Validate;
 use wukong_api::api::auth::{JwtClaims, RenewSession, RenewalResult};
 use wukong_api::error::{JwtError, LoginError, Refusal};
 use wukong_types::users::{RenewSessionRequest, RenewSessionResponse};
