@@ -1,6 +1,6 @@
 //! Deletes obsolete rows in the background, one page at a time, so that large deletions do not delay other work.
 //!
-//! A *job* is one pending deletion, such as the deletion of a removed channel's log. Each job is stored as a row in a
+//! A *job* is one pending deletion, such as the removal of a replaced member list. Each job is stored as a row in a
 //! *job list*, which is a table in the job's slot. A restarted process or a new leader reads the job list and continues
 //! the unfinished jobs.
 //!

@@ -528,10 +528,6 @@ impl Shard {
                 SlotWaiter::Channel { index, activation } => {
                     channels.on_create_applied(ctx, slots, index, activation, outcome)
                 }
-                SlotWaiter::ChannelDeleted { channel, generation } => {
-                    self.feeds.on_deletions(&channel);
-                    channels.on_delete_applied(ctx, slots, &channel, generation)
-                }
                 SlotWaiter::Memberships(requesters) => {
                     let recorded = outcome == Outcome::Done;
                     for (reply_to, uid) in requesters {
@@ -609,7 +605,7 @@ impl Shard {
             AppliedChange::Deletions { channel, generation, seqs, queued_ids } => {
                 system::broadcast_deleted_ids(ctx, queued_ids);
                 self.feeds.on_deletions(&channel);
-                channels.remove_deleted_streams(ctx, &channel, generation, Some(&seqs));
+                channels.remove_deleted_streams(ctx, &channel, &seqs);
                 channels.changes.record(&channel);
                 channels.on_messages_deleted(ctx, &channel, (slot, generation));
             }

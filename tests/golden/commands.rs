@@ -33,6 +33,8 @@ use wukong_api::tables::users::logouts::{Logout, RecordLogout};
 
 /// The offset of the type number in a slot log entry.
 const TYPE_AT: usize = 11;
+/// The type number and the sample of a command that no release has stored or sent, and that no version may decode.
+const RESERVED: (u16, &str) = (78, "Command:Channel.0:Delete");
 
 fn command(s: &Sampler<'_>) -> Command {
     variants! { s, Command {
@@ -91,7 +93,6 @@ fn command(s: &Sampler<'_>) -> Command {
 fn channel_command(s: &Sampler<'_>) -> ChannelCommand {
     variants! { s, ChannelCommand {
         Create { channel, skipped },
-        Delete { channel, generation },
         SetDirectoryReady { channel },
     }}
 }
@@ -181,8 +182,11 @@ fn commands_match_golden_files() {
         assert_eq!(reencoded.as_ref(), Ok(&entry), "the sample must be valid: {command:?}");
         hex(entry)
     });
+    let (reserved_number, reserved_path) = RESERVED;
+    suite.reserve(reserved_path);
     let lines = suite.check("commands");
     for number in Command::type_numbers() {
+        assert_ne!(number, reserved_number, "this command type is reserved; use another number");
         let has_sample = lines.iter().any(|line| line.text[2 * TYPE_AT..].starts_with(&hex(number.to_be_bytes())));
         assert!(has_sample, "command type {number} has no sample; add one to `command` in {}", file!());
     }

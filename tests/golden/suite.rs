@@ -33,6 +33,8 @@ type Encoder = Box<dyn Fn(&Sampler<'_>) -> String>;
 #[derive(Default)]
 pub struct Suite {
     formats: Vec<(String, Encoder)>,
+    /// The paths of the released samples that must not exist.
+    reserved: Vec<&'static str>,
 }
 
 impl Suite {
@@ -40,6 +42,11 @@ impl Suite {
     pub fn add(&mut self, name: &str, encode: impl Fn(&Sampler<'_>) -> String + 'static) {
         assert!(!name.contains([' ', '.', ':']) && !self.has(name), "invalid or duplicate name: {name}");
         self.formats.push((name.into(), Box::new(encode)));
+    }
+
+    /// Declares that the released sample `path` must not exist. This is safe only if no release can produce it.
+    pub fn reserve(&mut self, path: &'static str) {
+        self.reserved.push(path);
     }
 
     pub fn has(&self, name: &str) -> bool {
@@ -72,6 +79,10 @@ impl Suite {
             lines.extend(read(level).lines().map(|line| parse(line.split_once(' ').unwrap_or((line, "")))));
         }
         let mut search = Search::new(self);
+        for path in &self.reserved {
+            anyhow::ensure!(Search::new(self).encode(path).is_none(), "{name}: the sample {path} is reserved");
+            lines.retain(|line| line.path != *path);
+        }
         let changes = Vec::from_iter(lines.iter().filter_map(|line| {
             let text = search.encode(&line.path).unwrap_or_else(|| "(no such sample)".into());
             (text != line.text)

@@ -29,7 +29,7 @@ pub enum HeadStatus {
 pub struct HeadSummary {
     /// The channel, in stored form.
     pub channel: ChannelKey,
-    /// The generation of the log. It distinguishes the channel from a deleted channel with the same id.
+    /// The generation of the log.
     pub generation: u64,
     /// The end of the log according to the head row.
     pub end: Position,
@@ -111,7 +111,7 @@ pub enum CopyError {
     NeedsRaft,
     /// A row was unreadable or has changed, or the replica has not applied a slot entry that the part depends on.
     Retry,
-    /// The channel was deleted, so there is nothing to copy.
+    /// Reserved. No version sends it, and it counts as `Retry`.
     Deleted,
 }
 

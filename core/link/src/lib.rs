@@ -55,8 +55,7 @@ pub enum Group {
     Channel {
         /// The channel, in stored form.
         channel: ChannelKey,
-        /// The channel's generation. A channel that is deleted and recreated gets a new generation and is a different
-        /// group.
+        /// The generation of the channel's log.
         generation: u64,
     },
 }

@@ -141,7 +141,7 @@ impl Execute for ReplayChannel {
         let (feed, slot) = (config.feed, env.slot_of(&channel.id));
         check_leader(env, slot)?;
         env.load(table::generation_row::get(slot, &channel)).then(move |env, row| {
-            let Some(GenerationRow { generation, deleted: false, .. }) = row else { return respond(()) };
+            let Some(GenerationRow { generation, .. }) = row else { return respond(()) };
             env.read_end(channel.clone()).then(move |env, response| {
                 if response.last == 0 {
                     return respond(());

@@ -118,7 +118,7 @@ pub(crate) fn resolve_channel(uid: &str, channel_id: &str, channel_type: u8) -> 
 
 /// Returns the generation of a channel's log, or 0 if the channel has no log.
 pub(crate) fn live_generation(row: Option<GenerationRow>) -> u64 {
-    row.filter(|row| !row.deleted).map_or(0, |row| row.generation)
+    row.map_or(0, |row| row.generation)
 }
 
 pub(crate) const CORRUPT: Refusal = Refusal::Store(StoreFault::Corrupt);

@@ -44,8 +44,6 @@ crate::counters! {
     head_requests,
     /// Reads of a quiesced channel that no quorum confirmed, and that therefore fell back to a Raft read.
     reads_unconfirmed,
-    /// Local channel logs marked as obsolete because their channel was deleted.
-    generations_ended,
     /// Deleted messages whose rows were removed from storage.
     messages_pruned,
     /// Edits of messages that this shard has committed.

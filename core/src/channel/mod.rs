@@ -251,7 +251,7 @@ impl Channel {
             lifecycle: LifecycleState::new(),
             write: WriteState::new(&key),
             fanout: Fanout::new(ctx, &key, activation),
-            replica: ReplicaState::new(activation),
+            replica: ReplicaState::default(),
             read_queue: ReadQueue::default(),
             key,
         }

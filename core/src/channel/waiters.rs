@@ -4,13 +4,12 @@
 //! number that lets the handler ignore outdated results:
 //!
 //! - `activation` changes each time a channel is loaded into memory.
-//! - `replica_instance` changes together with the activation, and also when the generation of the channel's log ends.
 //! - `load_id` identifies one load.
 
 use super::Channels;
 use super::lifecycle::dirty;
 use crate::config::TimerKind;
-use crate::ids::{ChannelNo, ShardAddr, SlotId};
+use crate::ids::{ShardAddr, SlotId};
 use crate::raft::journal::WriteToken;
 use crate::router::Router;
 use crate::shard_msg::watch::WatchRequest;
@@ -26,8 +25,6 @@ pub enum ChannelTimer {
     Deadline { index: u32 },
     /// The oldest resend deadline among the steady appends.
     Resends,
-    /// Retries a failed read of obsolete channel logs.
-    ObsoleteLogs,
     /// Retries a failed read while pruning deleted messages.
     Prune,
     /// The end of the delay before deleted messages are pruned.
@@ -63,7 +60,6 @@ impl ChannelTimer {
         match self {
             Self::Deadline { index } => channels.on_timer(ctx, slots, index),
             Self::Resends => channels.on_resends_timer(ctx),
-            Self::ObsoleteLogs => channels.on_obsolete_timer(ctx),
             Self::Prune => channels.on_prune_timer(ctx),
             Self::PruneDelay => channels.on_prune_delay_timer(ctx),
             Self::Heads => channels.on_heads_timer(ctx, slots),
@@ -99,7 +95,7 @@ pub enum ChannelLoad {
     /// The seqs of a channel's erased messages.
     Erased { index: u32, activation: u64 },
     /// Log entries for a follower. `request` is the Raft group's request number.
-    Entries { index: u32, replica_instance: u64, request: u64 },
+    Entries { index: u32, activation: u64, request: u64 },
     /// A page of a channel's members.
     Members { index: u32, load_id: u64 },
     /// Messages that must be pushed again, after a change of the channel's leader or because the slot of some
@@ -109,10 +105,6 @@ pub enum ChannelLoad {
     Read { read_id: u64, has_log_page: bool },
     /// Head rows that another node has requested.
     Heads { load_id: u64 },
-    /// A page of the table of obsolete channel logs, which no longer belong to any channel.
-    ObsoleteLogs,
-    /// Rows of one obsolete channel log.
-    ObsoleteLogRows { slot: SlotId, channel_no: ChannelNo },
     /// A page of the table that records the deleted messages of each channel. It shows which logs must be *pruned*,
     /// that is, have the rows of those messages removed.
     Prune,
@@ -163,8 +155,8 @@ impl ChannelLoad {
                 channels.on_dedup_loaded(ctx, index, activation, load_id, results)
             }
             Self::Erased { index, activation } => channels.on_erased_loaded(ctx, index, activation, results),
-            Self::Entries { index, replica_instance, request } => {
-                channels.on_entries_loaded(ctx, slots, (index, replica_instance, request), results)
+            Self::Entries { index, activation, request } => {
+                channels.on_entries_loaded(ctx, slots, (index, activation, request), results)
             }
             Self::Members { index, load_id } => channels.on_members_loaded(ctx, index, load_id, results),
             Self::Subscribers { request, generations } => {
@@ -173,10 +165,6 @@ impl ChannelLoad {
             Self::MissedPushes { index, load_id } => channels.on_missed_loaded(ctx, index, load_id, results),
             Self::Read { read_id, .. } => channels.on_read_loaded(ctx, slots, read_id, results),
             Self::Heads { load_id } => channels.on_heads_loaded(ctx, load_id, results),
-            Self::ObsoleteLogs => channels.on_obsolete_list_loaded(ctx, results),
-            Self::ObsoleteLogRows { slot, channel_no } => {
-                channels.on_obsolete_rows_loaded(ctx, slot, channel_no, results)
-            }
             Self::Prune => channels.on_prune_list_loaded(ctx, results),
             Self::PruneRows { slot, generation } => channels.on_prune_rows_loaded(ctx, (slot, generation), results),
         }
@@ -187,14 +175,14 @@ impl ChannelLoad {
 #[derive(Clone, Debug)]
 pub enum ChannelPersist {
     /// A write of the Raft group. `token` identifies the write to the group.
-    Group { index: u32, replica_instance: u64, token: WriteToken },
+    Group { index: u32, activation: u64, token: WriteToken },
 }
 
 impl ChannelPersist {
     /// Calls the handler of the completed write.
     pub fn dispatch(self, ctx: &mut Router, channels: &mut Channels, slots: &mut Slots) {
-        let Self::Group { index, replica_instance, token } = self;
-        channels.on_persisted(ctx, slots, index, replica_instance, token);
+        let Self::Group { index, activation, token } = self;
+        channels.on_persisted(ctx, slots, index, activation, token);
     }
 }
 

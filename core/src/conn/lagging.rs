@@ -30,7 +30,7 @@ use wukong_proto::{Actor, Text};
 #[derive(Clone, Copy, Debug)]
 struct MissedMessage {
     seq: u64,
-    /// Identifies the message, because `seq` may refer to a different one after the channel is deleted and recreated.
+    /// The ID of the message.
     message_id: i64,
     /// Payload size in bytes.
     bytes: u32,

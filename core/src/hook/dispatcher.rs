@@ -402,7 +402,7 @@ impl HookDispatcher {
         let Some(state) = self.tasks.by_id.get_mut(&task_id) else { return };
         let TaskSource::Stored { slot, task, .. } = &state.source else { return };
         if is_final(&response) {
-            // If the log was deleted, the read returns no messages. In that case, skip the whole requested range. The
+            // If all messages are deleted, the read returns none. In that case, skip the whole requested range. The
             // position of a stream end is not a seq.
             let (last, is_stream) = (response.records.last(), task.feed.kind == FeedKind::Stream);
             let read_to = last.filter(|_| !is_stream).map_or(state.delivered_to + requested as u64, |r| r.seq);

@@ -733,9 +733,6 @@ impl Slot {
             );
             self.applied = entry.index;
             self.edit_bytes.on_applied(ctx, entry.index, &entry.command);
-            if let Some((channel, generation)) = entry.command.deleted_channel(&outcome) {
-                outcomes.push_back((SlotWaiter::ChannelDeleted { channel, generation }, Outcome::Done));
-            }
             // Report the change before the proposer's outcome, so that the shard's in-memory state is already updated
             // when the proposer responds.
             if let Some(change) = applied_change {

@@ -46,13 +46,6 @@ pub enum SlotWaiter {
         /// Distinguishes this channel from earlier or later channels that were loaded at the same index.
         activation: u64,
     },
-    /// Notifies this node that a channel was deleted, so that it removes its local data.
-    ChannelDeleted {
-        /// The deleted channel.
-        channel: ChannelKey,
-        /// The highest generation to remove.
-        generation: u64,
-    },
     /// Reports which rows an entry changed, so that other components can update their in-memory state.
     AppliedChange {
         /// The slot that applied the entry.

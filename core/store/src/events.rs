@@ -139,7 +139,7 @@ pub struct MessageEvents {
     pub lanes: Vec<Lane>,
     /// The most recently applied events, oldest first. A duplicate of one of these events has no effect.
     pub applied: Vec<AppliedEvent>,
-    /// The id of the message. A row with the right key can belong to a message of a deleted channel with the same id.
+    /// The id of the message.
     pub message_id: u64,
     /// The generation of the message's channel log.
     pub generation: u64,

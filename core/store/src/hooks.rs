@@ -41,7 +41,7 @@ pub enum TaskSubject {
     Log {
         /// The channel that owns the log.
         channel: ChannelKey,
-        /// The generation of the log, which distinguishes a recreated channel from its predecessor.
+        /// The generation of the log.
         generation: u64,
         /// The recipients who were offline for these messages. Used only by `Offline` feeds.
         offline: Vec<OfflineRecipient>,

@@ -156,7 +156,7 @@ pub fn parse_list_entry(row_key: &Bytes, key: &ChannelKey) -> Option<Text> {
 }
 
 /// Returns the `u64` that follows the table id: the index in an [`outbox_entry`] key, the generation in an
-/// [`obsolete_list`] key, or the channel number in an [`obsolete_log`] key. Returns `None` if the key is too short.
+/// [`obsolete_list`] key, or the channel number in a [`log_identity`] key. Returns `None` if the key is too short.
 #[must_use]
 pub fn parse_numbered(key: &Bytes) -> Option<u64> {
     Some(u64::from_be_bytes(key.get(3..11)?.try_into().ok()?))

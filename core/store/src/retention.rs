@@ -20,7 +20,7 @@ pub struct RetentionRule {
 
 row!(RetentionRule { 1 age_ms, 2 count, 3 bytes });
 
-/// The deleted messages of one generation of a channel. A channel gets a new generation when it is recreated.
+/// The deleted messages of a channel's log.
 ///
 /// The set only grows. Reads hide these messages even if a replica has not removed their rows yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

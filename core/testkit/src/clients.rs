@@ -4,12 +4,7 @@ use crate::node::{Node, Observer, SECOND};
 use bytes::{Bytes, BytesMut};
 use std::collections::BTreeMap;
 use wukong_core::api::{ApiRequest, ApiResponse, MessageSync, RequestSpec, ResponseData};
-use wukong_core::ids::{Address, CallId, ChannelKey, ConnId, Incarnation, ShardAddr, ShardId, shard_of, slot_of};
-use wukong_core::shard_msg::{ShardMsg, ShardRequest};
-use wukong_core::store::rows::{GenerationRow, RowFormat};
-use wukong_core::store::{Family, keys};
-use wukong_core::tables::Command;
-use wukong_core::tables::channel::ChannelCommand;
+use wukong_core::ids::{CallId, ConnId, shard_of, slot_of};
 use wukong_core::{CloseCause, CloseReason, Input, Output, Transport};
 use wukong_proto::{
     Actor, Connect, Decoder, Flags, Frame, ReasonCode, Send, Setting, Text, encode_connect, encode_send,
@@ -188,20 +183,6 @@ impl Node<Clients> {
     pub fn request<R: RequestSpec>(&mut self, request: R) -> R::Response {
         let response = self.call(request);
         R::Response::from_response(response.clone()).unwrap_or_else(|| panic!("unexpected response: {response:?}"))
-    }
-
-    /// Proposes the slot command that deletes a channel. No request creates this command, but a stored slot log may
-    /// contain it. Does nothing if the channel has no generation row.
-    pub fn propose_channel_deletion(&mut self, channel: &ChannelKey) {
-        let slot = slot_of(&channel.id, self.config.slots);
-        let shard = self.shard_for_key(&channel.id);
-        let Some(row) = self.disk.0.get(&(Family::Meta, keys::generation_row(slot, channel).to_vec())) else { return };
-        let generation = GenerationRow::decode(&row.clone().into()).unwrap().generation;
-        let command = Box::new(Command::Channel(ChannelCommand::Delete { channel: channel.clone(), generation }));
-        let from = ShardId(shard as u8);
-        let reply_to = Address { shard: ShardAddr::new(self.config.node, Incarnation(self.incarnation), from), id: 0 };
-        let msg = ShardMsg::Request(ShardRequest::Propose { reply_to, slot, command });
-        self.feed_and_run(shard, Input::ShardMsg { from, msg });
     }
 
     /// Returns the messages between `uid` and `peer` as (seq, payload).

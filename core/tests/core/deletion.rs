@@ -1,18 +1,16 @@
-//! Tests a slot log that deletes a channel, on one node. The rows are removed page by page, and deleted messages never
-//! reappear.
+//! Tests the removal of replaced lists and the reports of deleted messages, on one node.
 
 use crate::support::{Node, config};
-use wukong_core::api::retention::{Deletion, LogState, ReadLogStates, Selection};
+use wukong_core::api::retention::{Deletion, ReadLogStates, Selection};
 use wukong_core::api::{ApiRequest, ApiResponse, ChangeList, ListChange};
 use wukong_core::ids::channel::compose;
-use wukong_core::ids::{ChannelKey, ChannelNo, SlotId, slot_of};
+use wukong_core::ids::{ChannelKey, SlotId, slot_of};
 use wukong_core::limits;
 use wukong_core::page_sizes::limits::SWEEP_ROWS;
 use wukong_core::retention_limits::LOG_STATES_WITH_DELETIONS_MAX;
 use wukong_core::store::lists::ListKind;
 use wukong_core::store::retention::SeqSet;
 use wukong_core::store::{Family, keys};
-use wukong_proto::ReasonCode;
 
 /// A row count that needs several pages to delete.
 const MANY: u64 = 700;
@@ -32,48 +30,11 @@ fn node_with_messages() -> Node {
     n
 }
 
-/// Counts the channel rows on disk: log entries, indexes, epoch markers and Raft metadata.
-fn channel_rows(n: &Node) -> usize {
-    let is_channel_row = |(family, key): &&(Family, Vec<u8>)| match family {
-        Family::Log | Family::Index | Family::EpochMarkers => true,
-        Family::Raft => (keys::table::HEAD..=keys::table::OBSOLETE_LOG).contains(&key[2]),
-        Family::Meta => false,
-    };
-    n.disk.0.keys().filter(is_channel_row).count()
-}
-
-#[test]
-fn deleted_channel_has_no_rows_and_restarts_at_seq_1() {
-    let mut n = node_with_messages();
-    assert!(channel_rows(&n) > 3 * MANY as usize);
-    n.propose_channel_deletion(&chat());
-    assert_eq!(channel_rows(&n), 0);
-    n = n.crash_and_restart();
-    n.log_in(0, 1, "alice");
-    assert_eq!(n.history("bob", "alice"), []);
-    // The `client_msg_no` of a deleted message is not treated as a duplicate.
-    n.send(1, "bob", "m1", "new");
-    n.run_until_idle();
-    assert_eq!(n.take_acks(1).iter().map(|a| (a.0, a.1)).collect::<Vec<_>>(), [(ReasonCode::SUCCESS, 1)]);
-    assert_eq!(n.history("bob", "alice"), [(1, "new".to_owned())]);
-    n = n.crash_and_restart();
-    assert_eq!(n.history("bob", "alice"), [(1, "new".to_owned())]);
-}
-
 /// Deleted keys leave deletion markers in RocksDB. If the scan for each page started at the first key, it would have to
 /// skip the markers of all earlier pages.
 #[test]
 fn deletion_scans_each_page_only_once() {
-    let mut n = node_with_messages();
-    n.scanned_ranges.clear();
-    n.propose_channel_deletion(&chat());
-    let pages = n.scanned_ranges.iter().filter(|(family, ..)| *family == Family::Log);
-    let mut start_keys: Vec<_> = pages.map(|(_, from, _)| from.clone()).collect();
-    let page_count = start_keys.len();
-    start_keys.dedup();
-    assert!(page_count > 2 && start_keys.len() == page_count && start_keys.is_sorted(), "{start_keys:?}");
-
-    // The deletion of a replaced member, allow or deny list must not rescan pages either.
+    let mut n = Node::new(config(1));
     let channel = ChannelKey { id: "g".into(), kind: 2 };
     for list in [ListKind::Members, ListKind::Allowed, ListKind::Denied] {
         let set =
@@ -95,24 +56,7 @@ fn deletion_scans_each_page_only_once() {
 #[test]
 fn deletion_is_retried_after_read_error() {
     let retry_ns = limits::READ_RETRY_INTERVAL.as_nanos() as u64;
-    let mut n = node_with_messages();
-    n.unreadable_prefix = Some((Family::Log, Vec::new()));
-    n.propose_channel_deletion(&chat());
-    n.advance(retry_ns);
-    assert!(channel_rows(&n) > MANY as usize);
-
-    // The table of obsolete logs lists the logs that are still to be deleted. After a restart, the deletion resumes
-    // only when that table can be read.
-    n = Node::unstarted(n.disk, 2, n.config, n.now.wall.0);
-    let slot = slot_of(compose("alice", "bob"), n.config.slots);
-    n.unreadable_prefix = Some((Family::Raft, keys::obsolete_log(slot, ChannelNo(0))[..3].to_vec()));
-    n.boot_all();
-    n.advance(retry_ns);
-    assert!(channel_rows(&n) > MANY as usize);
-    n.unreadable_prefix = None;
-    n.advance(retry_ns);
-    assert_eq!(channel_rows(&n), 0);
-
+    let mut n = Node::new(config(1));
     let channel = ChannelKey { id: "g".into(), kind: 2 };
     let list_prefix =
         keys::list_range(slot_of("g", n.config.slots), &channel, ListKind::Allowed, 0, "").0[..3].to_vec();
@@ -134,40 +78,9 @@ fn deletion_is_retried_after_read_error() {
     assert_eq!(remaining_rows(&n), 0);
 }
 
-#[test]
-fn crash_at_any_write_does_not_restore_deleted_messages() {
-    for synced_writes in 0..12 {
-        let mut n = node_with_messages();
-        n.hold_writes = true;
-        n.propose_channel_deletion(&chat());
-        for _ in 0..synced_writes {
-            if n.held_writes.is_empty() {
-                break;
-            }
-            n.sync_next_write();
-        }
-        n.hold_writes = false;
-        n = n.crash_and_restart();
-        let history = n.history("bob", "alice");
-        assert!(
-            history.is_empty() || history.len() as u64 == MANY,
-            "{synced_writes} synced writes: {} messages remain",
-            history.len()
-        );
-        n.propose_channel_deletion(&chat());
-        assert_eq!(channel_rows(&n), 0, "{synced_writes}");
-        n = n.crash_and_restart();
-        n.log_in(0, 2, "alice");
-        n.send(2, "bob", "m1", "new");
-        n.run_until_idle();
-        assert_eq!(n.take_acks(2).first().map(|a| a.1), Some(1), "{synced_writes}");
-        assert_eq!(n.history("bob", "alice"), [(1, "new".to_owned())], "{synced_writes}");
-    }
-}
-
 /// The search index relies on these states to hide and remove deleted messages.
 #[test]
-fn log_state_reports_deleted_seqs_of_current_generation_only() {
+fn log_state_reports_deleted_seqs() {
     let mut n = node_with_messages();
     let channel = chat();
     let states = |n: &mut Node, count| {
@@ -183,15 +96,6 @@ fn log_state_reports_deleted_seqs_of_current_generation_only() {
     let old = states(&mut n, limits::LOG_STATES_MAX);
     assert_eq!(old.len(), LOG_STATES_WITH_DELETIONS_MAX);
     assert!(old.iter().all(|state| state.generation > 0 && state.deleted == SeqSet::from_iter(3..=5_u64)), "{old:?}");
-
-    n.propose_channel_deletion(&chat());
-    assert_eq!(states(&mut n, 1), [LogState::default()]);
-    n = n.crash_and_restart();
-    n.log_in(0, 1, "alice");
-    n.send(1, "bob", "m1", "new");
-    n.run_until_idle();
-    let new = states(&mut n, 1).remove(0);
-    assert!(new.generation > old[0].generation && new.deleted.runs().is_empty(), "{new:?}");
 }
 
 #[test]

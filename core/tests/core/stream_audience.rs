@@ -250,17 +250,6 @@ fn expired_message_has_no_events() {
 }
 
 #[test]
-fn deleted_channel_has_no_events_and_its_successor_inherits_none() {
-    let mut n = node_with_text(message("bot", &[]));
-    n.propose_channel_deletion(&ChannelKey { id: "g".into(), kind: 2 });
-    n = n.crash_and_restart();
-    assert_gone(&mut n, &Refusal::MessageNotFound);
-    send(&mut n, message("bot", &[]));
-    append(&mut n, in_group("bot", delta("2", "new"))).unwrap();
-    assert_eq!(synced_texts(&mut n, "bob"), ["new"]);
-}
-
-#[test]
 fn expired_or_missing_message_does_not_make_event_sync_ambiguous() {
     let mut n = node_with_group();
     send(&mut n, message("bot", &[]));

@@ -97,10 +97,7 @@ fn check_keys(body: &[u8]) {
     let raw = key_with(&[]);
     let channel = ChannelKey { id: uid, kind: 2 };
     let _ = (keys::parse_channel(&raw), keys::table::membership::parse(&raw), keys::parse_list_entry(&raw, &channel));
-    assert_eq!(
-        keys::table::obsolete_log::parse(&raw).map(|no| no.0),
-        keys::parse_numbered(&raw).filter(|_| raw.len() == 11)
-    );
+    assert_eq!(keys::table::obsolete_list::parse(&raw), keys::parse_numbered(&raw).filter(|_| raw.len() == 11));
     if let Some(no) = keys::parse_log_channel_no(&raw) {
         let seq = keys::parse_log_seq(&raw);
         // A log key consists of the slot (2 bytes), the channel number (8) and the seq (8).
@@ -129,7 +126,6 @@ fn check_entry(f: &mut FuzzInput<'_>) {
     let applied = command.apply(SLOT, index, &rows);
     assert_eq!(command.apply(SLOT, index, &rows), applied);
     assert!(applied.outcome != Outcome::Corrupt || applied.written.is_empty());
-    let _ = command.deleted_channel(&applied.outcome);
     for (key, row) in &applied.written {
         // A command must read each row that it writes. There are two exceptions: rows whose key contains the entry's
         // log index, and rows of the `OBSOLETE_LIST` table, which names the replaced member, deny and allow lists.
@@ -195,7 +191,7 @@ fn events(f: &mut FuzzInput<'_>) -> MessageEvents {
 fn generation_row(f: &mut FuzzInput<'_>) -> GenerationRow {
     GenerationRow {
         generation: f.number(),
-        deleted: f.flag(),
+        reserved: f.flag(),
         has_deletions: false,
         is_from_backup: f.flag(),
         needs_sweep: false,

@@ -116,7 +116,7 @@ fn adopt_channels(db: &BulkDb, slot: SlotId, info: &RestoreInfo) -> Result<()> {
 fn adopt_channel(db: &BulkDb, slot: SlotId, row: Row, info: &RestoreInfo) -> Result<Vec<Row>> {
     let old: GenerationRow = row.decode()?;
     // If the flag is clear, an interrupted start has already skipped the seqs.
-    let may_skip = info.history().skipped_seqs > 0 && old.is_from_backup && !old.deleted;
+    let may_skip = info.history().skipped_seqs > 0 && old.is_from_backup;
     let mut rows = Vec::new();
     if may_skip {
         let channel = keys::parse_channel(&row.key).ok_or_else(|| row.corruption_error())?;

@@ -15,8 +15,8 @@ use wukong_api::store::rows::{GenerationRow, RowFormat};
 /// The temporary generations of the logs whose channel is unknown.
 pub const UNKNOWN_GENERATIONS: RangeFrom<u64> = 1 << 63..;
 
-/// Adds the rows for the newest log of each channel in `logs` to [`SlotReplica::repaired_rows`], unless that log is
-/// deleted. Returns the highest generation.
+/// Adds the rows for the newest log of each channel in `logs` to [`SlotReplica::repaired_rows`], unless the channel has
+/// a higher generation. Returns the highest generation.
 pub fn repair_generations(source: &Source<'_>, best: &mut SlotReplica, logs: &mut ChannelReplicas) -> Result<u64> {
     let (slot, mut rows, mut owners, mut with_deletions) =
         (best.slot, BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
@@ -41,7 +41,7 @@ pub fn repair_generations(source: &Source<'_>, best: &mut SlotReplica, logs: &mu
         let is_current = |row: &GenerationRow| {
             row.generation == generation && (row.has_deletions || !with_deletions.contains(&generation))
         };
-        if rows.get(&key).is_some_and(|row| generation <= row.last_stale_generation() || is_current(row)) {
+        if rows.get(&key).is_some_and(|row| generation < row.generation || is_current(row)) {
             continue;
         }
         let Some(mut log) = logs.remove(&generation) else { continue };

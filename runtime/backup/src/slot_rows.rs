@@ -51,12 +51,11 @@ pub fn scan_slot(
         let table_id = known_table.ok_or_else(|| row.corruption_error())?.table_id;
         if table_id == Some(table::GENERATION) {
             let generation_row: GenerationRow = row.decode()?;
-            // Back up a channel log only if it has a generation row that is not deleted. The other logs in `candidates`
-            // belong to deleted channels and are waiting to be removed. Without a quorum, the row can come from an
-            // entry that was never committed, and its generation can then be that of another channel.
-            let live_key = keys::parse_channel(&row.key).filter(|_| !generation_row.deleted);
+            // Back up a channel log only if it has a generation row. Without a quorum, the row can come from an entry
+            // that was never committed, and its generation can then be that of another channel.
+            let key = keys::parse_channel(&row.key);
             let log = candidates.remove_entry(&generation_row.generation);
-            channels.extend(log.filter(|(_, channel)| live_key.as_ref() == Some(&channel.key)));
+            channels.extend(log.filter(|(_, channel)| key.as_ref() == Some(&channel.key)));
             row.value = GenerationRow { is_from_backup: true, ..generation_row }.to_bytes();
         } else if table_id == Some(table::DELETIONS)
             && let Some(channel) = channels.get_mut(&row.key_suffix()?)

@@ -3,7 +3,7 @@
 //! The index never decides by itself that a message is gone. It asks the leader of the channel's slot for the
 //! [`LogState`]: the current generation of the channel, and its deleted seqs. [`LogStates`] applies that response to
 //! the index's entries, both for queries and for removal. This covers every cause: a deletion request, a retention
-//! rule, expiry, an erasure and a deleted channel.
+//! rule, expiry and an erasure.
 
 use crate::entry::name_hash;
 use crate::logs::{self, Log};

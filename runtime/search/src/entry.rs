@@ -25,7 +25,7 @@ const _: () = assert!(wukong_api::store::limits::EVENT_LANES_MAX + 1 < 1 << LANE
 pub struct Document {
     /// The message's channel, in stored form.
     pub channel: ChannelKey,
-    /// The generation of the channel, which distinguishes it from a deleted channel with the same id.
+    /// The generation of the channel's log.
     pub generation: u64,
     /// The message.
     pub record: Record,

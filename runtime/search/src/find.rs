@@ -162,7 +162,7 @@ impl Search {
         let mut messages = Vec::new();
         for mut page in self.call_core_batch(requests).await? {
             let channel = ChannelKey { id: page.channel_id, kind: page.channel_type };
-            // Compare the message ids, because a deleted and recreated channel has different messages at the same seqs.
+            // Keep only the versions that have matched, because a message may have been edited since.
             let has_matched =
                 |r: &Record| matches.page.iter().any(|m| m.message_id == r.message_id && m.version == r.version());
             page.messages.retain(|r| r.is_visible_to(&query.uid) && has_matched(r));

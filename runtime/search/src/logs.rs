@@ -1,8 +1,8 @@
 //! The tables of the search index, and the functions that add and remove entries.
 //!
-//! A *log* is one generation of a channel. A channel that is deleted and created again gets a new generation. The
-//! entries of a log are stored next to each other, in seq order, so a query reads only the logs of the user's channels.
-//! A query scans a small log completely. A large log also has postings (`postings.rs`).
+//! A *log* has the messages of one channel. The entries of a log are stored next to each other, in seq order, so a
+//! query reads only the logs of the user's channels. A query scans a small log completely. A large log also has
+//! postings (`postings.rs`).
 //!
 //! If you change the tables, increment `FORMAT` in `index.rs`.
 

@@ -12,7 +12,7 @@ use wukong_core::limits::READ_RETRY_INTERVAL;
 use wukong_core::raft::config::Replica;
 use wukong_core::store::Family;
 use wukong_core::store::keys::{self, table};
-use wukong_core::store::rows::{AppliedIndex, ChannelHead, CommitHint, CorruptRow, GenerationRow, HardState};
+use wukong_core::store::rows::{AppliedIndex, ChannelHead, CommitHint, CorruptRow, HardState};
 use wukong_core::store::{replica::ReplicaRow, rows::RowFormat};
 
 /// The simulator's state for the instrumentation of one node.
@@ -139,7 +139,7 @@ impl<M: SimStateMachine> World<M> {
         heads.collect()
     }
 
-    /// Returns whether `fact` holds on the disk of `replica`, or its channel or that replica has been deleted since.
+    /// Returns whether `fact` holds on the disk of `replica`, or that replica has been deleted since.
     fn has_fact(&self, replica: Replica, slot: SlotId, fact: &DiskFact) -> bool {
         let disk = &self.host_of_replica(replica).storage.disk;
         if evaluate(disk, slot, fact).unwrap_or(true) {
@@ -150,11 +150,6 @@ impl<M: SimStateMachine> World<M> {
         match fact {
             DiskFact::Epoch(epoch) | DiskFact::SlotLog(Position { epoch, .. }) => deleted_in >= Some(*epoch),
             DiskFact::ChannelLog(.., at) if deleted_in.is_some_and(|e| e.0 > 0 && e >= at.epoch) => true,
-            DiskFact::ChannelLog(key, generation, _) | DiskFact::Distributed(key, generation, _) => {
-                let rows =
-                    self.nodes.iter().map(|n| n.storage.disk.row(Family::Meta, &keys::generation_row(slot, key)));
-                rows.flat_map(decode::<GenerationRow>).any(|row| row.last_stale_generation() >= *generation)
-            }
             _ => false,
         }
     }

@@ -57,7 +57,7 @@ pub enum HookItem {
     Stored {
         /// The message's channel, in stored form.
         channel: ChannelKey,
-        /// The generation of the channel, which distinguishes it from a deleted channel with the same id.
+        /// The generation of the channel's log.
         generation: u64,
         /// The message, with its current content.
         record: Record,

@@ -278,8 +278,7 @@ pub enum ReadKind {
     /// The messages of a seq range, including expired ones. Used for hooks and deletions. If the range exceeds the size
     /// limit of a read, only its first messages are returned.
     Log {
-        /// The expected generation of the log, or 0 for any. The generation changes when a channel is deleted and
-        /// created again. If the log has another generation, no messages are returned.
+        /// The expected generation of the log, or 0 for any. If the log has another one, no messages are returned.
         generation: u64,
         /// The first seq to read (inclusive).
         from: u64,

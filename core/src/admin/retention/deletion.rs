@@ -82,8 +82,8 @@ impl Execute for Deletion {
             if progress.stage == DeletionStage::Start {
                 (progress.generation, progress.rule) = (generation, rule);
             }
-            // Stop if the channel does not exist or is deleted (generation 0), or if there is nothing to delete. Also
-            // stop if the channel was recreated or its rule has changed since the first step.
+            // Stop if the channel does not exist (generation 0), or if there is nothing to delete. Also stop if the
+            // progress belongs to another log, or if the rule has changed since the first step.
             if generation == 0 || keeps_all || (progress.generation, progress.rule) != (generation, rule) {
                 return respond(finished(self));
             }

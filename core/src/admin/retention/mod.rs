@@ -78,8 +78,7 @@ impl Execute for ReadLogStates {
             // `Deletions` rows can be large, so the response may cover only the first channels.
             let (mut logs, mut queries) = (Vec::new(), Vec::new());
             for row in rows {
-                let (generation, has_deletions) =
-                    row.filter(|a| !a.deleted).map_or((0, false), |a| (a.generation, a.has_deletions));
+                let (generation, has_deletions) = row.map_or((0, false), |a| (a.generation, a.has_deletions));
                 logs.push((generation, has_deletions));
                 if has_deletions {
                     queries.push(table::deletions::get(slot, generation));

@@ -73,7 +73,7 @@ impl LimitedChannel {
 }
 
 impl RetentionScanCall {
-    /// Skips the deleted channels of a page of generation rows.
+    /// Finds the channels that need a sweep in a page of generation rows, and checks the head rows of the others.
     fn check_generations(mut self, env: &mut CallEnv<'_>, page: &Page) -> StepResult {
         let mut channels = Vec::with_capacity(page.rows.len());
         for (key, row) in &page.rows {
@@ -81,7 +81,6 @@ impl RetentionScanCall {
             self.response.scanned += 1;
             self.response.next = page.next.is_some().then(|| key.clone());
             match GenerationRow::decode(row) {
-                Ok(row) if row.deleted => {}
                 Ok(row) if row.needs_sweep => self.response.channels.push(key),
                 Ok(row) => channels.push((key, row.generation)),
                 Err(CorruptRow) => self.response.channels.push(key),

@@ -7,7 +7,6 @@
 //! them and the log's own epoch markers, so the replica forgets nothing, and one copy is enough.
 
 use super::get;
-use crate::channel::gc::delete_log;
 use crate::channel::log::LogId;
 use crate::channel::replica::write_message_rows;
 use crate::channel::{Channels, limits};
@@ -73,13 +72,28 @@ fn matching_end(copy: &ChannelHead, last_row: QueryResult, markers: QueryResult,
     (is_same_end && has_all_markers).then_some(Position { epoch, index })
 }
 
+/// Deletes a log and the rows that are keyed by its channel number, except for its identity row.
+fn delete_log(ctx: &mut Ctx, slot: SlotId, channel_no: ChannelNo) {
+    let batch = ctx.batch();
+    batch.delete_range(Family::Log, &keys::log(slot, channel_no, 0), &keys::log(slot, channel_no, u64::MAX));
+    batch.delete_range(
+        Family::EpochMarkers,
+        &keys::epoch_marker(slot, channel_no, Epoch(0)),
+        &keys::epoch_marker(slot, channel_no, Epoch(u64::MAX)),
+    );
+    for table in [keys::table::DEDUP, keys::table::SENDER, keys::table::AUDIENCE] {
+        let (from, to) = keys::index_range(slot, table, channel_no);
+        batch.delete_range(Family::Index, &from, &to);
+    }
+}
+
 impl RowJob {
     /// Returns whether the job only reads a row.
     pub const fn is_read(&self) -> bool {
         matches!(self.op, RowOp::Read(_) | RowOp::ReadHead)
     }
 
-    /// Returns the keys of the rows that say whether the channel or a message is deleted.
+    /// Returns the keys of the rows that say whether a message is deleted.
     fn deletion_keys(&self, head: &ChannelHead) -> [Bytes; 2] {
         [keys::generation_row(self.slot, &self.channel), keys::deletions(self.slot, head.generation)]
     }
@@ -106,9 +120,9 @@ impl RowJob {
         let (row, markers) = (results.next()?, results.next()?);
         match &self.op {
             RowOp::Write(seq, copy) => {
-                let is_stale =
-                    head.generation <= GenerationRow::decode(&generation_row??).ok()?.last_stale_generation();
-                if is_stale || !(row == QueryResult::Unreadable(StoreFault::Corrupt) || row.has_wrong_checksum()) {
+                // Tables that lack the generation row may also lack the deletions.
+                GenerationRow::decode(&generation_row??).ok()?;
+                if !(row == QueryResult::Unreadable(StoreFault::Corrupt) || row.has_wrong_checksum()) {
                     return Some(RowAction::Respond(RowResult::Intact));
                 }
                 let deletions = deletions?.as_ref().map(Deletions::decode).transpose().ok()?;
@@ -120,11 +134,6 @@ impl RowJob {
                 Some(action)
             }
             RowOp::RebuildHead(_) => {
-                // If the identity row of the current log is corrupt, the search can find a previous log.
-                let is_obsolete = results.next()? != QueryResult::Point(None);
-                if is_obsolete {
-                    return None;
-                }
                 let deletions = deletions?.as_ref().map(Deletions::decode).transpose().ok()?;
                 let end = matching_end(head, row, markers, &deletions.map(|row| row.seqs).unwrap_or_default())?;
                 let mut head = ChannelHead { epoch: end.epoch, end, hw: end.index, ..head.clone() };
@@ -165,7 +174,7 @@ impl RowJob {
         Some(self.load_log(slots, head, is_dirty, message))
     }
 
-    /// Loads the [`Self::deletion_keys`], `message`, the epoch markers and the obsolete row of the log of `head`.
+    /// Loads the [`Self::deletion_keys`], `message` and the epoch markers of the log of `head`.
     fn load_log(&mut self, slots: &mut Slots, head: ChannelHead, is_dirty: bool, message: Query) -> RowAction {
         let slot = self.slot;
         let mut queries = Vec::from(self.deletion_keys(&head).map(|key| {
@@ -177,7 +186,6 @@ impl RowJob {
         let (rows_max, bytes_max) = (limits::LOAD_KEYS_MAX as u32, limits::SYNC_INDEX_PAGE_BYTES);
         queries.push(message);
         queries.push(Query::page(Family::EpochMarkers, (from, to), rows_max, bytes_max));
-        queries.push(get(Family::Raft, keys::obsolete_log(slot, head.channel_no)));
         self.head = Some((head, is_dirty));
         RowAction::Load(queries)
     }
@@ -214,7 +222,7 @@ impl RowJob {
             self.is_searching = false;
             return Some(self.load_log(slots, ChannelHead { channel_no, ..head }, false, last_row));
         }
-        // A purge in the background would also delete the message id rows that the new copy writes.
+        // The message id rows remain until the new copy overwrites them.
         delete_log(ctx, slot, channel_no);
         ctx.batch().put(Family::Index, &keys::log_identity(slot, channel_no), &LogIdentity::default().to_bytes());
         ctx.batch().delete(Family::Raft, &keys::head(slot, &self.channel));

@@ -55,9 +55,6 @@ impl TargetLog {
         else {
             return Err(CopyError::Retry);
         };
-        if part.generation <= generation_row.last_stale_generation() {
-            return Err(CopyError::Deleted);
-        }
         if head.as_ref().is_some_and(|head| head_status(head, dirty.is_some()) != HeadStatus::Quiesced) {
             return Err(CopyError::NeedsRaft);
         }

@@ -30,7 +30,7 @@ use crate::output::PersistClass;
 use crate::reclaim::{Job, JobId, Reclaimer};
 use crate::router::Router;
 use crate::store::retention::{Deletions, SeqSet};
-use crate::store::rows::{ChannelHead, CorruptRow, DedupRow, GenerationRow, RowFormat};
+use crate::store::rows::{ChannelHead, CorruptRow, DedupRow, RowFormat};
 use crate::store::{Family, Page, Query, QueryResult, Record, keys};
 use crate::time::Instant;
 use alloc::collections::VecDeque;
@@ -42,7 +42,7 @@ use bytes::Bytes;
 enum PruneStage {
     /// The sets of deleted and of already pruned seqs, and the state of the redaction.
     Deletions,
-    /// The channel's head row and generation row.
+    /// The channel's head row.
     Head,
     /// A page of the log, starting at this seq.
     Rows(u64),
@@ -93,7 +93,7 @@ impl Job for PruneJob {
                 get(Family::Raft, keys::redaction(slot, generation)),
                 get(Family::Raft, keys::pruned(slot, generation))
             ],
-            PruneStage::Head => alloc::vec![head, get(Family::Meta, keys::generation_row(slot, channel))],
+            PruneStage::Head => alloc::vec![head],
             PruneStage::Rows(from) => {
                 let (log, seqs) =
                     (LogId { slot, channel_no: self.channel_no }, SeqRange::ascending(*from, self.to_prune.last()));
@@ -162,13 +162,6 @@ impl PruneJob {
                 self.has_work().then_some(PruneStage::Head)
             }
             PruneStage::Head => {
-                if QueryResult::decode_row::<GenerationRow>(extra_results.pop())?
-                    .is_some_and(|a| a.last_stale_generation() >= self.id.1)
-                {
-                    // The channel was deleted, so `purge.rs` removes its whole log. Nothing is left to prune.
-                    self.pruned = self.deleted.seqs.clone();
-                    self.redaction = Redaction::default();
-                }
                 let head = first.map(ChannelHead::decode).transpose()?.filter(|head| head.generation == self.id.1);
                 let head = head.unwrap_or_default();
                 let prunable_to = self.prunable_to;
@@ -178,7 +171,7 @@ impl PruneJob {
                 self.to_prune.runs().first().map(|run| PruneStage::Rows(run.start)).or_else(|| self.redaction_stage())
             }
             PruneStage::Rows(_) => Some(self.on_log_page(&rows, more)?),
-            // The head row is gone, so the channel was deleted in the meantime.
+            // The head row is gone, so a repair has deleted the log in the meantime.
             PruneStage::DedupKeys(..) if first.is_none() => None,
             PruneStage::DedupKeys(records, next) => {
                 records.iter().zip(extra_results).for_each(|(record, dedup)| self.delete_message(ctx, record, dedup));

@@ -5,8 +5,7 @@
 //! `replica/restore.rs`).
 //!
 //! The slot leader also reads the channel's metadata from the slot's tables. This metadata includes the *generation
-//! row* ([`GenerationRow`]), which names the channel's generation. A channel that is deleted and created again gets a
-//! new generation.
+//! row* ([`GenerationRow`]), which names the channel's generation.
 //!
 //! Each activation has a unique number. Every read from storage (a *load*) carries this number. If another channel has
 //! reused the slab index in the meantime, the numbers differ and the result of the load is ignored.
@@ -140,8 +139,6 @@ impl Channels {
         let recovered =
             rows.ok_or(CorruptRow).and_then(|r| channel.replica.on_head_loaded(&r, generation_bytes.as_ref()));
         let Ok(checkpoint) = recovered else { return self.stop(ctx, index, Some(fault)) };
-        self.end_generation_if_stale(ctx, index);
-        let channel = &mut self.slab[index as usize];
         match checkpoint {
             _ if !channel.replica.head().exists() => self.finish_loading(ctx, slots, index),
             Some(checkpoint) => {
@@ -221,8 +218,6 @@ impl Channels {
         let channel = &mut self.slab[index as usize];
         channel.lifecycle.phase = Phase::Running;
         channel.last_active = ctx.now.mono;
-        // The channel may have been deleted while its log was being read.
-        self.end_generation_if_stale(ctx, index);
         self.replay_buffered_inputs(ctx, slots, index);
         self.reconcile(ctx, slots, index);
         self.slab[index as usize].arm(ctx, index);

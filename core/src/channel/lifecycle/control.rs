@@ -1,8 +1,8 @@
 //! The slot leader's management of its channels (cluster-and-raft 4.18).
 //!
-//! A channel's *generation row* is stored in its slot and names the generation of its log. A channel that is deleted
-//! and created again gets a new generation. A channel is *managed* while the slot leader keeps it in memory in order to
-//! lead it. The slot leader creates the generation row if there is none, and then tells its own replica to lead.
+//! A channel's *generation row* is stored in its slot and names the generation of its log. A channel is *managed* while
+//! the slot leader keeps it in memory in order to lead it. The slot leader creates the generation row if there is none,
+//! and then tells its own replica to lead.
 
 use super::Phase;
 use crate::channel::Channels;
@@ -39,8 +39,7 @@ pub(super) struct ControlState {
     /// `true` if the slot did not accept the `Create` command during a leadership transfer. The channel's timer
     /// retries the proposal.
     retry_proposal: bool,
-    /// `true` if the channel is managed only to finish pending work. In that case, a missing or deleted channel is not
-    /// created.
+    /// `true` if the channel is managed only to finish pending work. In that case, a missing channel is not created.
     only_if_exists: bool,
     generation_row: GenerationState,
 }
@@ -69,15 +68,6 @@ impl ControlState {
         self.generation_row = GenerationState::Loaded(generation_row);
     }
 
-    /// Returns the generation in the loaded generation row, if any.
-    pub const fn generation(&self) -> Option<u64> {
-        if let GenerationState::Loaded(Some(generation_row)) = &self.generation_row {
-            Some(generation_row.generation)
-        } else {
-            None
-        }
-    }
-
     /// Returns `true` if the slot's tables were read and have no generation row for the channel.
     pub const fn is_new(&self) -> bool {
         matches!(self.generation_row, GenerationState::Loaded(None))
@@ -94,15 +84,20 @@ impl Channels {
             return;
         }
         let GenerationState::Loaded(generation_row) = channel.lifecycle.control.generation_row.clone() else { return };
-        // If the channel's deletion arrived in a slot snapshot, the local replica may still have the log of the deleted
-        // generation. Remove that log now.
-        self.mark_stale(ctx, index, generation_row.as_ref().map_or(0, GenerationRow::last_stale_generation));
-        let only_if_exists = core::mem::take(&mut self.slab[index as usize].lifecycle.control.only_if_exists);
-        match generation_row.filter(|generation_row| !generation_row.deleted) {
+        let only_if_exists = core::mem::take(&mut channel.lifecycle.control.only_if_exists);
+        match generation_row {
             Some(GenerationRow { generation, .. }) => {
                 self.step_generation(ctx, slots, index, generation, Input::Lead { generation });
             }
-            None if only_if_exists => self.on_no_generation_row(ctx, slots, index),
+            // A waiting SEND or read creates the channel in any case.
+            None if only_if_exists && !channel.write.has_queued() && !channel.read_queue.has_waiting() => {
+                // Drop the stream events (updates to sent messages) that arrived in the meantime, because there will be
+                // no leader to distribute them.
+                ctx.counters.channel.events_dropped += channel.fanout.len() as u64;
+                channel.fanout.clear();
+                channel.lifecycle.control.stop_managing();
+                channel.arm(ctx, index);
+            }
             None => self.propose_create(ctx, slots, index),
         }
     }
@@ -185,7 +180,7 @@ impl Channels {
         self.by_key.get(key).is_some_and(|index| self.slab[*index as usize].lifecycle.control.managed)
     }
 
-    /// Like `ensure_leader`, but does not create a channel that is missing or deleted. Used for background work.
+    /// Like `ensure_leader`, but does not create a missing channel. Used for background work.
     ///
     /// Returns the channel's slab index, or `None` if this shard cannot manage the channel now.
     pub(super) fn ensure_leader_if_exists(

@@ -1,10 +1,9 @@
-//! The lifecycle of a channel: activation, creation, leadership, quiescing, eviction and deletion.
+//! The lifecycle of a channel: activation, creation, leadership, quiescing and eviction.
 
 mod activate;
 mod activation_limiter;
 mod activation_queue;
 mod control;
-mod delete;
 pub mod dirty;
 mod inject;
 mod memory_limit;
@@ -111,7 +110,7 @@ pub(super) struct Activations {
 }
 
 impl Activations {
-    /// Returns an unused number for an activation or a replica instance. Numbers start at 1.
+    /// Returns an unused number for an activation. Numbers start at 1.
     pub const fn next_number(&mut self) -> u64 {
         self.last_number += 1;
         self.last_number

@@ -303,7 +303,7 @@ impl Channels {
         results: Vec<QueryResult>,
     ) {
         let LogRead { log, selection, updates, response } = &mut *read;
-        // If the log was deleted during the load, the results may be incomplete.
+        // If a repair deleted the log during the load, the results may be incomplete.
         if self.find(&job.channel).is_some_and(|c| c.replica.head().is_loaded() && c.channel_no() != log.id.channel_no)
         {
             return refuse(ctx, &job, Refusal::Busy);

@@ -203,10 +203,10 @@ impl Channels {
         generation_row: Option<&Bytes>,
     ) {
         let generation_row = match generation_row.map(GenerationRow::decode) {
-            Some(Ok(generation_row)) if !generation_row.deleted => generation_row,
+            Some(Ok(generation_row)) => generation_row,
             Some(Err(_)) => return refuse(ctx, &job, CORRUPT),
-            // The channel does not exist or was deleted. A read must not create it.
-            _ => return respond(ctx, &job, ReadResponse::empty(Ok(()))),
+            // The channel does not exist. A read must not create it.
+            None => return respond(ctx, &job, ReadResponse::empty(Ok(()))),
         };
         let Some(head) = quiesced_head(results).filter(|head| head.generation == generation_row.generation) else {
             return self.read_via_raft(ctx, slots, job);

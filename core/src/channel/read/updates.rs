@@ -143,7 +143,7 @@ impl Channels {
         if update.is_recall {
             self.reads.invalidate(&update.channel);
             let seqs = SeqSet::from_iter([update.seq]);
-            self.remove_deleted_streams(ctx, &update.channel, update.generation, Some(&seqs));
+            self.remove_deleted_streams(ctx, &update.channel, &seqs);
         }
     }
 }

@@ -47,9 +47,6 @@ pub(in crate::channel) struct HeadState {
     /// is scheduled.
     flush_at: Instant,
     row: ChannelHead,
-    /// Generations up to and including this one are deleted. A channel that is deleted and created again gets a higher
-    /// generation.
-    last_stale_generation: u64,
 }
 
 impl Default for HeadState {
@@ -64,7 +61,6 @@ impl Default for HeadState {
             senders: Vec::new(),
             flush_at: Instant::NEVER,
             row: ChannelHead::default(),
-            last_stale_generation: 0,
         }
     }
 }
@@ -108,7 +104,6 @@ impl HeadState {
         generation_row: Option<&Bytes>,
     ) -> Result<Option<LogCheckpoint>, CorruptRow> {
         let generation_row = generation_row.map(GenerationRow::decode).transpose()?.unwrap_or_default();
-        self.mark_stale(generation_row.last_stale_generation());
         self.record_deletions(generation_row.has_deletions);
         self.dirty = dirty;
         let mut checkpoint = None;
@@ -130,27 +125,6 @@ impl HeadState {
         let end = Position { index: start, ..Position::default() };
         self.row = ChannelHead { channel_no, generation, end, hw: start, distributed: start, ..ChannelHead::default() };
         self.record_deletions(start > 0);
-    }
-
-    /// Deletes the head row and the dirty row, and resets the state. Returns the old head row if one was stored.
-    pub(super) fn end_log(&mut self, ctx: &mut Ctx, slot: SlotId, key: &ChannelKey) -> Option<ChannelHead> {
-        let old = core::mem::take(&mut self.row);
-        (self.write_needed, self.written_end) = (false, 0);
-        self.senders.clear();
-        self.clear_dirty(ctx, slot, key);
-        core::mem::take(&mut self.exists).then(|| {
-            ctx.batch().delete(Family::Raft, &keys::head(slot, key));
-            old
-        })
-    }
-
-    /// Marks generations up to and including `generation` as deleted.
-    pub(super) fn mark_stale(&mut self, generation: u64) {
-        self.last_stale_generation = self.last_stale_generation.max(generation);
-    }
-
-    pub(super) const fn is_stale(&self, generation: u64) -> bool {
-        generation <= self.last_stale_generation
     }
 
     /// Requests that the head row be added to the current write batch.
@@ -318,8 +292,9 @@ impl HeadState {
 
 /// Returns the queries for a channel's head row, dirty row and generation row, in that order.
 ///
-/// The generation row shows whether the log has been deleted. The store may lack a change to this row that is applied
-/// but not durable yet, so this function pins the row. The caller must pass the loaded row to `Slots::finish_read`.
+/// The generation row shows whether the log has deleted messages. The store may lack a change to this row that is
+/// applied but not durable yet, so this function pins the row. The caller must pass the loaded row to
+/// `Slots::finish_read`.
 pub(in crate::channel) fn start_head_load(slots: &mut Slots, slot: SlotId, key: &ChannelKey) -> [Query; 3] {
     let (get, generation_row_key) = (|family, key| Query::Get { family, key }, keys::generation_row(slot, key));
     slots.start_single_read(slot, &generation_row_key);

@@ -18,7 +18,7 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::ops::RangeInclusive;
 
-/// Identifies a log read: the channel's slab index, its `ReplicaState::instance`, and the Raft group's request id.
+/// Identifies a log read: the channel's slab index, its activation number, and the Raft group's request id.
 pub(super) type LogReadId = (u32, u64, u64);
 
 /// The log reads that the channels of one shard make for their followers.
@@ -37,7 +37,7 @@ impl FollowerReads {
             return self.waiting.push_back(read_id);
         }
         self.in_flight.insert(read_id, seqs);
-        ctx.load(ChannelLoad::Entries { index: read_id.0, replica_instance: read_id.1, request: read_id.2 }, [query]);
+        ctx.load(ChannelLoad::Entries { index: read_id.0, activation: read_id.1, request: read_id.2 }, [query]);
     }
 
     /// Returns the number of reads in flight and the number of queued reads.
@@ -60,8 +60,8 @@ impl Channels {
         let results = results?;
         let deletions = if results.len() > 1 { results.pop() } else { None };
         let [QueryResult::Unreadable(StoreFault::Corrupt)] = results.as_slice() else { return None };
-        let (index, replica_instance, request) = read_id;
-        let channel = self.get_by_instance(index, replica_instance)?;
+        let (index, activation, request) = read_id;
+        let channel = self.get(index, activation)?;
         let (log, head) = (channel.log_id(), &channel.replica.head);
         let deletions_query = (head.has_deletions() && deletions.is_none())
             .then(|| Query::Get { family: Family::Meta, key: keys::deletions(log.slot, head.row().generation) });
@@ -79,7 +79,7 @@ impl Channels {
         *seqs = first..=last;
         let query = log.scan(SeqRange::ascending(first, last), ctx.config.page_sizes.append, limits::APPEND_BYTES_MAX);
         let queries = core::iter::once(query).chain(deletions_query);
-        ctx.load(ChannelLoad::Entries { index, replica_instance, request }, queries);
+        ctx.load(ChannelLoad::Entries { index, activation, request }, queries);
         Some(())
     }
 
@@ -122,7 +122,7 @@ impl Channels {
     ///
     /// `more` is `true` if the loaded page ended before the requested range did. A result of `None` fails the read.
     fn fill_pruned(&self, ctx: &mut Ctx, read_id: LogReadId, stored: Vec<Entry>, more: bool) -> Option<Vec<Entry>> {
-        let replica = &self.slab.get(read_id.0 as usize).filter(|c| c.replica.instance == read_id.1)?.replica;
+        let replica = &self.slab.get(read_id.0 as usize).filter(|c| c.activation == read_id.1)?.replica;
         let group = replica.group.as_ref()?;
         // Only entries that were distributed to their recipients are pruned.
         let prunable_to = if replica.head.has_deletions() { group.distributed() } else { 0 };
@@ -154,8 +154,8 @@ impl Channels {
         read_id: LogReadId,
         entries: Option<Vec<Entry>>,
     ) {
-        let (index, replica_instance, request) = read_id;
-        if self.get_by_instance(index, replica_instance).is_some() {
+        let (index, activation, request) = read_id;
+        if self.get(index, activation).is_some() {
             self.step(ctx, slots, index, Input::LogRead { request, entries });
         }
     }

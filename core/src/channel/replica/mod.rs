@@ -3,7 +3,6 @@
 //! The other modules of `channel` can read the group and the head row (the stored summary of the log). They change
 //! them only through inputs to the group and through the methods of this module.
 
-mod generation;
 mod head;
 mod lag;
 mod log_reads;
@@ -49,9 +48,6 @@ use rows::RowEncoder;
 pub(super) struct ReplicaState {
     /// The Raft group. `None` until the log is loaded, and while the channel has no log.
     group: Option<Box<RaftGroup>>,
-    /// A number that changes whenever the log's generation ends, for example on deletion. Results of operations that
-    /// were started under an earlier number are ignored.
-    instance: u64,
     /// The resend deadline that the [`ResendQueue`] watches, or `Instant::NEVER`.
     watched_resend: Instant,
     /// The number of writes in flight. The log must not be reloaded before they finish, because a reload treats every
@@ -111,24 +107,24 @@ impl ReplicaDriver {
     }
 }
 
-impl ReplicaState {
-    /// Creates a replica that is not loaded yet. `instance` must be unique in the shard.
-    pub fn new(instance: u64) -> Self {
-        let (head, tail, buffered_inputs, lag_check, monitor) = Default::default();
+impl Default for ReplicaState {
+    /// Creates a replica that is not loaded yet.
+    fn default() -> Self {
         Self {
             group: None,
-            instance,
             watched_resend: Instant::NEVER,
             writes_in_flight: 0,
             leading: false,
-            head,
-            tail,
-            buffered_inputs,
-            lag_check,
-            monitor,
+            head: HeadState::default(),
+            tail: LogTail::default(),
+            buffered_inputs: VecDeque::new(),
+            lag_check: LagCheck::default(),
+            monitor: SimOnly::default(),
         }
     }
+}
 
+impl ReplicaState {
     /// Returns the Raft group, or `None` until the log is loaded and while the channel has no log.
     pub fn group(&self) -> Option<&RaftGroup> {
         self.group.as_deref()

@@ -22,8 +22,7 @@ impl Channels {
     ) -> bool {
         let Some(&index) = self.by_key.get(key) else { return false };
         let channel = &self.slab[index as usize];
-        let head = &channel.replica.head;
-        if !channel.lifecycle.is_running() || head.row().generation != generation || head.is_stale(generation) {
+        if !channel.lifecycle.is_running() || channel.replica.head.row().generation != generation {
             return false;
         }
         debug_assert!(!self.replicas.stepping, "a frame arrived during a step");

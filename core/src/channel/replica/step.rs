@@ -5,22 +5,24 @@
 //! inherits its epoch, leader and voters.
 //!
 //! An idle group *quiesces*: it stops its timers and messages. Each node may then *evict* its replica, that is, unload
-//! it from memory. A *generation* distinguishes a channel from a deleted one with the same id.
+//! it from memory.
 
 use super::lag::LagCheck;
 use crate::channel::limits;
 use crate::channel::log::SeqRange;
-use crate::channel::{Channel, ChannelPersist, Channels};
+use crate::channel::{ChannelPersist, Channels};
 use crate::ctx::Ctx;
 use crate::error::StoreFault;
-use crate::ids::{ChannelKey, slot_of};
+use crate::ids::{ChannelKey, ChannelNo, Position, slot_of};
 use crate::output::PersistClass;
+use crate::raft::Log;
 use crate::raft::group::{Input, Op, Ops, Output, Role};
 use crate::raft::journal::WriteToken;
 use crate::raft::message::{Envelope, Message};
 use crate::raft::steady::SteadyInput;
 use crate::router::Router;
 use crate::slot::Slots;
+use alloc::vec::Vec;
 
 impl Channels {
     /// Passes one input to the channel's Raft group and handles all resulting outputs.
@@ -73,8 +75,8 @@ impl Channels {
         self.after_step(ctx, index);
     }
 
-    /// Passes an input to the replica of `generation`. An input for an older generation is ignored, and an input for a
-    /// newer one starts a new log.
+    /// Passes an input to the replica of `generation`. Starts an empty log if the replica has none, and ignores an
+    /// input for another log.
     pub(in crate::channel) fn step_generation(
         &mut self,
         ctx: &mut Router,
@@ -84,17 +86,25 @@ impl Channels {
         input: Input,
     ) {
         let channel = &self.slab[index as usize];
-        if channel.replica.head.is_stale(generation) {
-            return;
-        }
-        let current_generation =
-            if channel.replica.group.is_some() { channel.replica.head.row().generation } else { 0 };
-        if generation > current_generation && slots.is_loaded(channel.slot) {
-            self.start_generation(ctx, slots, index, generation);
-        } else if generation != current_generation {
+        if channel.replica.group.is_none() && generation > 0 && slots.is_loaded(channel.slot) {
+            self.start_log(ctx, slots, index, generation);
+        } else if generation != channel.replica.head.row().generation {
             return;
         }
         self.step(ctx, slots, index, input);
+    }
+
+    /// Starts an empty log for `generation`.
+    fn start_log(&mut self, ctx: &mut Router, slots: &mut Slots, index: u32, generation: u64) {
+        let group_config = self.replicas.group_config(ctx);
+        let channel = &mut self.slab[index as usize];
+        debug_assert!(!channel.replica.head.exists(), "a new log replaces a stored one");
+        let channel_no = ChannelNo(slots.allocate_channel_no(ctx, channel.slot));
+        // All replicas compute the same start, so the skipped seqs are never replicated.
+        let start = ctx.config.seq_skip.log_start(channel.slot, generation);
+        channel.replica.head.start_log(channel_no, generation, start);
+        channel.write.on_new_log();
+        channel.create_group(ctx, group_config, Log::recover(Position::default(), Vec::new(), start), start);
     }
 
     /// Passes a peer's message to the local replica, or buffers it while the channel is loading.
@@ -198,7 +208,7 @@ impl Channels {
                     ctx.config.page_sizes.append,
                     max_bytes.min(limits::APPEND_BYTES_MAX),
                 );
-                self.replicas.log_reads.start(ctx, (index, channel.replica.instance, request), from..=to, query);
+                self.replicas.log_reads.start(ctx, (index, channel.activation, request), from..=to, query);
             }
             Output::Committed { .. } => self.on_committed(ctx, slots, index),
             Output::Role { role: Role::Leader, .. } => {
@@ -252,19 +262,19 @@ impl Channels {
         }
         let channel = &mut self.slab[index as usize];
         channel.replica.writes_in_flight += 1;
-        ctx.persist(ChannelPersist::Group { index, replica_instance: channel.replica.instance, token }, class);
+        ctx.persist(ChannelPersist::Group { index, activation: channel.activation, token }, class);
     }
 
-    /// Notifies the Raft group that the write `token` is durable. Does nothing if the replica was replaced or evicted.
+    /// Notifies the Raft group that the write `token` is durable. Does nothing if the replica was evicted.
     pub fn on_persisted(
         &mut self,
         ctx: &mut Router,
         slots: &mut Slots,
         index: u32,
-        replica_instance: u64,
+        activation: u64,
         token: WriteToken,
     ) {
-        let Some(channel) = self.get_by_instance(index, replica_instance) else { return };
+        let Some(channel) = self.get(index, activation) else { return };
         channel.replica.writes_in_flight -= 1;
         self.step(ctx, slots, index, Input::Persisted(token));
         if self.slab.contains(index as usize) {
@@ -307,10 +317,5 @@ impl Channels {
         let channel = &mut self.slab[index as usize];
         self.copies.report_lagging(channel, channel.followers_below(channel.hw()));
         channel.replica.group = None;
-    }
-
-    /// Returns the channel at `index` if its replica is still the one with the number `instance`.
-    pub(super) fn get_by_instance(&mut self, index: u32, instance: u64) -> Option<&mut Channel> {
-        self.slab.get_mut(index as usize).filter(|c| c.replica.instance == instance)
     }
 }

@@ -94,22 +94,11 @@ impl Channels {
         stream.waiting.iter().for_each(|(_, job)| refuse(ctx, job, refusal.clone()));
     }
 
-    /// Discards the streams of deleted messages in the log of `log`, in the generations up to `generation`. `seqs` is
-    /// `None` if the whole log was deleted.
-    pub fn remove_deleted_streams(
-        &mut self,
-        ctx: &mut Router,
-        log: &ChannelKey,
-        generation: u64,
-        seqs: Option<&SeqSet>,
-    ) {
+    /// Discards the streams of the deleted messages `seqs` in the log of `log`.
+    pub fn remove_deleted_streams(&mut self, ctx: &mut Router, log: &ChannelKey, seqs: &SeqSet) {
         // A command in flight follows the deletion in the slot's log. It fails there, which also removes its stream.
         let is_deleted = |stream: &Stream| {
-            let target = &stream.message.target;
-            stream.message.channel == *log
-                && target.generation <= generation
-                && seqs.is_none_or(|seqs| seqs.contains(target.seq))
-                && stream.in_flight.is_none()
+            stream.message.channel == *log && seqs.contains(stream.message.target.seq) && stream.in_flight.is_none()
         };
         for key in self.stream_keys(slot_of(&log.id, ctx.config.slots), Some(&channel::base_key(log)), is_deleted) {
             self.remove_stream(ctx, &key, &Refusal::MessageGone);

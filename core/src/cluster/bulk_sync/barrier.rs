@@ -28,7 +28,6 @@
 //! - The channel is active, dirty or diverged, and is delegated. The leader then leads the channel, so its log has all
 //!   old entries (R2). The delegation ends when both replicas have the leader's log on disk, as far as it can be
 //!   committed.
-//! - The channel is deleted. That deletion is committed in the slot's log, so its entries are not needed.
 //! - A row is unreadable, or a copy or a delegation fails. The channel is unresolved until one of the other cases
 //!   applies.
 //!

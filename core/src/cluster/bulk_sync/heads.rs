@@ -1,9 +1,9 @@
 //! Lists one page of a slot's head rows. A *head row* summarizes a channel's log on this replica.
 //!
-//! The first load reads the head rows and the dirty rows. The second reads each channel's generation row, which
-//! shows whether the log belongs to a deleted channel.
+//! The first load reads the head rows and the dirty rows. The second reads each channel's generation row, without
+//! which the log can be neither loaded nor copied.
 
-use super::{SyncEnv, limits};
+use super::limits;
 use crate::channel::head_status;
 use crate::ctx::Ctx;
 use crate::ids::{ChannelKey, SlotId};
@@ -95,19 +95,13 @@ impl HeadPage {
         self.rows.iter().map(get).collect()
     }
 
-    /// Removes the rows of deleted channels from the page, and starts deleting their logs.
-    pub fn remove_deleted(&mut self, env: &mut SyncEnv, generation_rows: Vec<QueryResult>) {
-        let mut generation_rows = generation_rows.into_iter();
-        self.rows.retain_mut(|row| match QueryResult::decode_row::<GenerationRow>(generation_rows.next()) {
-            Ok(Some(a)) if row.status != HeadStatus::Unreadable && row.generation <= a.last_stale_generation() => {
-                env.channels.on_delete_applied(env.ctx, env.slots, &row.channel, a.last_stale_generation());
-                false
-            }
-            Ok(_) => true,
-            Err(_) => {
+    /// Marks each channel whose generation row is unreadable. `results` are those of the second load.
+    pub fn check_generation_rows(&mut self, results: Vec<QueryResult>) {
+        let mut results = results.into_iter();
+        for row in &mut self.rows {
+            if QueryResult::decode_row::<GenerationRow>(results.next()).is_err() {
                 row.status = HeadStatus::Unreadable;
-                true
             }
-        });
+        }
     }
 }

@@ -224,7 +224,7 @@ fn advance(env: &mut SyncEnv, slot: SlotId, stage: JobStage, results: Option<Vec
             load_generation_rows(HeadPage::decode_channels(channels, results))
         }
         (JobStage::GenerationRows(mut page), Some(results)) => {
-            page.remove_deleted(env, results);
+            page.check_generation_rows(results);
             // No pass can complete with a corrupt row, so another replica must lead, and this one needs a repair.
             if page.rows.iter().any(|row| row.status == HeadStatus::Unreadable) {
                 env.ctx.report_undecodable_row();

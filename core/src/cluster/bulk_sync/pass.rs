@@ -26,7 +26,7 @@ use super::safety::{ScanMonitor, unproven_channels};
 use super::validate::SlotScope;
 use super::{SyncEnv, limits};
 use crate::channel::RaftProgress;
-use crate::ids::{ChannelKey, Position};
+use crate::ids::ChannelKey;
 use crate::instrument::SimOnly;
 use crate::link::bulk_sync::{CopyCursor, CopyError, HeadStatus, HeadSummary, LogPart, SyncRequest, SyncResponse};
 use crate::map::BTreeSet;
@@ -390,16 +390,12 @@ impl Pass {
 
     /// Decides what to do with one channel. `rows` is indexed by [`Side`], with `None` for a replica without a log.
     fn compare_channel(&mut self, env: &mut SyncEnv, rows: [Option<HeadSummary>; 2], was_active: bool) {
-        let Some(newest) = rows.iter().flatten().max_by_key(|row| row.generation) else { return };
-        let (channel, generation) = (newest.channel.clone(), newest.generation);
+        let Some(HeadSummary { channel, generation, .. }) = rows.iter().flatten().next().cloned() else { return };
         self.work.channels_compared += 1;
         self.work.cost += limits::SYNC_COMPARE_COST;
         let has_status = |status| rows.iter().flatten().any(|row| row.status == status);
-        // A log of an older generation is about to be deleted, so it counts as missing.
-        let end = |row: &Option<HeadSummary>| {
-            row.as_ref().filter(|row| row.generation == generation).map_or_else(Position::default, |row| row.end)
-        };
-        let ([leader_end, member_end], is_dirty) = (rows.each_ref().map(end), has_status(HeadStatus::Dirty));
+        let [leader_end, member_end] = rows.each_ref().map(|row| row.as_ref().map(|row| row.end).unwrap_or_default());
+        let is_dirty = has_status(HeadStatus::Dirty);
         if has_status(HeadStatus::Unreadable) {
             return self.defer(env.ctx.now.mono, channel);
         }
@@ -476,8 +472,7 @@ impl Pass {
     fn on_copy_error(&mut self, env: &mut SyncEnv, channel: ChannelKey, error: CopyError) {
         match error {
             CopyError::NeedsRaft => self.wake(env, channel),
-            CopyError::Retry => self.defer(env.ctx.now.mono, channel),
-            CopyError::Deleted => {}
+            CopyError::Retry | CopyError::Deleted => self.defer(env.ctx.now.mono, channel),
         }
     }
 

@@ -175,42 +175,37 @@ impl PageVerifier {
 
     fn on_log_page(&mut self, ctx: &Ctx, [generation_row, mut page, deletions]: [Option<QueryResult>; 3]) -> NextLoad {
         let generation_row = QueryResult::decode_row::<GenerationRow>(generation_row).ok().flatten();
-        let has_deletions = generation_row.as_ref().is_some_and(|row| row.has_deletions);
-        let is_deleted = generation_row.is_some_and(|row| {
-            self.logs[0].1.as_ref().map_or(row.deleted, |head| head.generation <= row.last_stale_generation())
-        });
-        if !is_deleted {
-            // A copy skips the deleted seqs in a corrupt block, but the history reads of a sole voter do not.
-            if has_deletions
-                && page == Some(QueryResult::Unreadable(StoreFault::Corrupt))
-                && !is_sole_voter(ctx, self.slot)
-                && let Some(VerifyCursor::Logs { seqs: Some((first, last)), .. }) = self.cursor
-                && let Some(ChannelHead { generation, distributed, .. }) = self.logs[0].1
-            {
-                if deletions.is_none() && self.read_to == last {
-                    let mut queries = self.log_queries(ctx, first, last);
-                    queries.push(Query::Get { family: Family::Meta, key: keys::deletions(self.slot, generation) });
-                    return Ok(Some(queries));
-                }
-                if let Some(deleted_to) = deleted_run_end(deletions, first, distributed) {
-                    (self.read_to, page) = (deleted_to, Some(QueryResult::Page { rows: Vec::new(), more: false }));
-                }
+        let has_deletions = generation_row.is_some_and(|row| row.has_deletions);
+        // A copy skips the deleted seqs in a corrupt block, but the history reads of a sole voter do not.
+        if has_deletions
+            && page == Some(QueryResult::Unreadable(StoreFault::Corrupt))
+            && !is_sole_voter(ctx, self.slot)
+            && let Some(VerifyCursor::Logs { seqs: Some((first, last)), .. }) = self.cursor
+            && let Some(ChannelHead { generation, distributed, .. }) = self.logs[0].1
+        {
+            if deletions.is_none() && self.read_to == last {
+                let mut queries = self.log_queries(ctx, first, last);
+                queries.push(Query::Get { family: Family::Meta, key: keys::deletions(self.slot, generation) });
+                return Ok(Some(queries));
             }
-            let page = self.check_page(page);
-            let Some(VerifyCursor::Logs { seqs: Some((first, last)), .. }) = &mut self.cursor else {
-                return Err(StoreFault::Corrupt);
-            };
-            if page == Err(StoreFault::Corrupt) && *first < self.read_to {
-                let first = *first;
-                return Ok(Some(self.log_queries(ctx, first, first.midpoint(self.read_to))));
+            if let Some(deleted_to) = deleted_run_end(deletions, first, distributed) {
+                (self.read_to, page) = (deleted_to, Some(QueryResult::Page { rows: Vec::new(), more: false }));
             }
-            let (rows, more) = page?;
-            let page_end = rows.last().filter(|_| more).and_then(|(key, _)| keys::parse_log_seq(key));
-            let verified_to = page_end.unwrap_or(self.read_to);
-            if verified_to < *last {
-                *first = verified_to + 1;
-                return Ok(None);
-            }
+        }
+        let page = self.check_page(page);
+        let Some(VerifyCursor::Logs { seqs: Some((first, last)), .. }) = &mut self.cursor else {
+            return Err(StoreFault::Corrupt);
+        };
+        if page == Err(StoreFault::Corrupt) && *first < self.read_to {
+            let first = *first;
+            return Ok(Some(self.log_queries(ctx, first, first.midpoint(self.read_to))));
+        }
+        let (rows, more) = page?;
+        let page_end = rows.last().filter(|_| more).and_then(|(key, _)| keys::parse_log_seq(key));
+        let verified_to = page_end.unwrap_or(self.read_to);
+        if verified_to < *last {
+            *first = verified_to + 1;
+            return Ok(None);
         }
         self.logs.pop_front();
         Ok(self.start_log(ctx))

@@ -7,14 +7,12 @@ use serde::{Deserialize, Serialize};
 /// the voters of that slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GenerationRow {
-    /// Distinguishes the channel from earlier, deleted channels with the same id. The value is the index of the slot
-    /// log entry that created the channel, so a recreated channel has a higher generation, but generations are not
-    /// consecutive.
+    /// The ID of the log, which is unique within the slot: the index of the slot log entry that created the channel.
     pub generation: u64,
-    /// Whether the channel is deleted. This row then remains to record the deletion, and all data of this generation
-    /// and of older ones is stale.
-    pub deleted: bool,
-    /// Whether this generation has a `Deletions` row, which lists deleted messages. The first edit or recall also
+    /// Always `false`. This field reserves its number in the row and its position in shard messages.
+    #[serde(rename = "deleted")]
+    pub reserved: bool,
+    /// Whether the log has a `Deletions` row, which lists deleted messages. The first edit or recall also
     /// creates that row, so the reads of any other log need not look for updates.
     pub has_deletions: bool,
     /// Whether the row is in a backup, or was restored from one and the first start has not processed it yet.
@@ -23,13 +21,4 @@ pub struct GenerationRow {
     pub needs_sweep: bool,
 }
 
-row!(GenerationRow { 1 generation, 2 deleted, 3 has_deletions, 4 is_from_backup, 5 needs_sweep });
-
-impl GenerationRow {
-    /// Returns the highest generation number that is stale. All data of this generation or a lower one belongs to a
-    /// deleted channel. A generation with exactly this number need not have existed.
-    #[must_use]
-    pub const fn last_stale_generation(&self) -> u64 {
-        if self.deleted { self.generation } else { self.generation.saturating_sub(1) }
-    }
-}
+row!(GenerationRow { 1 generation, 2 reserved, 3 has_deletions, 4 is_from_backup, 5 needs_sweep });

@@ -15,8 +15,7 @@ use wukong_base::ids::{ChannelKey, ChannelNo, Epoch, Position};
 pub struct ChannelHead {
     /// The number that identifies the log in the keys of this node's store. Other replicas may use another number.
     pub channel_no: ChannelNo,
-    /// The slot log index of the command that created the channel. It distinguishes a recreated channel from its
-    /// predecessor.
+    /// The slot log index of the command that created the channel. It identifies the log on all replicas.
     pub generation: u64,
     /// The epoch of `end`. It can be higher in a restored row.
     pub epoch: Epoch,

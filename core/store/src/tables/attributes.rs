@@ -108,8 +108,7 @@ pub(super) fn log_of_message(
     deletions: &Option<Bytes>,
 ) -> Result<Option<GenerationRow>, CorruptRow> {
     let is_deleted = decode::<Deletions>(deletions)?.is_some_and(|deletions| deletions.seqs.contains(seq));
-    Ok(decode::<GenerationRow>(generation_row)?
-        .filter(|row| row.generation == generation && !row.deleted && !is_deleted))
+    Ok(decode::<GenerationRow>(generation_row)?.filter(|row| row.generation == generation && !is_deleted))
 }
 
 /// Returns the writes that take the removed `rows`, which have these `keys`, out of their feeds.

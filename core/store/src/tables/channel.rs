@@ -1,4 +1,4 @@
-//! Slot commands that create and delete a channel's log, or change its internal flags (cluster-and-raft 4.18).
+//! Slot commands that create a channel's log, or change its internal flags (cluster-and-raft 4.18).
 
 use super::attributes::decode;
 use super::command::{ApplyResult, Outcome, ReadRows, SlotCommand};
@@ -16,21 +16,13 @@ use wukong_base::ids::{ChannelKey, SlotId};
 /// A command whose precondition does not hold is *stale*. It changes nothing, and this is not an error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ChannelCommand {
-    /// Starts a new generation if the channel has none or is deleted (type 77). The generation is the log index of this
-    /// command.
+    /// Gives the channel a generation if it has none (type 77). The generation is the log index of this command.
     Create {
         /// The channel to create.
         channel: ChannelKey,
         /// The number of seqs that the channel leaves unused because the data was restored from a backup. The command
         /// records the seqs `1..=skipped` as deleted.
         skipped: u64,
-    },
-    /// Marks a generation as deleted (type 78).
-    Delete {
-        /// The channel to delete.
-        channel: ChannelKey,
-        /// The expected generation.
-        generation: u64,
     },
     /// Records that both participants of a person channel (a chat between two users) have their membership rows
     /// (type 62).
@@ -40,24 +32,11 @@ pub enum ChannelCommand {
     },
 }
 
+// Type 78 is reserved.
 oneof!(ChannelCommand {
     62 SetDirectoryReady { 1 channel },
     77 Create { 1 channel, 2 skipped },
-    78 Delete { 1 channel, 2 generation },
 });
-
-impl ChannelCommand {
-    const fn channel(&self) -> &ChannelKey {
-        let (Self::Create { channel, .. } | Self::Delete { channel, .. } | Self::SetDirectoryReady { channel }) = self;
-        channel
-    }
-
-    /// Returns the channel and the generation that this command deletes, or `None` if it is not a deletion.
-    pub(super) fn deletion(&self) -> Option<(ChannelKey, u64)> {
-        let Self::Delete { channel, generation } = self else { return None };
-        Some((channel.clone(), *generation))
-    }
-}
 
 impl SlotCommand for ChannelCommand {
     command_type!();
@@ -65,35 +44,29 @@ impl SlotCommand for ChannelCommand {
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         match self {
             Self::SetDirectoryReady { channel } => vec![keys::channel_meta(slot, channel)],
-            _ => vec![keys::generation_row(slot, self.channel())],
+            Self::Create { channel, .. } => vec![keys::generation_row(slot, channel)],
         }
     }
 
     fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
-        let channel = self.channel();
-        if let Self::SetDirectoryReady { .. } = self {
-            let meta = ChannelMeta { directory_ready: true };
-            return Ok(ApplyResult::done(vec![table::channel_meta::put(slot, channel, &meta)]));
-        }
-        let old = decode::<GenerationRow>(&rows[0])?;
-        let mut written = Vec::new();
-        let generation_row = match (self, old.clone().filter(|old| !old.deleted)) {
-            (&Self::Create { skipped, .. }, None) => {
-                if skipped > 0 {
-                    let seqs = core::iter::once(1..skipped.saturating_add(1)).collect();
-                    let deletions = Deletions { seqs, ..Deletions::empty(channel) };
-                    written.push(table::deletions::put(slot, index, &deletions));
-                }
-                GenerationRow { generation: index, has_deletions: skipped > 0, ..GenerationRow::default() }
-            }
-            (&Self::Delete { generation, .. }, Some(old)) if old.generation == generation => {
-                GenerationRow { deleted: true, ..old }
-            }
-            _ => {
-                let outcome = Outcome::Generation { generation_row: old.unwrap_or_default(), stale: true };
-                return Ok(ApplyResult::new(outcome, written));
+        let (channel, skipped) = match self {
+            Self::Create { channel, skipped } => (channel, *skipped),
+            Self::SetDirectoryReady { channel } => {
+                let meta = ChannelMeta { directory_ready: true };
+                return Ok(ApplyResult::done(vec![table::channel_meta::put(slot, channel, &meta)]));
             }
         };
+        let mut written = Vec::new();
+        if let Some(generation_row) = decode::<GenerationRow>(&rows[0])? {
+            return Ok(ApplyResult::new(Outcome::Generation { generation_row, stale: true }, written));
+        }
+        if skipped > 0 {
+            let seqs = core::iter::once(1..skipped.saturating_add(1)).collect();
+            let deletions = Deletions { seqs, ..Deletions::empty(channel) };
+            written.push(table::deletions::put(slot, index, &deletions));
+        }
+        let generation_row =
+            GenerationRow { generation: index, has_deletions: skipped > 0, ..GenerationRow::default() };
         written.push(table::generation_row::put(slot, channel, &generation_row));
         Ok(ApplyResult::new(Outcome::Generation { generation_row, stale: false }, written))
     }
@@ -117,15 +90,10 @@ mod tests {
     }
 
     #[test]
-    fn channel_is_created_once_and_recreated_after_deletion() {
+    fn channel_is_created_once() {
         let create = ChannelCommand::Create { channel: channel(), skipped: 0 };
-        let delete = |generation| ChannelCommand::Delete { channel: channel(), generation };
         let first = apply(&create, 9, None);
         assert_eq!(first, Some(GenerationRow { generation: 9, ..GenerationRow::default() }));
         assert_eq!(apply(&create, 10, first.as_ref()), None);
-        assert_eq!(apply(&delete(8), 11, first.as_ref()), None);
-        let deleted = apply(&delete(9), 12, first.as_ref());
-        assert_eq!(deleted.as_ref().map(GenerationRow::last_stale_generation), Some(9));
-        assert_eq!(apply(&create, 13, deleted.as_ref()).map(|row| (row.generation, row.deleted)), Some((13, false)));
     }
 }

@@ -122,7 +122,7 @@ impl<'de> Deserialize<'de> for Command {
 pub enum Outcome {
     /// The command was applied and has no further result.
     Done,
-    /// A command that creates or deletes a channel was processed.
+    /// A command that creates a channel was processed.
     Generation {
         /// The generation row after the command, or the default value if the channel has none.
         generation_row: GenerationRow,
@@ -288,15 +288,6 @@ impl Command {
         let empty_body = || RowReader::open_unchecked(&Bytes::from_static(&[1, 0, 0, 0, 0]), 1);
         let claims = move |decode: &Decoder, kind| empty_body().is_ok_and(|mut r| decode(kind, &mut r) != Ok(None));
         (0..=u16::MAX).filter(move |kind| Self::DECODERS.iter().any(|decode| claims(decode, *kind)))
-    }
-
-    /// Returns the channel and the generation that this command deleted, or `None` if `outcome` shows no such deletion.
-    #[must_use]
-    pub fn deleted_channel(&self, outcome: &Outcome) -> Option<(ChannelKey, u64)> {
-        match (self, outcome) {
-            (Self::Channel(command), Outcome::Generation { stale: false, .. }) => command.deletion(),
-            _ => None,
-        }
     }
 
     /// Applies the command at log index `index`. `rows` holds the current values of [`Self::read_keys`].

@@ -429,7 +429,7 @@ tables! {
         HEAD = 0x10, "channels", head(channel: Channel) -> ChannelHead, owner: Replica;
         /// Markers for channels whose head row may be behind their log.
         DIRTY = 0x11, "dirty channels", dirty(channel: Channel) -> Empty, owner: Replica;
-        /// The channel numbers of obsolete channel logs, whose rows are being deleted.
+        /// Reserved. This table has no rows.
         OBSOLETE_LOG = 0x12, "obsolete logs", obsolete_log(log: LogNo) -> Empty, owner: Replica;
         /// For each channel log, the deleted messages whose rows this replica has already removed.
         PRUNED = 0x13, "pruned logs", pruned(generation: Generation) -> SeqSet, owner: Replica;

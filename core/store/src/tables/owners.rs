@@ -27,7 +27,7 @@ pub enum Owner {
     /// An attachment. Its link must not reveal names, so only the value names the user and the channel. The row is
     /// erased with either of the two.
     File,
-    /// This store's replica of a channel log, which removes the rows when it prunes or purges the log.
+    /// This store's replica of a channel log, which removes the rows when it prunes the log.
     Replica,
     /// No part of the chat state.
     System,

@@ -119,10 +119,10 @@ fn membership_change(p: &Parts) -> MembershipChange {
 }
 
 fn channel_commands(p: &Parts) -> Vec<Command> {
-    let ([generation, skipped, ..], channel) = (p.numbers, || p.channel.clone());
+    let [_, skipped, ..] = p.numbers;
+    let channel = || p.channel.clone();
     let commands = [
         ChannelCommand::Create { channel: channel(), skipped },
-        ChannelCommand::Delete { channel: channel(), generation },
         ChannelCommand::SetDirectoryReady { channel: channel() },
     ];
     commands.map(Command::Channel).into()

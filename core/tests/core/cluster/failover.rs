@@ -165,19 +165,6 @@ fn lagging_new_leader_pushes_missed_messages() {
     assert_eq!(pushes_by_lagging_new_leader(), 9);
 }
 
-#[test]
-fn dirty_channel_deleted_before_recovery_stays_deleted() {
-    let mut c = three_node_cluster(1, 1);
-    c.log_in(1, 1, "alice");
-    assert_eq!(c.send_acked(1, 1, "bob", "before").0, OK);
-    c.crash(0);
-    let leader = wait_until(&mut c, |c| slot_leader(c, SlotId(0)));
-    c.node(leader).propose_channel_deletion(&ChannelKey { id: compose("alice", "bob"), kind: 1 });
-    c.advance(SECOND);
-    let head = keys::head(SlotId(0), &ChannelKey { id: compose("alice", "bob"), kind: 1 });
-    assert!(!c.node(1).disk.0.contains_key(&(Family::Raft, head.to_vec())));
-}
-
 /// Measures the failover of a node with many connections (200 by default). To print the results for a larger number:
 /// `FAILOVER_CONNECTIONS=20000 cargo test --release -p wukong-core-tests loaded_node -- --nocapture`
 #[test]

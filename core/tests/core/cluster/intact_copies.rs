@@ -3,7 +3,7 @@
 use super::bulk_sync::{QUIESCE_WAIT, chat_with, message};
 use super::leases::call_all;
 use super::moves::{SLOT, start, start_with_history, wait_for_stage};
-use super::{Cluster, replica};
+use super::{Cluster, TICK, replica};
 use crate::support::SECOND;
 use crate::updates::recall;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use wukong_core::status::MoveStage;
 use wukong_core::store::redaction::REDACTED_PAYLOAD;
 use wukong_core::store::rows::{ChannelHead, LogIdentity, RowFormat};
 use wukong_core::store::topology::{Blocker, NodeState, Warning};
-use wukong_core::store::{Family, keys};
+use wukong_core::store::{Family, Query, keys};
 use wukong_testkit::node_ids;
 
 const MESSAGES: usize = 6;
@@ -320,20 +320,6 @@ fn status_warns_of_a_corrupt_majority_before_any_repair() {
 }
 
 #[test]
-fn head_row_is_not_rebuilt_for_an_obsolete_log() {
-    let mut c = start_with_messages(3);
-    let log = keys::parse_log_channel_no(&message_key(&mut c, 1, 1).1).unwrap();
-    corrupt_head(&mut c, 1, "u2");
-    // No quorum can read this message, so the head row is not deleted either.
-    [0, 2].into_iter().for_each(|n| corrupt_message(&mut c, n, 3));
-    c.advance(5 * SECOND);
-    c.node(1).disk.0.insert((Family::Raft, keys::obsolete_log(SLOT, log).to_vec()), Vec::new());
-    c.change(&ClusterChange::Repair { node: replica(2).node, store: None });
-    c.advance(60 * SECOND);
-    assert_eq!(c.node(1).disk.0[&head_key("u2")], b"corrupt");
-}
-
-#[test]
 fn corrupt_minority_of_five_voters_is_repaired_without_a_row_repair() {
     let mut c = start(5, 5, |_| {});
     call_all(&mut c, 0, vec![message("alice", "u0", 0, 1)]);
@@ -492,6 +478,38 @@ fn row_repair_does_not_bring_a_recalled_payload_back() {
     repair(&mut c, 2);
     c.advance(5 * SECOND);
     assert_eq!([0, 1].map(|n| c.log_rows(n)[0].2.as_bytes() == REDACTED_PAYLOAD), [true; 2]);
+}
+
+#[test]
+fn redaction_in_flight_does_not_skip_a_repaired_row() {
+    let mut c = start(3, 3, |config| config.prune_delay = Some(Duration::from_secs(1)));
+    call_all(&mut c, 0, vec![message("alice", "u2", 0, 1)]);
+    c.advance(QUIESCE_WAIT);
+    let rows = [0, 1, 2].map(|n| message_key(&mut c, n, 1));
+    let original = c.node(2).disk.0[&rows[2]].clone();
+    let mut request = recall(c.log_rows(0)[0].1);
+    request.locator.channel_id = "u2".into();
+    call_all(&mut c, 0, vec![request.into()]);
+    // The redaction on node 1 reads the corrupt row, but gets the result only after the repair.
+    corrupt_value(&mut c, 1, rows[1].clone());
+    c.node(1).evaluate_loads_early = true;
+    c.node(1).hold_loads = true;
+    let reads_log = |query: &Query| matches!(query, Query::Get { family: Family::Log, .. });
+    let delayed = (0..1_000).find_map(|_| {
+        c.advance(TICK);
+        let load = c.node(1).loads.pop_front_if(|(.., load)| load.queries.iter().any(reads_log));
+        c.node(1).complete_next_load();
+        load
+    });
+    c.node(1).hold_loads = false;
+    c.advance(QUIESCE_WAIT);
+    c.node(2).disk.0.insert(rows[2].clone(), original.clone());
+    corrupt_value(&mut c, 0, rows[0].clone());
+    repair(&mut c, 2);
+    assert_eq!(c.node(1).disk.0[&rows[1]], original);
+    c.node(1).loads.push_back(delayed.expect("the redaction must read the log"));
+    c.advance(5 * SECOND);
+    assert_eq!(c.log_rows(1)[0].2.as_bytes(), REDACTED_PAYLOAD);
 }
 
 /// Accepts all hook calls for `seconds`, and returns the seqs of their messages.

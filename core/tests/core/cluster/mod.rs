@@ -222,34 +222,6 @@ fn staged_snapshot_is_restored_at_boot() {
 }
 
 #[test]
-fn replicas_drop_log_of_deleted_channel() {
-    let mut c = Cluster::new(3, 1);
-    let leader = c.wait_for_leader();
-    c.log_in(leader, 1, "alice");
-    for i in 1..=5 {
-        assert_eq!(c.send_acked(leader, 1, "bob", &format!("old{i}")).1, i);
-    }
-    c.advance(SECOND);
-    let offline = (leader + 1) % 3;
-    c.crash(offline);
-    assert_eq!(c.log_rows(offline).len(), 5);
-    c.advance(SECOND);
-    c.node(leader).propose_channel_deletion(&ChannelKey { id: compose("alice", "bob"), kind: 1 });
-    c.advance(SECOND);
-    assert_eq!(c.log_rows(leader), []);
-    c.start(offline);
-    c.advance(SECOND * 3);
-    for n in 0..3 {
-        let remaining = c.node(n).disk.0.keys().filter(|(family, key)| match family {
-            Family::Log | Family::Index | Family::EpochMarkers => true,
-            Family::Raft => (keys::table::HEAD..=keys::table::OBSOLETE_LOG).contains(&key[2]),
-            Family::Meta => false,
-        });
-        assert_eq!(remaining.collect::<Vec<_>>(), Vec::<&(Family, Vec<u8>)>::new(), "node {n}");
-    }
-}
-
-#[test]
 fn bulk_sync_repairs_replica_that_missed_quiesced_writes() {
     let mut c = Cluster::new(3, 1);
     let leader = c.wait_for_leader();

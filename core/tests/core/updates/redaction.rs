@@ -1,12 +1,12 @@
 //! Tests that edits and recalls remove the original payload from the log.
 
 use super::{edit, history_query, message, recall, send, start, texts};
-use crate::support::{Node, SECOND, config};
+use crate::support::{Node, config};
 use core::time::Duration;
 use wukong_core::api::ApiResponse;
 use wukong_core::api::retention::Selection;
 use wukong_core::ids::channel::compose;
-use wukong_core::ids::{ChannelKey, slot_of};
+use wukong_core::ids::slot_of;
 use wukong_core::store::redaction::REDACTED_PAYLOAD;
 use wukong_core::store::{Family, Query, Record, keys};
 
@@ -76,23 +76,6 @@ fn read_that_began_before_the_edit_does_not_return_the_redacted_row() {
     );
     let Some(ApiResponse::Messages(page)) = n.responses.pop() else { panic!("expected messages") };
     assert_eq!(texts(&page.messages)[0], "new");
-}
-
-#[test]
-fn redaction_does_not_write_to_a_deleted_log() {
-    let (mut n, ids) = node_with_messages();
-    n.request(recall(ids[0]));
-    n.evaluate_loads_early = true;
-    delay_log_load(
-        &mut n,
-        |n| n.advance(2 * SECOND),
-        |n| {
-            n.propose_channel_deletion(&ChannelKey { id: compose("alice", "bob"), kind: 1 });
-            n.idle_for_secs(2);
-        },
-    );
-    n.idle_for_secs(3);
-    assert!(redacted(&n).is_empty());
 }
 
 #[test]

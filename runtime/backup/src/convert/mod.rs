@@ -172,7 +172,7 @@ impl Converter {
             (Family::Meta, table::GENERATION) => {
                 let channel = keys::parse_channel(&Bytes::copy_from_slice(key)).ok_or(CorruptRow)?;
                 let row = old_rows::generation(value)?;
-                self.channels.extend((!row.deleted).then_some((row.generation, channel)));
+                self.channels.extend((!row.reserved).then_some((row.generation, channel)));
             }
             (Family::Meta, table::DELETIONS) => {
                 self.deleted.insert(keys::parse_numbered(key).ok_or(CorruptRow)?, old_rows::deletions(value)?.seqs);

@@ -194,7 +194,7 @@ pub fn generation(row: &Bytes) -> RowResult<GenerationRow> {
         let (generation, deleted, has_deletions, is_from_backup) = (r.u64()?, r.flag()?, r.flag()?, r.flag()?);
         return r.finish().map(|()| GenerationRow {
             generation,
-            deleted,
+            reserved: deleted,
             has_deletions,
             is_from_backup,
             needs_sweep: false,
@@ -209,7 +209,7 @@ pub fn generation(row: &Bytes) -> RowResult<GenerationRow> {
         let (_retention_floor, deleted, _last_seq) = (r.u64()?, r.flag()?, r.u64()?);
         Ok(GenerationRow {
             generation,
-            deleted,
+            reserved: deleted,
             has_deletions: r.optional(RowReader::flag)?,
             is_from_backup: true,
             needs_sweep: false,

@@ -2,7 +2,7 @@
 //!
 //! A message does not name its channel. The channel comes from the log's identity row, or else from a log of another
 //! replica or of the last backup that has one of the same messages. It is never guessed, because the log could be that
-//! of another or a deleted channel. A log without a known channel becomes a new group without members.
+//! of another channel. A log without a known channel becomes a new group without members.
 
 use crate::generations::UNKNOWN_GENERATIONS;
 use crate::lossy::LossySlot;
@@ -60,10 +60,6 @@ impl LogFinder {
                 known.insert(number);
                 self.named.insert((store, number), identity);
             }
-            true
-        })?;
-        source.scan_readable(store, &KeyRange::table(Family::Raft, slot, table::OBSOLETE_LOG), |row| {
-            known.extend(row.key_suffix().ok());
             true
         })?;
         scan_messages(source, slot, store, |number, record| {

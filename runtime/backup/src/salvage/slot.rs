@@ -89,7 +89,7 @@ impl<'a> SlotSalvage<'a> {
     /// Adds a row of the slot's tables. Returns `None` if the row is invalid.
     fn add_row(&mut self, row: &Row, last_head: &mut Option<u64>) -> Option<()> {
         match (row.family, *row.key.get(2)?) {
-            (Family::Meta, table::GENERATION) if !row.decode::<GenerationRow>().ok()?.deleted => {
+            (Family::Meta, table::GENERATION) => {
                 let generation_row: GenerationRow = row.decode().ok()?;
                 let channel = self.channels.entry(generation_row.generation).or_default();
                 (channel.key, channel.generation_row) = (Some(keys::parse_channel(&row.key)?), Some(generation_row));

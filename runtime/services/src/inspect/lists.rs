@@ -190,9 +190,7 @@ fn parse_key(key: &[u8]) -> Option<(&str, u8)> {
 
 /// Returns the summary of a channel, or `None` if the key does not belong to an existing channel.
 fn describe_channel(store: &dyn Snapshot, slot: SlotId, key: &ChannelKey) -> ReadResult<Option<ChannelSummary>> {
-    // A channel has a message log if it has a `GenerationRow` that is not marked as deleted.
-    let has_log =
-        get_row::<GenerationRow>(store, Family::Meta, &keys::generation_row(slot, key))?.is_some_and(|a| !a.deleted);
+    let has_log = get_row::<GenerationRow>(store, Family::Meta, &keys::generation_row(slot, key))?.is_some();
     let record = get_row::<ChannelRecord>(store, Family::Meta, &keys::record(slot, key))?;
     // A `ChannelRecord` of type `PERSON` holds a user's own deny and allow lists, and does not represent a channel.
     if !has_log && (record.is_none() || key.kind == channel_type::PERSON) {

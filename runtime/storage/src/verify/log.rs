@@ -1,10 +1,8 @@
 //! Checks the channel logs of a slot: each message must be valid and indexed, only deleted messages may be missing, and
 //! each log must end at the seq recorded in its head row.
 //!
-//! The *head row* is the stored summary of a channel's log. There are two exceptions to these rules:
-//! - A channel is marked as *dirty* while its head row may be out of date. Its log may then extend beyond the end that
-//!   the head row records.
-//! - An *obsolete* log no longer belongs to a channel, and may already be partly removed.
+//! The *head row* is the stored summary of a channel's log. A channel is marked as *dirty* while its head row may be
+//! out of date. Its log may then extend beyond the end that the head row records.
 
 use super::{SlotChannels, Verifier, rows};
 use bytes::{Bytes, BytesMut};
@@ -102,8 +100,7 @@ impl Verifier<'_> {
         // one dedup row, and deleting one of those messages may have removed the row. Imported messages therefore do
         // not need a dedup row.
         let needs_dedup_row = !record.client_msg_no.is_empty() && !record.is_imported();
-        if needs_dedup_row && !channels.obsolete.contains(&channel_no) && channels.next_live_seq(channel_no, seq) == seq
-        {
+        if needs_dedup_row && channels.next_live_seq(channel_no, seq) == seq {
             let mut key = BytesMut::new();
             keys::dedup_into(&mut key, slot, ChannelNo(channel_no), &record.from_uid, &record.client_msg_no);
             let exists = self.get(Family::Index, &key).is_some();
@@ -117,9 +114,6 @@ impl Verifier<'_> {
     fn check_log_end(&mut self, slot: SlotId, log: LogCursor, channels: &mut SlotChannels) {
         self.count("logs");
         let LogCursor { channel_no, first, last } = log;
-        if channels.obsolete.contains(&channel_no) {
-            return;
-        }
         let name = channels.describe_log(slot, channel_no);
         let Some(head) = channels.heads.get_mut(&channel_no) else {
             return self.report_problem(format!("log: {name}: no channel has this number"));

@@ -110,9 +110,6 @@ pub fn check_data(path: &Path, progress: &mut dyn FnMut(CheckProgress)) -> Resul
 struct SlotChannels {
     /// The head rows, keyed by channel number (the number that identifies a channel's log in row keys).
     heads: HashMap<u64, HeadEntry>,
-    /// The channel numbers of obsolete logs. These logs no longer belong to a channel, and their rows are waiting to be
-    /// deleted.
-    obsolete: HashSet<u64>,
 }
 
 /// A head row and the related state that is needed to check the channel's log.

@@ -80,14 +80,6 @@ impl Verifier<'_> {
                 slot_log.base = CommitHint::decode(value).map_or(0, |hint| hint.base.index);
             }
             (Some(table::HEAD), false) => self.check_head(slot, key, value, channels),
-            (Some(table::OBSOLETE_LOG), false) => {
-                match keys::table::obsolete_log::parse(&Bytes::copy_from_slice(key)) {
-                    Some(channel_no) => {
-                        channels.obsolete.insert(channel_no.0);
-                    }
-                    None => self.report_problem(format!("raft: the key {} of an obsolete log is too short", hex(key))),
-                }
-            }
             (table_id, _) => {
                 slot_log.has_staged_snapshot |= table_id == Some(table::SNAPSHOT);
                 self.check_row(slot, FAMILY, key, value);
@@ -200,9 +192,6 @@ impl Verifier<'_> {
         };
         let description = format!("epoch marker of channel number {channel_no}, slot {slot}");
         let marker = self.decode::<EpochMarkerRow>(&description, Family::EpochMarkers, key, value);
-        if channels.obsolete.contains(&channel_no) {
-            return;
-        }
         match channels.heads.get(&channel_no) {
             None => self.report_problem(format!("marks: {description}: no channel has this number")),
             Some(head) => {
@@ -222,10 +211,8 @@ impl Verifier<'_> {
             Some(table::DEDUP) => {
                 let description = format!("dedup row of channel number {key_id}, slot {slot}");
                 let Some(row) = self.decode::<DedupRow>(&description, FAMILY, key, value) else { return };
-                if !channels.obsolete.contains(&key_id) {
-                    let id = row.message_id;
-                    self.check_index_target(slot, key_id, row.seq, &description, |record| record.message_id == id);
-                }
+                let id = row.message_id;
+                self.check_index_target(slot, key_id, row.seq, &description, |record| record.message_id == id);
             }
             Some(table::MESSAGE_ID) => {
                 let id = key_id as i64;
@@ -247,13 +234,13 @@ impl Verifier<'_> {
                 let uid = String::from_utf8_lossy(sender);
                 let description = format!("last message of sender {uid} in channel number {key_id}, slot {slot}");
                 let Some(row) = self.decode::<Counter>(&description, FAMILY, key, value) else { return };
-                if !channels.obsolete.contains(&key_id) && channels.next_live_seq(key_id, row.value) == row.value {
+                if channels.next_live_seq(key_id, row.value) == row.value {
                     self.check_index_target(slot, key_id, row.value, &description, |record| {
                         record.from_uid.as_bytes() == sender
                     });
                 }
             }
-            Some(table::AUDIENCE) if !channels.obsolete.contains(&key_id) => {
+            Some(table::AUDIENCE) => {
                 self.check_row(slot, FAMILY, key, value);
                 let (uid, seq) = keys::parse_audience(key).unwrap_or_default();
                 let description = format!("audience row of {:?}, slot {slot}", String::from_utf8_lossy(uid));

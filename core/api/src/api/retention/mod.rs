@@ -4,7 +4,7 @@
 //! continue. Any step may be retried, and an interrupted operation may be restarted.
 //!
 //! All channel ids are in *stored form*, which is the same for all users, for example `bob@alice` for a person channel.
-//! A channel's *generation* is a number that distinguishes it from an earlier, deleted channel with the same id.
+//! A channel's *generation* is the ID of its log.
 //!
 //! A *hook receiver* is a webhook, a plugin or the search index. A *hook task* records the messages that still have to
 //! be delivered to a receiver, and a *dead letter* records those whose delivery is no longer retried.
@@ -138,10 +138,10 @@ impl Validate for ReadLogStates {
     }
 }
 
-/// The current generation of a channel, and the deleted messages of that generation.
+/// The generation of a channel, and its deleted messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogState {
-    /// The generation, or 0 if the channel has no log. All messages of earlier generations are deleted.
+    /// The generation, or 0 if the channel has no log.
     pub generation: u64,
     /// The seqs of the deleted messages.
     pub deleted: SeqSet,

@@ -147,7 +147,7 @@ impl SetAttribute for Box<UpdateCommand> {
 /// (see [`limits::DELETED_RANGES_MAX`]).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeleteCommand {
-    /// The expected generation of the log. If that log is deleted, the outcome is [`Outcome::Stale`].
+    /// The expected generation of the log. If the channel has no such log, the outcome is [`Outcome::Stale`].
     pub generation: u64,
     /// The deletions to merge into the stored row.
     pub deletions: Deletions,
@@ -192,7 +192,7 @@ impl SlotCommand for Box<DeleteCommand> {
         let (Deletions { channel, seqs, non_expiring_to, .. }, generation) = (self.deletions.clone(), self.generation);
         let [generation_row, deletions, head, recent, rest @ ..] = rows else { return Err(CorruptRow) };
         let (sender_rows, message_rows) = rest.split_at_checked(self.senders.len()).ok_or(CorruptRow)?;
-        let is_current = |row: &GenerationRow| row.generation == generation && !row.deleted;
+        let is_current = |row: &GenerationRow| row.generation == generation;
         let Some(generation_row) = decode(generation_row)?.filter(is_current) else {
             return Ok(ApplyResult::new(Outcome::Stale, Vec::new()));
         };

@@ -82,7 +82,7 @@ fn visible_seqs(rows: &RestoredRows, id: &str) -> Vec<u64> {
     let (slot, channel) = (slot_of(id, SLOTS), ChannelKey { id: id.into(), kind: 2 });
     let Some(head) = rows.get::<ChannelHead>(Family::Raft, &keys::head(slot, &channel)) else { return Vec::new() };
     let row: GenerationRow = rows.get(Family::Meta, &keys::generation_row(slot, &channel)).unwrap();
-    assert_eq!((row.generation, row.deleted), (head.generation, false));
+    assert_eq!(row.generation, head.generation);
     assert_eq!(rows.get(Family::Index, &keys::log_identity(slot, head.channel_no)), Some(head.identity(&channel)));
     let deletions = rows.get::<Deletions>(Family::Meta, &keys::deletions(slot, row.generation));
     assert_eq!(row.has_deletions, deletions.is_some());
@@ -107,19 +107,6 @@ fn rebuilt_head_row_has_the_silent_messages() {
     let ((slot, channel), (rows, _)) = (group(), recover(&[corrupt(replica(3), &[HEAD])]));
     let head: ChannelHead = rows.get(Family::Raft, &keys::head(slot, &channel)).unwrap();
     assert_eq!(head.silent.runs(), [1..2, 3..4]);
-}
-
-#[test]
-fn deleted_log_stays_deleted_and_its_successor_is_kept() {
-    let (slot, channel) = group();
-    for (generation, expected) in [(GENERATION, &[][..]), (GENERATION - 1, &[1, 3])] {
-        let row = GenerationRow { generation, deleted: true, ..GenerationRow::default() };
-        let mut rows = corrupt(replica(3), &[HEAD]);
-        rows.push((Family::Meta, keys::generation_row(slot, &channel), row.to_bytes()));
-        let (rows, report) = recover(&[rows]);
-        assert_eq!(visible_seqs(&rows, "g"), expected);
-        assert!(!report.contains("recovered-"), "{report}");
-    }
 }
 
 #[test]

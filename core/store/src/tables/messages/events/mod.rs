@@ -188,7 +188,7 @@ pub enum EventResult {
     Unchanged,
     /// The event would exceed the message's limit on lanes or on snapshot bytes.
     Full,
-    /// The message or its channel was deleted.
+    /// The message was deleted.
     MessageGone,
 }
 
@@ -227,7 +227,7 @@ impl AppendEvent {
         ]
     }
 
-    /// Returns the current events of the message, or `None` if it is deleted or recalled, or its channel is deleted.
+    /// Returns the current events of the message, or `None` if it is deleted or recalled.
     ///
     /// Deletions are entries of the same log and remove the row. Because of this check, no event can write it again.
     fn current_events(&self, rows: &ReadRows) -> Result<Option<MessageEvents>, CorruptRow> {
