@@ -1,5 +1,5 @@
-//! Tests that the server opens the data directories and restores the backups of each release. It also restores the
-//! backups of pre-release builds, but rejects their directories (`tests/fixtures/README.md`).
+//! Tests that the server opens the data directories and restores the backups of each release. It rejects the data
+//! of pre-release builds (`tests/fixtures/README.md`).
 
 use serde_json::{Value, json};
 use std::fs;
@@ -15,8 +15,6 @@ use wukong_tests::support::{Api, Cluster, Options, Server, TIMEOUT, TempDir, wai
 
 /// The folders in `tests/fixtures` with the data of a release.
 const RELEASES: [&str; 1] = ["0.1.0"];
-/// The folders in `tests/fixtures/pre-release` that have a backup.
-const PRE_RELEASES: [&str; 4] = ["65439d4", "6d8d35a", "a966eb6", "98ee30c"];
 
 #[test]
 fn released_standalone_directory_opens_and_serves() {
@@ -90,7 +88,7 @@ fn released_cluster_finishes_interrupted_moves_and_removal() {
 
 #[test]
 fn old_directory_is_rejected_and_unchanged() {
-    let [fixture, original] = ["a966eb6"; 2].map(|version| Fixture::unpack(version, "standalone"));
+    let [fixture, original] = ["pre-release/a966eb6"; 2].map(|version| Fixture::unpack(version, "standalone"));
     let mut server = Server::new(fixture.options());
     fs::rename(fixture.dir.path().join("node1"), server.data_dir()).unwrap();
     let remedy = "run `wukongim backup` with that binary";
@@ -100,12 +98,13 @@ fn old_directory_is_rejected_and_unchanged() {
     let printed = run(command.arg("check-data").arg(server.data_dir()), 1);
     assert_contains(&printed, remedy);
     assert_contains(&printed, "(format 8)");
+    assert_contains(&printed, "with version 0.1.0");
     run(Command::new("diff").arg("-r").arg(original.dir.path().join("node1")).arg(server.data_dir()), 0);
 }
 
 #[test]
 fn old_backup_restores_and_serves() {
-    for version in RELEASES.into_iter().chain(PRE_RELEASES) {
+    for version in RELEASES {
         let fixture = Fixture::unpack(version, "backup");
         let location = fixture.dir.path().join("repository").display().to_string();
         let repository = Repository { location, ..Repository::local() };
@@ -129,15 +128,34 @@ fn old_backup_restores_and_serves() {
     }
 }
 
+/// Returns the backup of version 0.1.0 with another `format` in its manifest, and the repository that has it.
+fn backup_with_format(format: u32) -> (Fixture, Repository) {
+    let fixture = Fixture::unpack("0.1.0", "backup");
+    let root = fixture.dir.path().join("repository");
+    let manifest = backup::files(&root.join("backups")).remove(0);
+    let old = fs::read_to_string(&manifest).unwrap();
+    let body = old[..old.rfind("crc ").unwrap()].replace(r#""format": 7"#, &format!(r#""format": {format}"#));
+    fs::write(&manifest, format!("{body}crc {:08x}\n", crc32fast::hash(body.as_bytes()))).unwrap();
+    (fixture, Repository { location: root.display().to_string(), ..Repository::local() })
+}
+
+#[test]
+fn pre_release_backup_is_rejected_with_the_version_that_restores_it() {
+    for format in [1, 2] {
+        let (fixture, repository) = backup_with_format(format);
+        let target = fixture.dir.path().join("restored");
+        let remedy = "Restore the backup with version 0.1.0, and then back up again";
+        repository.assert_fails("verify", None, remedy);
+        repository.assert_fails("restore", Some(&target), remedy);
+        assert!(!target.exists());
+    }
+}
+
 #[test]
 fn repository_with_an_unsupported_format_gets_no_backup() {
-    let fixture = Fixture::unpack("98ee30c", "backup");
-    let root = fixture.dir.path().join("repository");
+    let (_fixture, repository) = backup_with_format(3);
+    let root = Path::new(&repository.location);
     let manifests = backup::files(&root.join("backups"));
-    let old = fs::read_to_string(&manifests[0]).unwrap();
-    let body = old[..old.rfind("crc ").unwrap()].replace(r#""format": 1"#, r#""format": 3"#);
-    fs::write(&manifests[0], format!("{body}crc {:08x}\n", crc32fast::hash(body.as_bytes()))).unwrap();
-    let repository = Repository { location: root.display().to_string(), ..Repository::local() };
     repository.assert_fails("verify", None, "unsupported format (3)");
     let server = Server::start(backup::options());
     repository.assert_fails(&backup::backup_command(&server), None, "back up into a new repository");
@@ -149,7 +167,6 @@ struct Fixture {
     dir: TempDir,
     /// The content of `expected.json`.
     expected: Value,
-    has_recalls: bool,
     webhook_state: SharedState,
     /// The webhook receiver. It must listen before the server starts, because the events are so old that one failed
     /// delivery may turn them into dead letters.
@@ -159,24 +176,20 @@ struct Fixture {
 
 impl Fixture {
     fn unpack(version: &str, name: &str) -> Self {
-        let parent = if PRE_RELEASES.contains(&version) { "tests/fixtures/pre-release" } else { "tests/fixtures" };
-        let archive = wukong_tests::workspace_root().join(format!("{parent}/{version}/{name}.tar.gz"));
+        let archive = wukong_tests::workspace_root().join(format!("tests/fixtures/{version}/{name}.tar.gz"));
         let dir = TempDir::new();
         run(Command::new("tar").arg("-xzmf").arg(archive).arg("-C").arg(dir.path()), 0);
         let expected = read_json(&dir.path().join("expected.json"));
         let (webhook_port, webhook_state) = (Port::claim(), shared_state(|_| OK));
         let receiver = Receiver::start(webhook_port.number(), webhook_state.clone(), None);
-        let has_recalls = ["a966eb6", "98ee30c"].contains(&version);
-        Self { dir, expected, has_recalls, webhook_state, _receiver: receiver, webhook_port }
+        Self { dir, expected, webhook_state, _receiver: receiver, webhook_port }
     }
 
     fn options(&self) -> Options {
         let webhook = format!("--webhook-http-addr=http://127.0.0.1:{}/hook", self.webhook_port.number());
         let options = backup::options().arg("--search").arg("--webhook-stream-event").arg(webhook);
         // Fixtures record the options of the version that wrote them.
-        let events = "--webhook-focus-events=msg.notify,msg.offline,user.onlinestatus,msg.stream,msg.update";
-        let recorded = list(&self.expected["options"]).iter().map(text);
-        recorded.map(|arg| arg.replace("--webhook-update-event", events)).fold(options, Options::arg)
+        list(&self.expected["options"]).iter().map(text).fold(options, Options::arg)
     }
 
     /// Moves the unpacked directory `name` so that it becomes the data directory of `server`, and runs `check-data` on
@@ -221,7 +234,7 @@ impl Fixture {
         let api = server.api();
         for read in non_empty(&self.expected[list]) {
             let (path, body, expected) = (text(&read["path"]), &read["body"], &read["response"]);
-            let mut actual = wait_for(&format!("a complete search index for {body}"), TIMEOUT, || {
+            let actual = wait_for(&format!("a complete search index for {body}"), TIMEOUT, || {
                 let response = if body.is_null() { api.get(path) } else { api.post(path, body) };
                 assert_eq!(response.status, 200, "{path} {body}: {response:?}");
                 let actual = response.json();
@@ -230,33 +243,8 @@ impl Fixture {
                     && (actual["rebuilding"] == true || actual["total"].as_u64() < expected["total"].as_u64());
                 (!is_indexing).then_some(actual)
             });
-            // The version of a conversation is the time of the request. Only pre-release fixtures have one.
-            if path == "/conversation/sync" {
-                for (new, old) in actual.as_array_mut().unwrap().iter_mut().zip(expected.as_array().unwrap()) {
-                    assert!(new["version"].as_i64() > old["version"].as_i64(), "{new}");
-                    ["version", "version_str"].into_iter().for_each(|field| new[field] = old[field].clone());
-                }
-            }
-            let expected = self.without_recalled_unread(read);
-            assert_eq!(without_new_fields(actual, &expected), expected, "{path} {body}");
+            assert_eq!(without_new_fields(actual, expected), *expected, "{path} {body}");
         }
-    }
-
-    /// Returns the response of `read` with the current unread rule. Old versions counted recalled messages, and in the
-    /// fixtures with recalls, one is above bob's read position in `team`.
-    fn without_recalled_unread(&self, read: &Value) -> Value {
-        let mut response = read["response"].clone();
-        let chats = match text(&read["path"]) {
-            "/conversation/sync" => response.as_array_mut(),
-            "/conversation/list" => response["conversations"].as_array_mut(),
-            _ => None,
-        };
-        if self.has_recalls && read["body"]["uid"] == "bob" {
-            for chat in chats.into_iter().flatten().filter(|chat| chat["channel_id"] == "team") {
-                chat["unread"] = (chat["unread"].as_u64().unwrap() - 1).into();
-            }
-        }
-        response
     }
 
     fn check_webhooks(&self) {
@@ -277,11 +265,9 @@ impl Fixture {
             assert!(login(server, uid, "wrong token", flag).is_none(), "{uid} logged in with a wrong token");
             assert!(login(server, uid, text(&device["token"]), flag).is_some(), "login failed: {device}");
         }
-        // Only the newer backups have a forced logout.
-        if let Some(jwts) = self.expected.get("jwts") {
-            let is_accepted = |name: &str| login(server, text(&jwts["uid"]), text(&jwts[name]), 1).is_some();
-            assert_eq!(["revoked", "valid"].map(is_accepted), [false, true]);
-        }
+        let jwts = &self.expected["jwts"];
+        let is_accepted = |name: &str| login(server, text(&jwts["uid"]), text(&jwts[name]), 1).is_some();
+        assert_eq!(["revoked", "valid"].map(is_accepted), [false, true]);
     }
 
     /// Checks that each resent message gets its original ack, and that a new message gets the next seq after

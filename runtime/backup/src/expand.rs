@@ -4,7 +4,6 @@
 //! also omits the slot's Raft log. The restored log is empty and starts at the position where the old log ended, as
 //! after installing a Raft snapshot.
 
-use crate::convert::Converter;
 use crate::packs::MessageRun;
 use crate::repository::{Catalog, Manifest, Repository};
 use crate::rows::Row;
@@ -34,7 +33,6 @@ pub const COMPLETION_TABLE: u8 = table::NEXT_CHANNEL_NO;
 /// `sink`.
 pub fn expand_slot(repository: &Repository, manifest: &Manifest, slot: SlotId, sink: RowSink<'_>) -> Result<()> {
     let catalog: Catalog = repository.get_value(&manifest.slots[usize::from(slot.0)])?;
-    let converter = Converter::new(repository, manifest, slot, &catalog)?;
     // A channel's log can be from a later epoch than the slot's log, for example on a node that had lost its quorum.
     // The slot's first election must lead to an epoch above those of all its channels, which inherit its epoch.
     let mut epoch = catalog.epoch;
@@ -42,7 +40,7 @@ pub fn expand_slot(repository: &Repository, manifest: &Manifest, slot: SlotId, s
     for object in &catalog.tables {
         let mut rows = repository.get(object)?;
         while !rows.is_empty() {
-            let Some(row) = converter.convert(Row::split_from(&mut rows)?)? else { continue };
+            let row = Row::split_from(&mut rows)?;
             Table::for_key(row.family, &row.key)
                 .filter(|t| (t.reencode)(&row.key, &row.value).is_some())
                 .ok_or_else(|| row.corruption_error())?;
@@ -63,7 +61,6 @@ pub fn expand_slot(repository: &Repository, manifest: &Manifest, slot: SlotId, s
             sink(row.family, &row.key, &row.value)?;
         }
     }
-    converter.added_rows.iter().try_for_each(|(key, value)| sink(Family::Meta, key, value))?;
     // An old backup still has the replaced payloads, and lacks the row that makes the replicas redact them.
     for &generation in with_updates.difference(&with_replacements) {
         sink(Family::Meta, &keys::replacements(slot, generation), &Replacements::default().with(1).to_bytes())?;

@@ -10,14 +10,13 @@
 //! ```text
 //! backup    source ─► replicas, quorum (picks the replicas) ─► slot_rows, packs ─► repository ─► directory or S3
 //! recovery  the same from stopped nodes; `recovery` also completes the slots that have lost their quorum
-//! restore   repository ─► convert (old formats) ─► expand (rebuilds the indexes) ─► restore ─► adopt, seq_skip
+//! restore   repository ─► expand (rebuilds the indexes) ─► restore ─► adopt, seq_skip
 //! salvage   repository ─► salvage (replaces the catalogs of slots that lost data) ─► restore
 //! verify    repository ─► expand ─► verify
 //! ```
 
 mod adopt;
 mod cluster_snapshot;
-mod convert;
 mod corrupt_replica;
 mod create;
 mod error;

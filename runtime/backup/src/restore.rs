@@ -2,7 +2,6 @@
 //!
 //! The directory has no node identity until a server starts on it (see `adopt.rs`).
 
-use crate::convert::plugins_file;
 use crate::expand::{COMPLETION_TABLE, expand_slot, is_superseded};
 use crate::repository::{Manifest, Repository, check_level};
 use crate::restore_info::RestoreInfo;
@@ -52,7 +51,7 @@ pub fn restore(repository: &Repository, manifest: &Manifest, dir: &Path, seq_ski
         db.ingest(NODE_SLOT, Family::Raft, std::iter::once((&marker[..], &[][..])))?;
     }
     drop(db);
-    if let Some(plugins) = plugins_file(repository, manifest)? {
+    if let Some(plugins) = repository.plugins_file(manifest)? {
         file::write_atomic(dir, PLUGINS_FILE, file::append_checksum(&plugins).as_bytes())?;
     }
     info.write(dir)?;

@@ -131,7 +131,7 @@ pub fn check_safe_to_prune(repository: &Repository, newest: &Manifest, old: &[St
 }
 
 fn verify_plugins(repository: &Repository, manifest: &Manifest, dir: Option<&Path>) -> Result<()> {
-    let expected = crate::convert::plugins_file(repository, manifest)?;
+    let expected = repository.plugins_file(manifest)?;
     match dir {
         Some(dir) if file::read_checksummed(&dir.join(PLUGINS_FILE))? != expected => {
             Err(Error::Corrupt(format!("{PLUGINS_FILE} differs from the backup")))

@@ -94,7 +94,7 @@ pub enum OpenError {
     #[error(
         "the data directory {path} has a pre-release format ({stored}), which this version cannot read. Nothing was \
          changed. Start the old binary on it and run `wukongim backup` with that binary. Then run `wukongim restore` \
-         with this binary into a new directory. Formats 10 to 17 cannot be converted. \
+         with version 0.1.0 into a new directory. Formats 10 to 17 cannot be converted. \
          See docs/operations/upgrading.md."
     )]
     OldFormat {

@@ -27,12 +27,10 @@ use objects::ObjectCache;
 use s3::S3;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::collections::BTreeMap;
 use std::time::Duration;
 use wukong_api::ids::Epoch;
 use wukong_api::store::levels::FEATURE_LEVEL;
-use wukong_api::store::levels::FIRST_LEVEL;
 use wukong_api::store::rows::Downtime;
 use wukong_storage::RESTORE_FORMAT;
 use wukong_storage::file::append_checksum;
@@ -206,13 +204,6 @@ pub struct Repository {
     /// The secret keys that decrypt objects, or `None` if the command has none.
     identities: Option<Identities>,
     cache: ObjectCache,
-    /// The converter's cache of the keys of muted members' rows, by backup name.
-    pub(crate) muted_memberships: Mutex<BTreeMap<String, Arc<BTreeSet<Bytes>>>>,
-}
-
-/// Converts the feature level. Both levels of the old formats are now the first one.
-fn with_current_level(manifest: Manifest) -> Manifest {
-    if manifest.format < FORMAT { Manifest { feature_level: FIRST_LEVEL, ..manifest } } else { manifest }
 }
 
 impl Repository {
@@ -239,7 +230,6 @@ impl Repository {
             location: location.trim_end_matches('/').to_owned(),
             identities,
             cache: ObjectCache::default(),
-            muted_memberships: Mutex::default(),
         })
     }
 
@@ -295,8 +285,7 @@ impl Repository {
     pub(crate) fn last_complete_backup(&self, cluster_id: &str) -> Result<Option<Manifest>> {
         let stored_ids = [cluster_id.to_owned(), Encryption::conceal_cluster_id(cluster_id)];
         for name in self.backup_names()?.iter().rev() {
-            // A backup in an old format is from before a restore, so its rows do not fit those of the cluster.
-            let manifest = self.try_read_manifest(name)?.filter(|manifest| manifest.format == FORMAT);
+            let manifest = self.try_read_manifest(name)?;
             if manifest.as_ref().is_some_and(|m| !m.is_incomplete && stored_ids.contains(&m.cluster)) {
                 return Ok(manifest);
             }
@@ -320,14 +309,16 @@ impl Repository {
     pub fn try_read_manifest(&self, name: &str) -> Result<Option<Manifest>> {
         let read = |dir| self.read_manifest_file(dir, name).transpose();
         let Some(text) = [BACKUPS_DIR, COPIES_DIR].into_iter().find_map(read).transpose()? else { return Ok(None) };
-        // Formats 3 to 6 have no converter.
-        let is_supported = |m: &Manifest| matches!(m.format, 1 | 2 | FORMAT) && m.slots.len() == usize::from(SLOTS);
-        serde_json::from_str(&text).ok().filter(is_supported).map(with_current_level).map(Some).ok_or_else(|| {
+        let is_supported = |m: &Manifest| m.format == FORMAT && m.slots.len() == usize::from(SLOTS);
+        serde_json::from_str(&text).ok().filter(is_supported).map(Some).ok_or_else(|| {
             let fields: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
+            let format = &fields["format"];
+            let remedy = match format.as_u64() {
+                Some(1 | 2) => "Restore the backup with version 0.1.0, and then back up again into a new repository",
+                _ => "Use the version that created the backup",
+            };
             Error::Version(format!(
-                "backup {name} has an unsupported format ({}). This version reads formats 1, 2 and {FORMAT}. Use the \
-                 version that created the backup",
-                fields["format"]
+                "backup {name} has an unsupported format ({format}). This version reads format {FORMAT}. {remedy}"
             ))
         })
     }
@@ -358,6 +349,11 @@ impl Repository {
             }
         }
         Ok(check)
+    }
+
+    /// Returns the text of the backup's `PLUGINS` file, or `None` if the backup has no such file.
+    pub(crate) fn plugins_file(&self, manifest: &Manifest) -> Result<Option<String>> {
+        manifest.plugins.as_ref().map(|object| self.get_value(object)).transpose()
     }
 
     /// Returns whether this command can read the rows of the backup, as opposed to only the checksums of its files.

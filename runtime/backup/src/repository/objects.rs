@@ -143,11 +143,6 @@ impl Repository {
         Ok(if self.files_of(COPIES_DIR, object)?.is_empty() { &dirs[..1] } else { dirs })
     }
 
-    /// Returns whether a salvage has built `object`.
-    pub(crate) fn is_salvaged(&self, object: &Object) -> bool {
-        lock(&self.cache.salvaged).contains_key(&object.name)
-    }
-
     /// Returns the content of `object`, or `None` if it has no intact file.
     ///
     /// An unavailable store and a wrong key are errors, so they are never mistaken for lost data.

@@ -107,7 +107,7 @@ fn salvage_slot(repository: &Repository, manifest: &Manifest, slot: SlotId) -> R
         return Ok(SalvagedSlot { original_messages: 0, messages: 0, replacement });
     };
     let is_data_lost = repository.check_objects(original.objects())?.is_data_lost;
-    let replacement = is_data_lost.then(|| SlotSalvage::run(repository, manifest, slot, &original)).transpose()?;
+    let replacement = is_data_lost.then(|| SlotSalvage::run(repository, slot, &original)).transpose()?;
     let messages = replacement.as_ref().map_or(original.messages, |(catalog, _)| catalog.messages);
     Ok(SalvagedSlot { original_messages: original.messages, messages, replacement })
 }

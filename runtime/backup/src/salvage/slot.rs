@@ -3,9 +3,8 @@
 use super::channel::{ChannelSalvage, TableRows};
 use super::report::{ChannelLoss, SlotLoss};
 use super::updates::{rebuild_feeds, recount_reactions, repair_updates};
-use crate::convert::Converter;
 use crate::packs::MessageRun;
-use crate::repository::{Catalog, Manifest, Object, Pack, Repository};
+use crate::repository::{Catalog, Object, Pack, Repository};
 use crate::rows::{self, Row};
 use crate::{Result, limits};
 use bytes::Bytes;
@@ -40,15 +39,10 @@ pub struct SlotSalvage<'a> {
 
 impl<'a> SlotSalvage<'a> {
     /// Returns the catalog of the data in `original` that can be restored, and a description of the rest.
-    pub fn run(
-        repository: &'a Repository,
-        manifest: &Manifest,
-        slot: SlotId,
-        original: &Catalog,
-    ) -> Result<(Catalog, SlotLoss)> {
+    pub fn run(repository: &'a Repository, slot: SlotId, original: &Catalog) -> Result<(Catalog, SlotLoss)> {
         let (rows, channels, lost_ranges) = Default::default();
         let mut salvage = Self { repository, slot, rows, channels, lost_ranges, listed_messages: 0, messages: 0 };
-        salvage.read_tables(&original.tables, &Converter::new(repository, manifest, slot, original)?)?;
+        salvage.read_tables(&original.tables)?;
         salvage.distrust_lost_rows();
         let mut packs = Vec::new();
         for pack in &original.packs {
@@ -63,7 +57,7 @@ impl<'a> SlotSalvage<'a> {
         Ok((Catalog { epoch, applied, messages: salvage.messages, tables: salvage.encode_tables(), packs }, loss))
     }
 
-    fn read_tables(&mut self, objects: &[Object], converter: &Converter) -> Result<()> {
+    fn read_tables(&mut self, objects: &[Object]) -> Result<()> {
         let (mut position, mut is_after_loss) = (Bytes::new(), false);
         // The generation of the last head row. A dirty flag directly follows the head row of its channel.
         let mut last_head = None;
@@ -77,11 +71,9 @@ impl<'a> SlotSalvage<'a> {
                 let key = if row.family == Family::Meta { row.key.clone() } else { LOG_ROWS };
                 let previous = std::mem::replace(&mut position, key);
                 self.lost_ranges.extend(std::mem::take(&mut is_after_loss).then(|| (previous, position.clone())));
-                let Some(row) = converter.convert(row)? else { continue };
                 self.add_row(&row, &mut last_head).ok_or_else(|| row.corruption_error())?;
             }
         }
-        self.rows.extend(converter.added_rows.iter().cloned().map(|(key, value)| ((Family::Meta as u8, key), value)));
         self.lost_ranges.extend(is_after_loss.then_some((position, LOG_ROWS)));
         Ok(())
     }
