@@ -18,7 +18,7 @@ const SEED_ENV: &str = "WUKONG_FUZZ_SEED";
 /// The random number generator of one round. It prints its seed if the round panics.
 pub struct FuzzRng {
     seed: u64,
-    state: u64,
+    rng: fastrand::Rng,
 }
 
 /// Calls `run_round` repeatedly with consecutive seeds, then prints `name` and the number of rounds.
@@ -31,24 +31,21 @@ pub fn run_rounds(name: &str, mut run_round: impl FnMut(&mut FuzzRng)) {
         None => done < DEFAULT_ROUNDS,
     };
     while should_continue(seed - first) {
-        run_round(&mut FuzzRng { seed, state: seed });
+        run_round(&mut FuzzRng { seed, rng: fastrand::Rng::with_seed(seed) });
         seed += 1;
     }
     println!("fuzz {name}: {} executions in {}s", seed - first, started.elapsed().as_secs());
 }
 
 impl FuzzRng {
-    /// Returns the next number of the SplitMix64 sequence.
+    /// Returns a random number.
     pub fn u64(&mut self) -> u64 {
-        self.state = self.state.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let z = (self.state ^ (self.state >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        let z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        z ^ (z >> 31)
+        self.rng.u64(..)
     }
 
     /// Returns a number in `0..n`, or 0 if `n` is 0.
     pub fn below(&mut self, n: usize) -> usize {
-        (self.u64() % n.max(1) as u64) as usize
+        self.rng.usize(..n.max(1))
     }
 
     /// Returns `true` with a probability of 1 in `n`.

@@ -42,7 +42,7 @@ enum FaultKind {
 
 /// Generates faults in rounds. Each round contains every selected kind of fault once, in random order.
 pub struct FaultPlan {
-    rng_state: u64,
+    rng: fastrand::Rng,
     /// Number of completed rounds.
     rounds: u32,
     kinds: Vec<FaultKind>,
@@ -72,20 +72,11 @@ impl FaultPlan {
             kind.unwrap_or_else(|| panic!("CHAOS_FAULTS={kind_names}: expected a comma-separated list of {all:?}"))
         };
         let kinds = if kind_names.is_empty() { all.into() } else { kind_names.split(',').map(parse_kind).collect() };
-        FaultPlan { rng_state: seed, rounds: 0, kinds, remaining: Vec::new() }
+        FaultPlan { rng: fastrand::Rng::with_seed(seed), rounds: 0, kinds, remaining: Vec::new() }
     }
 
     pub fn is_in_first_round(&self) -> bool {
         self.rounds == 0
-    }
-
-    fn random_in(&mut self, range: Range<u64>) -> u64 {
-        self.rng_state = self.rng_state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        range.start + (self.rng_state >> 33) % (range.end - range.start)
-    }
-
-    fn random_below(&mut self, count: usize) -> usize {
-        self.random_in(0..count as u64) as usize
     }
 
     pub fn next_fault(&mut self) -> Fault {
@@ -93,19 +84,19 @@ impl FaultPlan {
             self.remaining.clone_from(&self.kinds);
         }
         let ranges = if self.is_in_first_round() { FIRST_ROUND_MS } else { LATER_ROUNDS_MS };
-        let [start_delay, duration] = ranges.map(|range| Duration::from_millis(self.random_in(range)));
-        let index = self.random_below(self.remaining.len());
+        let [start_delay, duration] = ranges.map(|range| Duration::from_millis(self.rng.u64(range)));
+        let index = self.rng.usize(..self.remaining.len());
         let kind = self.remaining.swap_remove(index);
         self.rounds += u32::from(self.remaining.is_empty());
-        let latency = Duration::from_millis(self.random_in(LATENCY_MS));
+        let latency = Duration::from_millis(self.rng.u64(LATENCY_MS));
         Fault {
             kind,
             start_delay,
             duration,
             latency,
-            group: self.random_below(GROUPS),
-            peer_count: 1 + self.random_below(NODES - 1),
-            random_flag: self.random_below(2) == 0,
+            group: self.rng.usize(..GROUPS),
+            peer_count: 1 + self.rng.usize(..NODES - 1),
+            random_flag: self.rng.usize(..2) == 0,
         }
     }
 }

@@ -5,6 +5,7 @@
 mod barrier;
 mod compare;
 mod group;
+mod rng;
 mod steady;
 mod transcript;
 mod transcripts;

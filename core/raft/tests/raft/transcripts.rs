@@ -8,10 +8,11 @@
 
 use crate::transcript;
 
+use crate::rng::Rng;
 use std::ops::Range;
 use std::path::PathBuf;
 use transcript::channel_chaos::run_inherited;
-use transcript::chaos::{Rng, run_after_transcript, run_elected};
+use transcript::chaos::{run_after_transcript, run_elected};
 use transcript::command;
 use transcript::file::{Mismatch, Transcript};
 use transcript::world::World;

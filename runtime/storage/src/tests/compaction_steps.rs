@@ -1,9 +1,10 @@
 //! Tests that compaction in steps frees space on a disk whose free space is a fraction of the data and of the reserve.
 
-use super::{Rng, ScratchDir, StorageOptions};
+use super::{ScratchDir, StorageOptions};
 use crate::compaction_steps::{CompactionError, StepCompaction};
 use crate::engine::compact::{compact, due_garbage, merge_level_zero};
 use crate::rocks::Rocks;
+use fastrand::Rng;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -32,14 +33,14 @@ fn set_file_bytes(rocks: &mut Rocks, bytes: u64) {
 impl FullDisk {
     /// Writes `DATA_BYTES` in 40 flushes, each of which spans all keys. No automatic compaction fits.
     fn new(family: Family, row_bytes: u64) -> Self {
-        let (dir, mut rng, rows) = (ScratchDir::new(), Rng(1), DATA_BYTES / row_bytes);
+        let (dir, mut rng, rows) = (ScratchDir::new(), Rng::with_seed(1), DATA_BYTES / row_bytes);
         let options = StorageOptions { reserve_bytes: RESERVE_BYTES, ..StorageOptions::default() };
         let mut rocks = Rocks::open(&dir, &options, Box::new(|_| false)).unwrap();
         set_file_bytes(&mut rocks, FILE_BYTES);
         let mut disk =
             Self { rocks, family, rows, free_bytes: FREE_BYTES, expected: MemoryStore::default(), _dir: dir };
         for flush in 0..40 {
-            let mut row = || Vec::from_iter((0..row_bytes / 8).flat_map(|_| rng.next().to_le_bytes()));
+            let mut row = || Vec::from_iter((0..row_bytes / 8).flat_map(|_| rng.u64(..).to_le_bytes()));
             disk.write(|batch| (flush..rows).step_by(40).for_each(|n| batch.put(family, &n.to_be_bytes(), &row())));
         }
         disk
@@ -139,9 +140,9 @@ fn compactor_merges_new_files_and_serves_requests_below_the_reserve() {
 
 #[test]
 fn blobs_that_earlier_steps_have_copied_do_not_count_as_used_space() {
-    let (mut disk, mut rng) = (FullDisk::new(Family::Log, 1_024), Rng(2));
+    let (mut disk, mut rng) = (FullDisk::new(Family::Log, 1_024), Rng::with_seed(2));
     disk.compact().unwrap();
-    let blob = Vec::from_iter((0..1_024).flat_map(|_| rng.next().to_le_bytes()));
+    let blob = Vec::from_iter((0..1_024).flat_map(|_| rng.u64(..).to_le_bytes()));
     disk.write(|batch| (0..8u64).for_each(|n| batch.put(Family::Log, &(n * 320).to_be_bytes(), &blob)));
     disk.write(|batch| batch.delete(Family::Log, &0u64.to_be_bytes()));
     let used = || disk.file_sizes().values().sum::<u64>();
@@ -213,11 +214,11 @@ fn files_that_were_written_with_a_larger_reserve_are_split_while_they_fit() {
 
 #[test]
 fn rows_in_a_deleted_range_make_a_compaction_due_while_they_fit() {
-    let (mut disk, mut rng) = (FullDisk::new(Family::Log, 1_024), Rng(2));
+    let (mut disk, mut rng) = (FullDisk::new(Family::Log, 1_024), Rng::with_seed(2));
     disk.compact().unwrap();
     disk.write(|batch| {
         batch.delete_range(Family::Log, &0u64.to_be_bytes(), &200u64.to_be_bytes());
-        let mut row = || Vec::from_iter((0..128).flat_map(|_| rng.next().to_le_bytes()));
+        let mut row = || Vec::from_iter((0..128).flat_map(|_| rng.u64(..).to_le_bytes()));
         (0..200u64).for_each(|n| batch.put(Family::Log, &n.to_be_bytes(), &row()));
     });
     let mut steps = StepCompaction::start(&disk.rocks, Family::Log, &|| DATA_BYTES).unwrap();

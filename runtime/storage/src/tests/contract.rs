@@ -5,6 +5,7 @@
 
 use super::*;
 use crate::FaultInjection;
+use fastrand::Rng;
 use std::time::Instant;
 
 /// Returns options with which a lazy persist waits for an hour, unless another event causes a sync.
@@ -182,10 +183,10 @@ fn small_in_memory_load_completes_inline() {
 fn completions_are_ordered_per_shard() {
     let scratch = ScratchDir::new();
     let mut world = World::start(&scratch);
-    let (mut rng, mut expected) = (Rng(7), [Vec::new(), Vec::new()]);
+    let (mut rng, mut expected) = (Rng::with_seed(7), [Vec::new(), Vec::new()]);
     for n in 0..2000u32 {
-        let shard = rng.below(2) as usize;
-        let class = if rng.below(4) == 0 { PersistClass::Lazy } else { PersistClass::Sync };
+        let shard = rng.usize(..2);
+        let class = if rng.u64(..4) == 0 { PersistClass::Lazy } else { PersistClass::Sync };
         let batch = if n % 50 == 0 { WriteBatch::new() } else { put("k", &n.to_be_bytes()) };
         expected[shard].push(world.start_persist(shard, batch, class));
     }

@@ -6,6 +6,7 @@
 
 use super::*;
 use crate::check_data;
+use fastrand::Rng;
 use std::thread;
 use std::time::Instant;
 
@@ -297,14 +298,14 @@ fn flipped_wal_bit_is_always_detected() {
     let scratch = ScratchDir::new();
     let wal = fill_store(&scratch);
     let good = fs::read(&wal).unwrap();
-    let mut rng = Rng(3);
+    let mut rng = Rng::with_seed(3);
     // Corruption of a record header (7 bytes) is the hardest to detect. Test the first header in each of the first four
     // blocks, as well as random offsets.
     let headers = (0..7).chain((1..4).flat_map(|b| (0..7).map(move |i| b * 32_768 + i)));
-    let offsets: Vec<usize> = headers.chain((0..40).map(|_| rng.below(good.len() as u64) as usize)).collect();
+    let offsets: Vec<usize> = headers.chain((0..40).map(|_| rng.usize(..good.len()))).collect();
     for at in offsets {
         let mut bad = good.clone();
-        bad[at] ^= 1 << rng.below(8);
+        bad[at] ^= 1 << rng.u64(..8);
         fs::write(&wal, bad).unwrap();
         match check_and_open(&scratch) {
             Err(e) => assert_has_remedy(&e.to_string()),

@@ -1,7 +1,8 @@
 //! Tests that the disk space of a slot that has moved to another node is reclaimed.
 
-use super::{Rng, ScratchDir, World};
+use super::{ScratchDir, World};
 use crate::engine::compact::due_garbage;
+use fastrand::Rng;
 use wukong_api::ids::{ChannelNo, Epoch, SlotId};
 use wukong_api::store::keys::{self, table};
 use wukong_api::store::replica::{ReplicaRow, ReplicaState};
@@ -11,13 +12,13 @@ use wukong_api::store::{Family, WriteBatch};
 #[test]
 fn deleted_replica_makes_compaction_due_until_its_rows_are_gone() {
     let scratch = ScratchDir::new();
-    let (mut world, mut rng) = (World::start(&scratch), Rng(1));
+    let (mut world, mut rng) = (World::start(&scratch), Rng::with_seed(1));
     let compact = |world: &World| world.storage().compact().blocking_recv().unwrap().unwrap();
     // Each slot gets 2 MB that cannot be compressed.
     for slot in (0..3).map(SlotId) {
         let mut batch = WriteBatch::new();
         for seq in 1..=8_000 {
-            let row = Vec::from_iter((0..32).flat_map(|_| rng.next().to_le_bytes()));
+            let row = Vec::from_iter((0..32).flat_map(|_| rng.u64(..).to_le_bytes()));
             batch.put(Family::Log, &keys::log(slot, ChannelNo(1), seq), &row);
         }
         world.persist(0, batch).unwrap();

@@ -2,8 +2,9 @@
 //! occupy. It must not use the *reserve*, which is the disk space that is kept free for memtable flushes and for writes
 //! that were already accepted.
 
-use super::{Rng, ScratchDir, StorageOptions, World};
+use super::{ScratchDir, StorageOptions, World};
 use crate::self_check::free_space;
+use fastrand::Rng;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -60,8 +61,8 @@ impl Drop for Tmpfs<'_> {
 fn random_messages(rng: &mut Rng) -> WriteBatch {
     let mut batch = WriteBatch::new();
     for _ in 0..1024 {
-        let value: Vec<u8> = (0..128).flat_map(|_| rng.next().to_be_bytes()).collect();
-        batch.put(Family::Log, &rng.next().to_be_bytes(), &value);
+        let value: Vec<u8> = (0..128).flat_map(|_| rng.u64(..).to_be_bytes()).collect();
+        batch.put(Family::Log, &rng.u64(..).to_be_bytes(), &value);
     }
     batch
 }
@@ -100,7 +101,7 @@ fn compaction_does_not_use_disk_reserve() {
     };
     let mut world = World::open(&folder.join("data"), options).unwrap();
     world.storage.as_mut().unwrap().watch_space(Box::new(|_| ())).unwrap();
-    let mut rng = Rng(1);
+    let mut rng = Rng::with_seed(1);
     fill(&mut world, &disk, &mut rng);
     let rocks = world.storage().rocks();
     disk.assert_reserve_free_until("the compaction to finish", || {

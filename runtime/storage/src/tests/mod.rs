@@ -161,19 +161,3 @@ fn put(key: &str, value: &[u8]) -> WriteBatch {
 fn get(key: &str) -> Load {
     Load::new(vec![Query::Get { family: Family::Meta, key: Bytes::copy_from_slice(key.as_bytes()) }])
 }
-
-/// A `SplitMix64` generator, which keeps the tests deterministic.
-struct Rng(u64);
-
-impl Rng {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let z = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
-    fn below(&mut self, n: u64) -> u64 {
-        self.next() % n
-    }
-}

@@ -2,31 +2,32 @@
 //! results.
 
 use super::*;
+use fastrand::Rng;
 use wukong_api::store::{MemoryStore, execute_load};
 
 fn random_family(rng: &mut Rng) -> Family {
-    Family::ALL[rng.below(5) as usize]
+    Family::ALL[rng.usize(..5)]
 }
 
 /// Returns a key from a small key space in which some keys are prefixes of others. The first byte is the shard, so
 /// shards never share a key. The same is true in the server, where each slot belongs to one shard.
 fn random_key(rng: &mut Rng, shard: u8) -> Vec<u8> {
     let mut key = vec![shard];
-    (0..rng.below(4)).for_each(|_| key.push(rng.below(5) as u8 * 63));
+    (0..rng.u64(..4)).for_each(|_| key.push(rng.u8(..5) * 63));
     key
 }
 
 fn random_batch(rng: &mut Rng, shard: u8) -> WriteBatch {
     let mut batch = WriteBatch::new();
-    for _ in 0..rng.below(6) {
+    for _ in 0..rng.u64(..6) {
         let (family, a, b) = (random_family(rng), random_key(rng, shard), random_key(rng, shard));
-        match rng.below(8) {
+        match rng.u64(..8) {
             0 => batch.delete_range(family, &a, &b),
             1 => batch.delete(family, &a),
             n => {
                 // Some values are large, with sizes on both sides of the 4 KiB threshold for blob files.
-                let size = if n == 2 { 3_000 + rng.below(4_000) } else { rng.below(60) };
-                batch.put_with(family, &a, |out| (0..size).for_each(|_| out.push(rng.next() as u8)));
+                let size = if n == 2 { 3_000 + rng.u64(..4_000) } else { rng.u64(..60) };
+                batch.put_with(family, &a, |out| (0..size).for_each(|_| out.push(rng.u8(..))));
             }
         }
     }
@@ -35,16 +36,16 @@ fn random_batch(rng: &mut Rng, shard: u8) -> WriteBatch {
 
 fn random_load(rng: &mut Rng, shard: u8) -> Load {
     // A load with 80 queries is too large to run inline (on the shard's thread), so it runs on a reader thread.
-    let count = if rng.below(10) == 0 { 80 } else { 1 + rng.below(4) };
+    let count = if rng.u64(..10) == 0 { 80 } else { 1 + rng.u64(..4) };
     let queries = (0..count).map(|_| {
         let family = random_family(rng);
         let from = Bytes::from(random_key(rng, shard));
-        if rng.below(2) == 0 {
+        if rng.u64(..2) == 0 {
             return Query::Get { family, key: from };
         }
         let to = Bytes::from(random_key(rng, shard));
-        let (rows_max, bytes_max) = (rng.below(9) as u32, rng.below(9_000) as u32);
-        Query::Range { family, from, to, rows_max, bytes_max, reverse: rng.below(2) == 0 }
+        let (rows_max, bytes_max) = (rng.u32(..9), rng.u32(..9_000));
+        Query::Range { family, from, to, rows_max, bytes_max, reverse: rng.u64(..2) == 0 }
     });
     Load::new(queries.collect())
 }
@@ -85,17 +86,17 @@ fn random_writes_and_reads_match_in_memory_model() {
 }
 
 fn run_shard(shard: u8, round: u64, store: ShardStore, model: &mut MemoryStore, completions: &CompletionLog) {
-    let mut rng = Rng(u64::from(shard) << 32 | round);
+    let mut rng = Rng::with_seed(u64::from(shard) << 32 | round);
     let mut world = World { storage: None, shards: vec![store], completions: CompletionLog::default(), last_op_id: 0 };
     let mut last_persist = None;
     for _ in 0..250 {
-        for _ in 0..rng.below(3) {
+        for _ in 0..rng.u64(..3) {
             let batch = random_batch(&mut rng, shard);
             model.write(&batch);
-            let class = if rng.below(3) == 0 { PersistClass::Lazy } else { PersistClass::Sync };
+            let class = if rng.u64(..3) == 0 { PersistClass::Lazy } else { PersistClass::Sync };
             let op = world.start_persist(0, batch, class);
             last_persist = Some(op);
-            if rng.below(8) == 0 {
+            if rng.u64(..8) == 0 {
                 assert!(matches!(completions.get(ShardId(shard), op), Completion::Persisted(Ok(()))));
             }
         }

@@ -1,9 +1,10 @@
 //! Tests that flushes, the WAL and compaction steps fit into the smallest reserve, with the real sizes of files.
 
-use super::{Rng, ScratchDir, StorageOptions};
+use super::{ScratchDir, StorageOptions};
 use crate::engine::compact::compact;
 use crate::reserve::RESERVE_BYTES_MIN;
 use crate::rocks::Rocks;
+use fastrand::Rng;
 use rocksdb::WaitForCompactOptions;
 use std::os::unix::fs::MetadataExt;
 use wukong_api::store::{Family, WriteBatch};
@@ -15,11 +16,11 @@ const DATA_MIB: u64 = 40;
 /// Opens a database with the smallest reserve and the default memtables, and writes `DATA_MIB` of messages.
 fn filled_database(dir: &ScratchDir) -> Rocks {
     let options = StorageOptions { reserve_bytes: RESERVE_BYTES_MIN, ..StorageOptions::default() };
-    let (rocks, mut rng) = (Rocks::open(dir, &options, Box::new(|_| false)).unwrap(), Rng(1));
+    let (rocks, mut rng) = (Rocks::open(dir, &options, Box::new(|_| false)).unwrap(), Rng::with_seed(1));
     for mib in 0..DATA_MIB {
         let mut batch = WriteBatch::new();
         for n in 0..512 {
-            let row = Vec::from_iter((0..256).flat_map(|_| rng.next().to_le_bytes()));
+            let row = Vec::from_iter((0..256).flat_map(|_| rng.u64(..).to_le_bytes()));
             batch.put(Family::Log, &(n * DATA_MIB + mib).to_be_bytes(), &row);
         }
         rocks.write([&batch].into_iter()).unwrap();

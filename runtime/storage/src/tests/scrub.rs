@@ -1,7 +1,8 @@
 //! Tests that the scrub finds corrupt files, and keeps its progress across restarts.
 
-use super::{Rng, ScratchDir, World};
+use super::{ScratchDir, World};
 use crate::StorageOptions;
+use fastrand::Rng;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,9 +15,9 @@ const UNLIMITED: u64 = u64::MAX;
 
 /// Creates a database with one SST file and one blob file of about 1 MiB. Returns their paths.
 fn create_files(dir: &Path) -> [PathBuf; 2] {
-    let (mut world, mut batch, mut rng) = (World::start(dir), WriteBatch::new(), Rng(1));
+    let (mut world, mut batch, mut rng) = (World::start(dir), WriteBatch::new(), Rng::with_seed(1));
     for key in 0..128_u64 {
-        let value = Vec::from_iter((0..1024).flat_map(|_| rng.next().to_be_bytes()));
+        let value = Vec::from_iter((0..1024).flat_map(|_| rng.u64(..).to_be_bytes()));
         batch.put(Family::Log, &key.to_be_bytes(), &value);
     }
     world.persist(0, batch).unwrap();

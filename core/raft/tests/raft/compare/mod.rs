@@ -25,9 +25,10 @@ mod raft_rs;
 mod script;
 mod world;
 
+use crate::rng::Rng;
 use ours::OurRaft;
 use raft_rs::RaftRs;
-use script::{Rng, Round, Script};
+use script::{Round, Script};
 use std::panic::catch_unwind;
 use world::{DeliveryOrder, ProposalOutcome, Trace, run_script};
 

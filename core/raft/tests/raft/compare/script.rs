@@ -1,26 +1,7 @@
 //! Generates the scripts for the comparison. A script depends only on its seed, not on the behavior of either
 //! implementation.
 
-/// The `SplitMix64` random number generator.
-#[derive(Clone, Debug)]
-pub struct Rng(pub u64);
-
-impl Rng {
-    pub fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let z = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
-    pub fn below(&mut self, n: usize) -> usize {
-        (self.next() % n as u64) as usize
-    }
-
-    fn percent(&mut self, chance: u64) -> bool {
-        self.next() % 100 < chance
-    }
-}
+use crate::rng::Rng;
 
 /// A set of node indexes, as a bit mask.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -9,7 +9,8 @@
 //!
 //! A *lease* is the time after hearing from a leader during which a node rejects votes for other nodes.
 
-use super::script::{Rng, Round, Script};
+use super::script::{Round, Script};
+use crate::rng::Rng;
 use std::collections::VecDeque;
 
 /// Maximum number of campaigns per round. The first campaign may fail, in which case the candidate only learns of a

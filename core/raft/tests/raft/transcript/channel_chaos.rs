@@ -1,9 +1,10 @@
 //! Chaos test for a channel: runs random commands, including faults, in the channel and in its slot.
 
 use super::channel::slot;
-use super::chaos::{self, Rng, apply_command, failure_report, is_down_or_failed, random_command};
+use super::chaos::{self, apply_command, failure_report, is_down_or_failed, random_command};
 use super::names::name;
 use super::world::World;
+use crate::rng::Rng;
 use wukong_raft::group::{RaftGroup, Role};
 
 /// Runs one random script on a channel. On a violation, returns a report with the script.

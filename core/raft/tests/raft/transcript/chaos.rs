@@ -9,28 +9,12 @@ use super::command;
 use super::file::Transcript;
 use super::names::{name, replica};
 use super::world::World;
+use crate::rng::Rng;
 use wukong_raft::config::Replica;
 use wukong_raft::group::Role;
 
 /// A simulated cluster and the commands that it has run so far.
 pub type Run = (World, Vec<String>);
-
-/// The `SplitMix64` random number generator.
-#[derive(Debug)]
-pub struct Rng(pub u64);
-
-impl Rng {
-    pub fn below(&mut self, n: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let z = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        ((z ^ (z >> 31)) % n as u64) as usize
-    }
-
-    pub fn choose<T: Clone>(&mut self, list: &[T]) -> T {
-        list[self.below(list.len())].clone()
-    }
-}
 
 /// Runs one random script on an elected group. On a violation, returns a report with the script.
 pub fn run_elected(seed: u64) -> Result<(), String> {
