@@ -11,9 +11,8 @@ use wukong_types::input::{Base64, RequiredUids, StartSeq, Uids};
 use wukong_types::members::{
     ChangeListRequest, ChannelSettings, CreateChannelRequest, SetListRequest, SubscribersRequest,
 };
-use wukong_types::messages::{
-    self, FlagsParam, MessageFlags, MessageRange, SendMessageRequest, SendOutcome, SyncMessagesRequest,
-};
+use wukong_types::messages::send::{FlagsParam, MessageFlags, SendMessageRequest, SendOutcome};
+use wukong_types::messages::{self, MessageRange, SyncMessagesRequest};
 use wukong_types::users::{QuitDevicesRequest, SetTokenRequest};
 
 use super::{Api, ApiError, ChannelFlags, Conversation, HistoryRange, OnlineDevice, Page, SendOptions, Token, decode};

@@ -16,6 +16,7 @@ pub mod messages;
 pub mod notifications;
 pub mod reactions;
 pub mod receipts;
+pub mod schema;
 pub mod users;
 
 use input::{InvalidRequest, Required};
@@ -97,6 +98,26 @@ impl<T: ToSchema> PartialSchema for Paged<T> {
 impl<T: ToSchema> ToSchema for Paged<T> {
     fn name() -> Cow<'static, str> {
         format!("{}Page", T::name()).into()
+    }
+
+    fn schemas(schemas: &mut Schemas) {
+        collect_schemas::<T>(schemas);
+    }
+}
+
+/// A JSON array. Unlike that of `Vec<T>`, its schema refers to the schema of `T` by name.
+#[derive(Serialize)]
+pub struct Array<T>(pub Vec<T>);
+
+impl<T: ToSchema> PartialSchema for Array<T> {
+    fn schema() -> SchemaRef {
+        ArrayBuilder::new().items(schema_ref::<T>()).into()
+    }
+}
+
+impl<T: ToSchema> ToSchema for Array<T> {
+    fn name() -> Cow<'static, str> {
+        format!("{}Array", T::name()).into()
     }
 
     fn schemas(schemas: &mut Schemas) {

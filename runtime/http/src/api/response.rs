@@ -9,13 +9,11 @@ use serde::Serialize;
 use std::any::type_name;
 use std::borrow::Cow;
 use std::marker::PhantomData;
-use utoipa::openapi::ArrayBuilder;
-use utoipa::{PartialSchema, ToSchema};
+use utoipa::ToSchema;
 use wukong_api::error::Refusal;
 use wukong_net::rpc::RpcError;
 use wukong_net::shards::refusal_text;
-pub use wukong_types::{ErrorBody, Paged, Status};
-use wukong_types::{SchemaRef, Schemas, collect_schemas, schema_ref};
+pub use wukong_types::{Array, ErrorBody, Paged, Status};
 
 const CONTENT_TYPE_JSON: HeaderValue = HeaderValue::from_static("application/json; charset=utf-8");
 const CONTENT_TYPE_TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
@@ -168,26 +166,6 @@ impl<A, B> IntoResponse for Either<A, B> {
 impl<A: ToSchema, B: ToSchema> Describe for Either<A, B> {
     fn describe(operation: &mut Operation) {
         Result::<Json<A>, Json<B>>::describe(operation);
-    }
-}
-
-/// A JSON array. Unlike that of `Vec<T>`, its schema refers to the schema of `T` by name.
-#[derive(Serialize)]
-pub struct Array<T>(pub Vec<T>);
-
-impl<T: ToSchema> PartialSchema for Array<T> {
-    fn schema() -> SchemaRef {
-        ArrayBuilder::new().items(schema_ref::<T>()).into()
-    }
-}
-
-impl<T: ToSchema> ToSchema for Array<T> {
-    fn name() -> Cow<'static, str> {
-        format!("{}Array", T::name()).into()
-    }
-
-    fn schemas(schemas: &mut Schemas) {
-        collect_schemas::<T>(schemas);
     }
 }
 

@@ -7,7 +7,7 @@ use wukong_api::limits;
 use wukong_api::store::Record;
 use wukong_api::store::record::Extras;
 use wukong_proto::Setting;
-use wukong_types::messages::FlagsParam;
+use wukong_types::messages::send::FlagsParam;
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Messages":

@@ -14,7 +14,8 @@ use wukong_api::limits;
 use wukong_api::store::record::payload_hash;
 use wukong_hooks::message::{message_with_events, msg_no_or_generate};
 use wukong_proto::{ReasonCode, Setting};
-use wukong_types::messages::{FlagsParam, Message, SendMessageRequest, SendOutcome, SendResponse};
+use wukong_types::messages::Message;
+use wukong_types::messages::send::{FlagsParam, SendMessageRequest, SendOutcome, SendResponse};
 
 /// The default number of commands in a `/message/sync` response.
 const COMMAND_LIMIT_DEFAULT: u32 = 200;

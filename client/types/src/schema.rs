@@ -6,13 +6,13 @@
 //! - The fields of a request are not nullable, and are required only if the server rejects their zero value (0, an
 //!   empty string or an empty list).
 
+use crate::input::FLATTEN_PREFIX;
+use crate::{Schemas, collect_schemas};
 use serde_json::{Map, Value, json};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
 use utoipa::openapi::Ref;
-use wukong_types::input::FLATTEN_PREFIX;
-use wukong_types::{Schemas, collect_schemas};
 
 /// Returns the names of the fields of the request type `T`.
 pub fn field_names<T: ToSchema>() -> Vec<String> {

@@ -1,16 +1,14 @@
 //! Generates the OpenAPI document from the routes and the types in the signatures of their handlers.
 
-mod components;
-
-pub(super) use components::{TypeSchema, field_names};
+pub(super) use wukong_types::schema::{TypeSchema, field_names};
 
 use super::middleware::{BENCH_PREFIX, BenchAuthError, is_public};
 use super::response::ErrorBody;
 use super::route::Route;
 use axum::http::{Method, StatusCode};
-use components::{Components, Usage};
 use serde_json::{Value, json};
 use utoipa::ToSchema;
+use wukong_types::schema::{Components, Usage};
 
 const DESCRIPTION: &str = "The HTTP API that your backend uses to manage messages, channels, conversations and users. \
     A seq is the sequence number of a message in its channel. A person channel (type 1) is a one-to-one chat.\n\n\

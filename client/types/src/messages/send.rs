@@ -1,0 +1,106 @@
+//! Sending messages, and fetching commands (http-api 4.1 to 4.4).
+
+use crate::input::{Base64, Uids};
+use serde::{Deserialize, Serialize};
+use wukong_proto::{Flags, ReasonCode, Text};
+
+/// The outcome of a send. It is repeated in `data`, so that callers written for any upstream version can find it.
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct SendResponse {
+    /// Always 200.
+    pub status: u16,
+    #[serde(flatten)]
+    pub flat: SendOutcome,
+    pub data: SendOutcome,
+}
+
+/// The outcome of a send.
+#[derive(Clone, Debug, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct SendOutcome {
+    /// The ID of the message.
+    pub message_id: i64,
+    /// The message ID as a string, which JavaScript does not round.
+    #[serde(default)]
+    #[schema(required)]
+    pub message_idstr: String,
+    /// The seq of the message. 0 if the message is not stored, or if the request did not wait.
+    #[serde(default)]
+    #[schema(required)]
+    pub message_seq: u64,
+    /// The value from the request, or a generated one.
+    #[serde(default)]
+    #[schema(required, value_type = String)]
+    pub client_msg_no: Text,
+    /// 1 if the message was accepted. Otherwise, the reason code of the rejection.
+    #[serde(default = "accepted")]
+    #[schema(required)]
+    pub reason: u8,
+}
+
+/// Upstream WuKongIM may respond before it knows the result, and then omits `reason`.
+fn accepted() -> u8 {
+    ReasonCode::SUCCESS.0
+}
+
+/// The flags of a message.
+#[derive(Clone, Copy, Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct MessageFlags {
+    /// Do not store the message.
+    pub no_persist: bool,
+    /// Count the message as unread. Default: true, unless `no_persist` or `sync_once` is set.
+    pub red_dot: Option<bool>,
+    /// Send the message as a command, which is fetched once with `/message/sync`.
+    pub sync_once: bool,
+}
+
+/// The flags in `header`. Callers written for upstream v3 send them as top-level fields instead.
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct FlagsParam {
+    pub header: MessageFlags,
+    #[serde(rename = "..flags")]
+    pub top: MessageFlags,
+}
+
+impl From<FlagsParam> for Flags {
+    fn from(FlagsParam { header, top }: FlagsParam) -> Self {
+        let (no_persist, sync_once) = (header.no_persist || top.no_persist, header.sync_once || top.sync_once);
+        let red_dot = header.red_dot.max(top.red_dot).unwrap_or(!no_persist && !sync_once);
+        let flags = [(no_persist, Self::NO_PERSIST), (red_dot, Self::RED_DOT), (sync_once, Self::SYNC_ONCE)];
+        flags.into_iter().filter(|(is_set, _)| *is_set).fold(Self::default(), |all, (_, flag)| all.with(flag))
+    }
+}
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct SendMessageRequest {
+    /// The sender's uid. Default: the system account.
+    pub from_uid: String,
+    /// The name of `from_uid` in upstream v3.
+    pub sender_uid: String,
+    /// The channel ID. For a person channel, the other user's uid. Needed without `subscribers`.
+    pub channel_id: String,
+    /// The channel type: 1 person, 2 group, 3 to 255 other group types. Needed with `channel_id`.
+    pub channel_type: u8,
+    /// The payload that clients receive, encoded as Base64.
+    #[schema(value_type = String, format = Byte, min_length = 1)]
+    pub payload: Base64,
+    /// The sender's identifier for the message. A message that is sent again with the same value is stored only once.
+    pub client_msg_no: String,
+    /// Without a channel, the message is sent to these users as a command. With a group, only these users (at most
+    /// 1000) and the sender can see the message.
+    pub subscribers: Uids,
+    #[serde(rename = "..flags")]
+    pub flags: FlagsParam,
+    /// The setting bits that clients receive with the message.
+    pub setting: u8,
+    /// 1: the message is a stream. Append content to it with `/message/event`.
+    pub is_stream: i64,
+    /// The number of seconds after which the message expires and is no longer shown. 0 means never.
+    pub expire: u32,
+    /// The topic of the message.
+    pub topic: String,
+    /// Check the sender's permissions as for a client, and report a rejection in `reason`. Not with `subscribers`.
+    pub check: bool,
+    /// Whether to wait until the message is stored. If false, the server responds once it has admitted the message.
+    /// Default: true.
+    pub wait: Option<bool>,
+}
