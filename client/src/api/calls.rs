@@ -5,17 +5,23 @@
 
 use serde_json::Value;
 use wukong_proto::ReasonCode;
-use wukong_types::ChannelParam;
-use wukong_types::conversations::{ConversationItem, ConversationParam, SyncConversationsRequest};
-use wukong_types::input::{Base64, RequiredUids, StartSeq, Uids};
+use wukong_types::conversations::{
+    ConversationParam, DeleteConversationRequest, SyncConversationsRequest, SyncViewerParam,
+};
+use wukong_types::input::{Base64, List, RequiredUids, StartSeq, Uids};
 use wukong_types::members::{
-    ChangeListRequest, ChannelSettings, CreateChannelRequest, SetListRequest, SubscribersRequest,
+    AddSubscribersRequest, ChangeListRequest, ChannelSettings, CreateChannelRequest, SetListRequest, SubscribersRequest,
 };
 use wukong_types::messages::send::{FlagsParam, MessageFlags, SendMessageRequest, SendOutcome};
-use wukong_types::messages::{self, MessageRange, SyncMessagesRequest};
+use wukong_types::messages::{HistoryViewerParam, MessageRange, SyncMessagesRequest};
+use wukong_types::operation::Operation;
+use wukong_types::subject::UserParam;
 use wukong_types::users::{QuitDevicesRequest, SetTokenRequest};
+use wukong_types::{ChannelParam, op};
 
-use super::{Api, ApiError, ChannelFlags, Conversation, HistoryRange, OnlineDevice, Page, SendOptions, Token, decode};
+use super::{
+    Api, ApiError, ChannelFlags, Conversation, HistoryRange, OnlineDevice, Page, SendOptions, Token, decode, expect_ok,
+};
 use crate::message::{Channel, Draft, Receipt};
 
 /// User accounts.
@@ -30,14 +36,14 @@ impl Api {
     pub async fn set_token(&self, token: &Token) -> Result<(), ApiError> {
         let (uid, device_flag, device_level) = (token.uid.as_str().into(), token.device_flag, token.master.into());
         let body = SetTokenRequest { uid, token: token.token.as_str().into(), device_flag, device_level };
-        self.post_expect_ok("/user/token", &body).await
+        self.call_ok::<op::SetToken>(&body).await
     }
 
     /// Revokes a user's tokens and closes the user's connections. `device_flag` selects one device type (0 app, 1 web,
     /// 2 PC), and `None` selects all.
     pub async fn sign_out(&self, uid: &str, device_flag: Option<u8>) -> Result<(), ApiError> {
         let device_flag = device_flag.map_or(-1, i64::from);
-        self.post_expect_ok("/user/device_quit", &QuitDevicesRequest { uid: uid.into(), device_flag }).await
+        self.call_ok::<op::QuitDevices>(&QuitDevicesRequest { uid: uid.into(), device_flag }).await
     }
 
     /// Returns the connected devices of the given users. Offline users have no entry.
@@ -49,7 +55,7 @@ impl Api {
         if uids.is_empty() {
             return Ok(Vec::new());
         }
-        self.post_json("/user/onlinestatus", &uids).await
+        Ok(self.call::<op::GetOnlineStatus>(&(), &List::new(uids)).await?.0)
     }
 }
 
@@ -64,7 +70,7 @@ impl Api {
     pub async fn create_channel(&self, channel: &Channel, members: &[&str]) -> Result<(), ApiError> {
         let settings = ChannelSettings { channel: channel.into(), ..Default::default() };
         let body = CreateChannelRequest { settings, subscribers: Uids::new(members), reset: 0 };
-        self.post_expect_ok("/channel", &body).await
+        self.call_ok::<op::CreateChannel>(&body).await
     }
 
     /// Replaces all flags of a channel. If `channel` is `Channel::person(uid)`, the flags apply to the user `uid`.
@@ -76,7 +82,7 @@ impl Api {
         let ChannelFlags { ban, disband, send_ban, allow_list_only: whitelist_only } = flags;
         let (channel, send_ban) = (channel.into(), Some(send_ban));
         let body = ChannelSettings { channel, ban, disband, send_ban, whitelist_only, ..Default::default() };
-        self.post_expect_ok("/channel/info", &body).await
+        self.call_ok::<op::UpdateChannel>(&body).await
     }
 
     /// Disbands (closes) a group. The group rejects new messages, but its history can still be read.
@@ -85,7 +91,7 @@ impl Api {
     ///
     /// Fails if `channel` is a person channel, or if the request fails.
     pub async fn disband(&self, channel: &Channel) -> Result<(), ApiError> {
-        self.post_expect_ok("/channel/delete", &ChannelParam::from(channel)).await
+        self.call_ok::<op::DisbandChannel>(&ChannelParam::from(channel)).await
     }
 
     /// Adds members to a channel. Existing members are not affected.
@@ -94,7 +100,8 @@ impl Api {
     ///
     /// Fails if `uids` is empty, if `channel` is a person channel, or if the request fails.
     pub async fn add_members(&self, channel: &Channel, uids: &[&str]) -> Result<(), ApiError> {
-        self.post_expect_ok("/channel/subscriber_add", &subscribers(channel, uids)).await
+        let body = AddSubscribersRequest { members: subscribers(channel, uids), ..Default::default() };
+        self.call_ok::<op::AddSubscribers>(&body).await
     }
 
     /// Removes members from a channel. Once this returns, they can no longer send or receive messages in it.
@@ -103,7 +110,7 @@ impl Api {
     ///
     /// Fails if `uids` is empty, if `channel` is a person channel, or if the request fails.
     pub async fn remove_members(&self, channel: &Channel, uids: &[&str]) -> Result<(), ApiError> {
-        self.post_expect_ok("/channel/subscriber_remove", &subscribers(channel, uids)).await
+        self.call_ok::<op::RemoveSubscribers>(&subscribers(channel, uids)).await
     }
 
     /// Replaces the allow list of a channel or user. An empty `uids` clears the list. See also
@@ -113,8 +120,10 @@ impl Api {
     ///
     /// Returns an [`ApiError`] if the request fails.
     pub async fn set_allow_list(&self, channel: &Channel, uids: &[&str]) -> Result<(), ApiError> {
-        let route = if uids.is_empty() { "/channel/whitelist_remove_all" } else { "/channel/whitelist_set" };
-        self.post_expect_ok(route, &SetListRequest { channel: channel.into(), uids: Uids::new(uids) }).await
+        if uids.is_empty() {
+            return self.call_ok::<op::ClearWhitelist>(&channel.into()).await;
+        }
+        self.call_ok::<op::SetWhitelist>(&SetListRequest { channel: channel.into(), uids: Uids::new(uids) }).await
     }
 
     /// Adds users to the deny list of a channel or user, which prevents them from sending to that channel or user.
@@ -123,7 +132,7 @@ impl Api {
     ///
     /// Fails if `uids` is empty, or if the request fails.
     pub async fn add_to_deny_list(&self, channel: &Channel, uids: &[&str]) -> Result<(), ApiError> {
-        self.post_expect_ok("/channel/blacklist_add", &list_change(channel, uids)).await
+        self.call_ok::<op::AddToBlacklist>(&list_change(channel, uids)).await
     }
 
     /// Removes users from the deny list of a channel or user.
@@ -132,7 +141,7 @@ impl Api {
     ///
     /// Fails if `uids` is empty, or if the request fails.
     pub async fn remove_from_deny_list(&self, channel: &Channel, uids: &[&str]) -> Result<(), ApiError> {
-        self.post_expect_ok("/channel/blacklist_remove", &list_change(channel, uids)).await
+        self.call_ok::<op::RemoveFromBlacklist>(&list_change(channel, uids)).await
     }
 }
 
@@ -178,7 +187,8 @@ impl Api {
             payload: Base64(payload.to_vec()),
             ..Default::default()
         };
-        let response: Value = self.post_json("/message/send", &body).await?;
+        let body = op::SendMessage::backend_body(&(), &body);
+        let (response, _) = self.post_with_epoch::<Value>(op::SendMessage::PATH, &body).await?;
         // Upstream versions differ in whether the result is at the top level or in `data`. This server returns both.
         let data = if response["data"].is_object() { &response["data"] } else { &response };
         let sent: SendOutcome =
@@ -207,20 +217,10 @@ impl Api {
         range: HistoryRange,
         limit: u32,
     ) -> Result<Page, ApiError> {
-        // `pull_mode` 0 reads toward older messages and 1 toward newer ones. The server interprets a start of 0 as
-        // the newest messages, so `From(0)` and `UpTo(0)` need special handling.
-        let (start, pull_mode) = match range {
-            HistoryRange::Newest => (0, 0),
-            HistoryRange::From(seq) => (seq.max(1), 1),
-            HistoryRange::UpTo(0) => return Ok(Page::default()),
-            HistoryRange::UpTo(seq) => (seq, 0),
-        };
-        let (start_message_seq, end_message_seq, limit) = (StartSeq(start), 0, limit.into());
-        let range = MessageRange { channel: channel.into(), start_message_seq, end_message_seq, limit, pull_mode };
-        let body = SyncMessagesRequest { login_uid: reader.into(), range, ..Default::default() };
-        let (page, epoch): (messages::Page<'static>, _) = self.post_with_epoch("/channel/messagesync", &body).await?;
-        let messages = page.messages.into_iter().map(|row| decode::message(row, channel, epoch));
-        Ok(Page { messages: messages.collect::<Result<_, _>>()?, more: page.more == 1 })
+        let Some(body) = history_request(channel, range, limit) else { return Ok(Page::default()) };
+        let reader = HistoryViewerParam { login_uid: reader.into(), peer_channel_id: false };
+        let (page, epoch) = self.call_with_epoch::<op::SyncMessages>(&reader, &body).await?;
+        decode::page(page, channel, epoch)
     }
 
     /// Returns a user's conversations, most recent first. Each includes up to `message_count` of its newest messages. A
@@ -228,10 +228,10 @@ impl Api {
     pub async fn conversations(&self, uid: &str, message_count: u32) -> Result<Vec<Conversation>, ApiError> {
         // With a `msg_count` of 0, the server would return no conversations.
         let msg_count = message_count.max(1).into();
-        let body = SyncConversationsRequest { uid: uid.into(), msg_count, ..Default::default() };
-        let (rows, epoch): (Vec<ConversationItem<'static>>, _) =
-            self.post_with_epoch("/conversation/sync", &body).await?;
-        rows.into_iter().map(|row| decode::conversation(row, epoch)).collect()
+        let user = SyncViewerParam { uid: uid.into(), peer_channel_id: false };
+        let body = SyncConversationsRequest { msg_count, ..Default::default() };
+        let (rows, epoch) = self.call_with_epoch::<op::SyncConversations>(&user, &body).await?;
+        rows.0.into_iter().map(|row| decode::conversation(row, epoch)).collect()
     }
 
     /// Marks all messages of a conversation as read by the user.
@@ -240,7 +240,7 @@ impl Api {
     ///
     /// Returns an [`ApiError`] if the request fails.
     pub async fn clear_unread(&self, uid: &str, channel: &Channel) -> Result<(), ApiError> {
-        self.post_expect_ok("/conversations/clearUnread", &conversation(uid, channel)).await
+        expect_ok(self.call::<op::ClearUnread>(&UserParam { uid: uid.into() }, &conversation(channel)).await?)
     }
 
     /// Removes a conversation from the user's list. It reappears with the next message in the channel.
@@ -249,7 +249,8 @@ impl Api {
     ///
     /// Returns an [`ApiError`] if the request fails.
     pub async fn delete_conversation(&self, uid: &str, channel: &Channel) -> Result<(), ApiError> {
-        self.post_expect_ok("/conversations/delete", &conversation(uid, channel)).await
+        let body = DeleteConversationRequest { channel: channel.into(), deleted_to_msg_seq: None };
+        expect_ok(self.call::<op::DeleteConversation>(&UserParam { uid: uid.into() }, &body).await?)
     }
 }
 
@@ -259,8 +260,28 @@ impl From<&Channel> for ChannelParam {
     }
 }
 
-pub(super) fn conversation(uid: &str, channel: &Channel) -> ConversationParam {
-    ConversationParam { uid: uid.into(), channel: channel.into() }
+pub(super) fn conversation(channel: &Channel) -> ConversationParam {
+    ConversationParam { channel: channel.into() }
+}
+
+/// Returns the request for a page of a channel's history, or `None` if the range is empty.
+pub(super) fn history_request(channel: &Channel, range: HistoryRange, limit: u32) -> Option<SyncMessagesRequest> {
+    // `pull_mode` 0 reads toward older messages and 1 toward newer ones. The server interprets a start of 0 as the
+    // newest messages, so `From(0)` and `UpTo(0)` need special handling.
+    let (start, pull_mode) = match range {
+        HistoryRange::Newest => (0, 0),
+        HistoryRange::From(seq) => (seq.max(1), 1),
+        HistoryRange::UpTo(0) => return None,
+        HistoryRange::UpTo(seq) => (seq, 0),
+    };
+    let range = MessageRange {
+        channel: channel.into(),
+        start_message_seq: StartSeq(start),
+        end_message_seq: 0,
+        limit: limit.into(),
+        pull_mode,
+    };
+    Some(SyncMessagesRequest { range, ..Default::default() })
 }
 
 fn subscribers(channel: &Channel, uids: &[&str]) -> SubscribersRequest {

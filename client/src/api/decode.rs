@@ -9,7 +9,7 @@ use wukong_types::conversations::list::{ConversationListResponse, MessagePreview
 use wukong_types::messages::updates::{MessageUpdatesResponse, RevisionFields};
 use wukong_types::{ChannelRef, messages};
 
-use super::{ApiError, Changes, Conversation, ConversationPage};
+use super::{ApiError, Changes, Conversation, ConversationPage, Page};
 use crate::message::{Channel, Message};
 
 type Result<T> = std::result::Result<T, ApiError>;
@@ -43,6 +43,11 @@ pub fn message(json: messages::Message<'_>, channel: &Channel, epoch: u64) -> Re
         timestamp: json.timestamp.into(),
         ..content(channel, &json.payload, json.revision, epoch)?
     })
+}
+
+pub fn page(json: messages::Page<'_>, channel: &Channel, epoch: u64) -> Result<Page> {
+    let messages = json.messages.into_iter().map(|row| message(row, channel, epoch));
+    Ok(Page { messages: messages.collect::<Result<_>>()?, more: json.more == 1 })
 }
 
 pub fn search_hit(json: messages::Message<'_>, epoch: u64) -> Result<Message> {

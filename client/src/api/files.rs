@@ -9,7 +9,8 @@ use bytes::Bytes;
 use reqwest::header::LOCATION;
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use std::time::Duration;
-use wukong_types::files::{UploadRequest, UploadResponse};
+use wukong_types::files::{LINK_PREFIX, UploadRequest};
+use wukong_types::op;
 
 /// The time limit of one transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30 * 60);
@@ -57,7 +58,7 @@ impl UserApi {
     async fn put_file(&self, channel: Channel, file: UploadRequest, data: Bytes) -> Result<String, ApiError> {
         let file =
             UploadRequest { channel_id: channel.id, channel_type: channel.kind, size: data.len() as u64, ..file };
-        let signed: UploadResponse = self.0.post_json("/file/upload", &file).await?;
+        let signed = self.call::<op::UploadFile>(&file).await?;
         let put = request(Method::PUT, &signed.upload_url)?.body(data);
         let put = signed.headers.into_iter().fold(put, |put, (name, value)| put.header(name, value));
         send(put, StatusCode::OK).await?;
@@ -68,7 +69,7 @@ impl UserApi {
     /// make this client call another host.
     pub async fn download(&self, link: &str, bytes_max: usize) -> Result<Bytes, ApiError> {
         let id = link.rsplit(|c: char| !c.is_ascii_alphanumeric()).next().unwrap_or_default();
-        let url = format!("{}/file/{id}", self.0.base_url);
+        let url = format!("{}{LINK_PREFIX}{id}", self.0.base_url);
         let redirect = send(self.0.http.clone()?.get(url), StatusCode::FOUND).await?;
         let url = redirect.headers().get(LOCATION).and_then(|url| url.to_str().ok());
         let get = request(Method::GET, url.ok_or(ApiError::Malformed("the redirect has no location"))?)?;

@@ -22,8 +22,9 @@ use reqwest::header::{CONTENT_TYPE, HeaderValue};
 use reqwest::{Client, Method, StatusCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 use wukong_proto::ReasonCode;
-use wukong_types::input::to_json;
+use wukong_types::operation::Operation;
 use wukong_types::{ErrorBody, Status};
 
 use crate::http::{self, BodyError};
@@ -122,11 +123,12 @@ impl Api {
     ///
     /// Returns an [`ApiError`] if the request fails or the status is not 200.
     pub async fn get(&self, path: &str) -> Result<Bytes, ApiError> {
-        Ok(self.call(Method::GET, path, Bytes::new()).await?.0)
+        Ok(self.request(Method::GET, path, Bytes::new()).await?.0)
     }
 
     /// Sends a POST request with a JSON body and returns the raw response body. Use this for routes that have no typed
-    /// method. Convert a request of the [`types`](crate::types) with [`to_json`] first.
+    /// method. Convert a request of the [`types`](crate::types) with [`to_json`](crate::types::input::to_json)
+    /// first.
     ///
     /// # Errors
     ///
@@ -134,35 +136,48 @@ impl Api {
     pub async fn post(&self, path: &str, body: &impl Serialize) -> Result<Bytes, ApiError> {
         let body = serde_json::to_vec(body)
             .map_err(|e| ApiError::Request(format!("failed to encode request as JSON: {e}")))?;
-        Ok(self.call(Method::POST, path, body.into()).await?.0)
+        Ok(self.request(Method::POST, path, body.into()).await?.0)
     }
 
-    /// Sends a request of `wukong_types` and deserializes the JSON response.
-    async fn post_json<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize) -> Result<T, ApiError> {
-        parse_json(&self.post(path, &to_json(body)).await?)
-    }
-
-    /// Like [`Self::post_json`], but also returns the content epoch of the response.
-    async fn post_with_epoch<T: DeserializeOwned>(
+    /// Calls any [declared operation](crate::types::op) as the backend.
+    ///
+    /// # Errors
+    ///
+    /// Returns an [`ApiError`] if the request fails or the status is not 200.
+    pub async fn call<O: Operation>(
         &self,
-        path: &str,
-        body: &impl Serialize,
-    ) -> Result<(T, u64), ApiError> {
-        let (response, epoch) = self.call(Method::POST, path, to_json(body).to_string().into()).await?;
+        subject: &O::Subject,
+        request: &O::Request,
+    ) -> Result<O::Response, ApiError> {
+        Ok(self.call_with_epoch::<O>(subject, request).await?.0)
+    }
+
+    /// Like [`Self::call`], but also returns the content epoch of the response.
+    async fn call_with_epoch<O: Operation>(
+        &self,
+        subject: &O::Subject,
+        request: &O::Request,
+    ) -> Result<(O::Response, u64), ApiError> {
+        const { assert!(O::DECLARATION.access.allows_backend(), "the backend may not call this operation") };
+        self.post_with_epoch(O::PATH, &O::backend_body(subject, request)).await
+    }
+
+    /// Calls an operation that is not made for a user, and whose response has only a status.
+    async fn call_ok<O: Operation<Subject = (), Response = Status>>(
+        &self,
+        request: &O::Request,
+    ) -> Result<(), ApiError> {
+        expect_ok(self.call::<O>(&(), request).await?)
+    }
+
+    /// Sends `body`, and returns the JSON response and its content epoch.
+    async fn post_with_epoch<T: DeserializeOwned>(&self, path: &str, body: &Value) -> Result<(T, u64), ApiError> {
+        let (response, epoch) = self.request(Method::POST, path, body.to_string().into()).await?;
         Ok((parse_json(&response)?, epoch))
     }
 
-    /// Sends a POST request to a route whose response has only a `status` field. The field is 200 on success, and a
-    /// reason code otherwise.
-    async fn post_expect_ok(&self, path: &str, body: &impl Serialize) -> Result<(), ApiError> {
-        match self.post_json::<Status>(path, body).await?.status {
-            200 => Ok(()),
-            reason => Err(ApiError::Refused(ReasonCode(u8::try_from(reason).unwrap_or_default()))),
-        }
-    }
-
     /// Returns the body of the response and its content epoch, which is 0 if the server reports none.
-    async fn call(&self, method: Method, path: &str, body: Bytes) -> Result<(Bytes, u64), ApiError> {
+    async fn request(&self, method: Method, path: &str, body: Bytes) -> Result<(Bytes, u64), ApiError> {
         let url = format!("{}{path}", self.base_url);
         let url = reqwest::Url::parse(&url).map_err(|_| ApiError::Request(format!("invalid URL: {url}")))?;
         let mut request = self.http.clone()?.request(method, url).header(CONTENT_TYPE, "application/json").body(body);
@@ -190,6 +205,14 @@ impl Api {
         }
         let text = String::from_utf8_lossy(&body[..body.len().min(ERROR_BODY_BYTES_MAX)]).into_owned();
         Err(ApiError::Status(response.status().as_u16(), text))
+    }
+}
+
+/// Checks the field `status`, which is 200 on success and a reason code otherwise.
+fn expect_ok(response: Status) -> Result<(), ApiError> {
+    match response.status {
+        200 => Ok(()),
+        reason => Err(ApiError::Refused(ReasonCode(u8::try_from(reason).unwrap_or_default()))),
     }
 }
 

@@ -1,14 +1,34 @@
 //! Attachments (docs/guide/files.md).
 
-use crate::input::Required;
+use crate::operation::{Operation, operations};
+use crate::subject::LoginParam;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+
+/// The path of a link without the ID of its file.
+pub const LINK_PREFIX: &str = op::DownloadFile::PATH.split_at(op::DownloadFile::PATH.len() - "{file_id}".len()).0;
+
+operations! {
+    /// Returns a URL to which a user can upload a file, and the link to that file.
+    UploadFile: Post "/file/upload" (UploadRequest) -> UploadResponse {
+        access: Users(Fixed),
+        /// The user who will send the file.
+        subject: LoginParam,
+        example: r#"{"login_uid":"ann","channel_id":"cat","channel_type":1,"size":2048,
+            "content_type":"image/png","name":"a.png"}"#,
+    }
+
+    /// Redirects to the content of a file while its message or profile exists.
+    DownloadFile: Get "/file/{file_id}" (()) -> () {
+        access: LinkHolders,
+        subject: (),
+        example: "",
+    }
+}
 
 /// A file that a user wants to upload.
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct UploadRequest {
-    /// The user who will send the file.
-    pub login_uid: Required,
     /// The channel of the message, or the group of the avatar. Needed without `avatar`.
     pub channel_id: String,
     /// The channel type. Needed with `channel_id`.

@@ -1,4 +1,5 @@
-//! The requests and responses of the HTTP API that the server shares with its command line and the Rust client.
+//! The operations, requests and responses that the server shares with its command line and the Rust client. [`op`]
+//! lists the operations.
 //!
 //! The doc comments are the descriptions in the OpenAPI document. A reader may talk to the previous version or to
 //! upstream WuKongIM, so a response field that they omit needs `#[serde(default)]`. With `schema(required)`, the
@@ -14,9 +15,12 @@ pub mod input;
 pub mod members;
 pub mod messages;
 pub mod notifications;
+pub mod op;
+pub mod operation;
 pub mod reactions;
 pub mod receipts;
 pub mod schema;
+pub mod subject;
 pub mod users;
 
 use input::{InvalidRequest, Required};
@@ -106,7 +110,7 @@ impl<T: ToSchema> ToSchema for Paged<T> {
 }
 
 /// A JSON array. Unlike that of `Vec<T>`, its schema refers to the schema of `T` by name.
-#[derive(Serialize)]
+#[derive(Serialize, Deserialize)]
 pub struct Array<T>(pub Vec<T>);
 
 impl<T: ToSchema> PartialSchema for Array<T> {

@@ -1,7 +1,46 @@
 //! Push notifications and mentions (docs/guide/notifications.md).
 
+use crate::Status;
 use crate::input::Required;
+use crate::operation::operations;
+use crate::subject::{Subject, UserParam};
 use serde::{Deserialize, Serialize};
+use wukong_proto::Uid;
+
+operations! {
+    /// Returns the enabled platforms, and the key with which browsers subscribe.
+    GetNotificationConfig: Post "/notifications/config" (NotificationConfigRequest) -> NotificationConfig {
+        access: Users(Fixed),
+        subject: (),
+        example: "{}",
+    }
+
+    /// Registers a device for push notifications, for 60 days. Call it after each login.
+    ///
+    /// An eleventh device replaces the user's oldest one. Any other user who has registered the same address loses it.
+    RegisterDevice: Post "/notifications/register" (RegisterDeviceRequest) -> Status {
+        access: Users(Fixed),
+        subject: DeviceOwnerParam,
+        example: r#"{"uid":"ann","device_id":"phone","platform":"ios","token":"740f4707"}"#,
+    }
+
+    /// Stops the push notifications of a device. Call it when the user logs out.
+    UnregisterDevice: Post "/notifications/unregister" (UnregisterDeviceRequest) -> Status {
+        access: Users(Fixed),
+        /// The user who has registered the device.
+        subject: UserParam,
+        example: r#"{"uid":"ann","device_id":"phone"}"#,
+    }
+
+    /// Returns the conversations whose newest mention of a user is unread.
+    ///
+    /// The server records mentions only while notifications are enabled.
+    ListMentions: Post "/conversations/mentions" (MentionsRequest) -> MentionsResponse {
+        access: Users(Scan),
+        subject: UserParam,
+        example: r#"{"uid":"ann"}"#,
+    }
+}
 
 /// The platforms on which the server can notify devices.
 #[derive(Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
@@ -22,12 +61,8 @@ pub struct SubscriptionKeys {
 
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct RegisterDeviceRequest {
-    /// The user to notify.
-    pub uid: Required,
     /// The app's name for the device. A registration replaces the previous one of this device.
     pub device_id: Required,
-    /// The device type whose forced logout ends the registration: 0 app, 1 web, 2 PC. By default, any logout ends it.
-    pub device_flag: Option<u8>,
     /// `web`, `ios`, `android` or `huawei`.
     pub platform: Required,
     /// The URL of the subscription. Needed with the platform `web`, as is `keys`.
@@ -41,8 +76,6 @@ pub struct RegisterDeviceRequest {
 
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct UnregisterDeviceRequest {
-    /// The user who has registered the device.
-    pub uid: Required,
     /// The `device_id` of the registration.
     pub device_id: Required,
 }
@@ -59,4 +92,26 @@ pub struct Mention {
 #[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct MentionsResponse {
     pub mentions: Vec<Mention>,
+}
+
+/// An object without fields.
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct NotificationConfigRequest {}
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct MentionsRequest {}
+
+/// The user of a device.
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
+pub struct DeviceOwnerParam {
+    /// The user to notify.
+    pub uid: Required,
+    /// The device type whose forced logout ends the registration: 0 app, 1 web, 2 PC. By default, any logout ends it.
+    pub device_flag: Option<u8>,
+}
+
+impl Subject for DeviceOwnerParam {
+    fn of_user(uid: Uid) -> Self {
+        Self { uid: uid.into(), device_flag: None }
+    }
 }

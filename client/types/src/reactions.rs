@@ -1,8 +1,30 @@
 //! Reactions to messages (http-api 4.15).
 
-use crate::ChannelParam;
-use crate::input::{MessageIdParam, Required};
+use crate::input::MessageIdParam;
+use crate::operation::{PAGED, operations};
+use crate::subject::LoginParam;
+use crate::{ChannelParam, Status};
 use serde::{Deserialize, Serialize};
+
+operations! {
+    /// Sets or clears the one reaction of a user to a message. A repeated request changes nothing.
+    React: Post "/message/react" (ReactRequest) -> Status {
+        access: Users(Fixed),
+        /// The user who reacts, and who must be able to read the message and to send to the channel.
+        subject: LoginParam,
+        example: r#"{"login_uid":"ann","channel_id":"group1","channel_type":2,
+            "message_id":"1783445566778899456","emoji":"+1"}"#,
+    }
+
+    /// Returns the reactions in a channel that have changed since a cursor.
+    SyncReactions: Post "/channel/reactions" (ReactionsRequest) -> ReactionsResponse {
+        access: Users(Fixed),
+        /// The user for whom the reactions are read. `____system` reads all reactions.
+        subject: LoginParam,
+        maxima: PAGED,
+        example: r#"{"channel_id":"group1","channel_type":2,"login_uid":"ann"}"#,
+    }
+}
 
 /// The number of users who have the same reaction to a message.
 #[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
@@ -56,8 +78,6 @@ pub struct ReactionsResponse {
 
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ReactRequest {
-    /// The user who reacts, and who must be able to read the message and to send to the channel.
-    pub login_uid: Required,
     #[serde(rename = "..channel")]
     pub channel: ChannelParam,
     #[serde(rename = "..id")]
@@ -68,8 +88,6 @@ pub struct ReactRequest {
 
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ReactionsRequest {
-    /// The user for whom the reactions are read. `____system` reads all reactions.
-    pub login_uid: Required,
     #[serde(rename = "..channel")]
     pub channel: ChannelParam,
     /// The `next_cursor` or `latest_cursor` of a previous response. Omit it to get these cursors.

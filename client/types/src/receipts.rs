@@ -1,8 +1,27 @@
 //! Read receipts (http-api 7.8, 7.9).
 
-use crate::ChannelParam;
-use crate::conversations::ConversationParam;
+use crate::operation::{PAGED, operations};
+use crate::subject::{ActorParam, UserParam};
+use crate::{ChannelParam, Status};
 use serde::{Deserialize, Serialize};
+
+operations! {
+    /// Marks the messages of a conversation as read, up to a seq. The read position never moves back.
+    MarkRead: Post "/conversations/read" (MarkReadRequest) -> Status {
+        access: Users(Fixed),
+        subject: UserParam,
+        example: r#"{"uid":"ann","channel_id":"group1","channel_type":2,"message_seq":1}"#,
+    }
+
+    /// Counts and lists the users who have read a message. Needs the setting `readReceipts`.
+    ListReceipts: Post "/channel/receipts" (ReceiptsRequest) -> ReceiptsResponse {
+        access: Users(Fixed),
+        /// The user who asks, and who must take part in the channel. Empty for the backend itself.
+        subject: ActorParam,
+        maxima: PAGED,
+        example: r#"{"channel_id":"group1","channel_type":2}"#,
+    }
+}
 
 /// One page of the readers of a message.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
@@ -30,8 +49,8 @@ pub struct MessageReader {
 
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct MarkReadRequest {
-    #[serde(rename = "..conversation")]
-    pub conversation: ConversationParam,
+    #[serde(rename = "..channel")]
+    pub channel: ChannelParam,
     /// The seq of the last message that the user has read.
     #[schema(minimum = 1)]
     pub message_seq: u64,
@@ -39,8 +58,6 @@ pub struct MarkReadRequest {
 
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ReceiptsRequest {
-    /// The user who asks, and who must take part in the channel. Empty for the backend itself.
-    pub login_uid: String,
     #[serde(rename = "..channel")]
     pub channel: ChannelParam,
     /// The seq of the message. 0 lists the read positions of all other users, such as the other side of a direct chat.

@@ -1,7 +1,58 @@
-//! The connections of users.
+//! The tokens and the connections of users.
 
-use crate::input::Required;
+use crate::cluster::ClientAddresses;
+use crate::input::{Required, Texts};
+use crate::operation::operations;
+use crate::subject::UserParam;
+use crate::{Array, Status};
 use serde::{Deserialize, Serialize};
+
+/// The maximum number of users in a request for their online status.
+pub const ONLINE_UIDS_MAX: usize = 10_000;
+
+operations! {
+    /// Registers the token with which a device logs in.
+    ///
+    /// If the user has the flag `ban` or `disband`, the response has HTTP status 200 and the reason code in `status`.
+    SetToken: Post "/user/token" (SetTokenRequest) -> Status {
+        access: BackendOnly,
+        subject: (),
+        example: r#"{"uid":"ann","token":"secret","device_flag":0,"device_level":0}"#,
+    }
+
+    /// Logs out a user's devices and deletes their tokens.
+    ///
+    /// Also revokes the user's JWTs. With JWT login, the response takes up to a second, so that a JWT that is issued
+    /// after it is valid.
+    QuitDevices: Post "/user/device_quit" (QuitDevicesRequest) -> Status {
+        access: BackendOnly,
+        subject: (),
+        example: r#"{"uid":"carl","device_flag":-1}"#,
+    }
+
+    /// Returns one entry for each connection of the given users.
+    ///
+    /// For an empty list of uids, returns `{"status":200}` instead of an empty array, as upstream WuKongIM does.
+    GetOnlineStatus: Post "/user/onlinestatus" (Texts<ONLINE_UIDS_MAX>) -> Array<OnlineDevice> {
+        access: BackendOnly,
+        subject: (),
+        example: r#"["ann"]"#,
+    }
+
+    /// Replaces the JWT of an open connection, which then stays open until the new JWT expires.
+    RenewSession: Post "/session/renew" (RenewSessionRequest) -> RenewSessionResponse {
+        access: UsersOnly(Fixed),
+        subject: UserParam,
+        example: r#"{"token":"NEW_JWT","previous_token":"OLD_JWT","device_id":"phone"}"#,
+    }
+
+    /// Returns the addresses that the user should connect to.
+    GetOwnRoute: Post "/route" (OwnRouteRequest) -> ClientAddresses {
+        access: UsersOnly(Fixed),
+        subject: UserParam,
+        example: "{}",
+    }
+}
 
 /// One connection of a user.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
@@ -42,8 +93,6 @@ pub struct QuitDevicesRequest {
 
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct RenewSessionRequest {
-    /// The user's uid.
-    pub uid: Required,
     /// The new JWT. It must have the same `device_flag` claim as the previous one, and must not be older.
     pub token: Required,
     /// The JWT of the connection's login or last renewal.
@@ -51,3 +100,6 @@ pub struct RenewSessionRequest {
     /// The device ID of the connection's login.
     pub device_id: Required,
 }
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct OwnRouteRequest {}

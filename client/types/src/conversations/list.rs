@@ -1,13 +1,62 @@
 //! The paged list of conversations, and the total of unread messages (http-api 7.10 to 7.12, 7.15).
 
+use super::ConversationParam;
 use super::settings::ConversationSettings;
-use crate::input::{List, Required};
+use crate::input::List;
 use crate::messages::updates::RevisionFields;
-use crate::{ChannelParam, ChannelRef};
+use crate::operation::{PAGED, operations};
+use crate::subject::{UserParam, ViewerParam};
+use crate::{ChannelParam, ChannelRef, Status};
 use serde::{Deserialize, Serialize};
 
 /// The maximum number of channels in a request to `/conversation/retry`.
 pub const CHANNELS_MAX: usize = 200;
+
+operations! {
+    /// Returns one page of a user's conversations, most recently activated first. Messages do not affect the order.
+    ListConversations: Post "/conversation/list" (ListConversationsRequest) -> ConversationListResponse {
+        access: Users(Scan),
+        subject: ViewerParam,
+        maxima: PAGED,
+        example: r#"{"uid":"ann","limit":50}"#,
+    }
+
+    /// Returns the given conversations of a user in the format of `/conversation/list`.
+    RetryConversations: Post "/conversation/retry" (RetryConversationsRequest) -> ConversationListResponse {
+        access: Users(Scan),
+        subject: ViewerParam,
+        example: r#"{"uid":"ann","channels":[{"channel_id":"group1","channel_type":2}]}"#,
+    }
+
+    /// Returns a user's total of unread messages, for a badge.
+    CountUnread: Post "/conversation/unread" (CountUnreadRequest) -> UnreadTotalResponse {
+        access: Users(Scan),
+        subject: UserParam,
+        example: r#"{"uid":"ann"}"#,
+    }
+
+    /// Moves a conversation to the start of `/conversation/list`, where it then appears even without a message.
+    ActivateConversation: Post "/conversations/activate" (ConversationParam) -> Status {
+        access: Users(Fixed),
+        subject: UserParam,
+        example: r#"{"uid":"ann","channel_id":"group1","channel_type":2}"#,
+    }
+
+    /// Includes the later commands of a channel in a user's `/message/sync`, provided that the user may read the
+    /// channel.
+    BindCommands: Post "/message/cmd/bind" (ConversationParam) -> Status {
+        access: BackendOnly,
+        subject: UserParam,
+        example: r#"{"uid":"ann","channel_id":"group1","channel_type":2}"#,
+    }
+
+    /// Excludes the commands of a channel from a user's `/message/sync`. Online devices still receive them.
+    UnbindCommands: Post "/message/cmd/unbind" (ConversationParam) -> Status {
+        access: BackendOnly,
+        subject: UserParam,
+        example: r#"{"uid":"ann","channel_id":"group1","channel_type":2}"#,
+    }
+}
 
 /// One page of a user's conversations.
 #[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
@@ -90,19 +139,8 @@ pub struct UnreadTotalResponse {
     pub is_partial: bool,
 }
 
-/// The user whose conversations are listed.
-#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
-pub struct ViewerParam {
-    /// The user's uid.
-    pub uid: Required,
-    /// If true, the `channel_id` of the user's agent channel is the agent's uid.
-    pub peer_channel_id: bool,
-}
-
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ListConversationsRequest {
-    #[serde(rename = "..viewer")]
-    pub viewer: ViewerParam,
     /// The `next_cursor` of the previous page.
     pub cursor: String,
     /// The number of channels to examine. Default: 50.
@@ -112,11 +150,15 @@ pub struct ListConversationsRequest {
 
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct RetryConversationsRequest {
-    #[serde(rename = "..viewer")]
-    pub viewer: ViewerParam,
     /// The `unresolved` channels of an earlier response.
     #[schema(value_type = Vec<ChannelParam>, min_items = 1, max_items = 200)]
     pub channels: ChannelList,
 }
 
 pub type ChannelList = List<ChannelParam, CHANNELS_MAX>;
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct CountUnreadRequest {
+    /// Also count the conversations that the user has muted.
+    pub include_muted: bool,
+}

@@ -3,13 +3,51 @@
 pub mod list;
 pub mod settings;
 
-use crate::ChannelParam;
-use crate::input::{Base64, InvalidRequest, LargeInteger, Required};
+use crate::input::{Base64, LargeInteger, Required};
 use crate::messages::Message;
+use crate::operation::{PAGE_SIZE_MAX, operations};
+use crate::subject::{Subject, UserParam};
+use crate::{Array, ChannelParam, Status};
 use serde::{Deserialize, Serialize};
 use settings::ConversationSettings;
 use std::borrow::Cow;
-use wukong_proto::Text;
+use wukong_proto::Uid;
+
+/// The maximum number of messages per conversation that a user gets from a sync.
+const RECENT_MESSAGES_MAX: u64 = 20;
+
+operations! {
+    /// Returns a user's conversations with their newest messages and unread counts, most recent first.
+    ///
+    /// The header `X-WK-Partial: true` means that unavailable channels are missing. A later sync returns them.
+    SyncConversations: Post "/conversation/sync" (SyncConversationsRequest) -> Array<ConversationItem<'static>> {
+        access: Users(Scan),
+        subject: SyncViewerParam,
+        maxima: &[("msg_count", RECENT_MESSAGES_MAX), ("page_size", PAGE_SIZE_MAX)],
+        example: r#"{"uid":"ann","msg_count":1}"#,
+    }
+
+    /// Marks all messages of a conversation as read.
+    ClearUnread: Post "/conversations/clearUnread" (ConversationParam) -> Status {
+        access: Users(Fixed),
+        subject: UserParam,
+        example: r#"{"channel_id":"group1","channel_type":2,"uid":"ann"}"#,
+    }
+
+    /// Sets the unread count or the read position of a conversation.
+    SetUnread: Post "/conversations/setUnread" (SetUnreadRequest) -> Status {
+        access: Users(Fixed),
+        subject: UserParam,
+        example: r#"{"channel_id":"group1","channel_type":2,"uid":"ann","unread":1}"#,
+    }
+
+    /// Hides a conversation until its next message.
+    DeleteConversation: Post "/conversations/delete" (DeleteConversationRequest) -> Status {
+        access: Users(Fixed),
+        subject: UserParam,
+        example: r#"{"channel_id":"group1","channel_type":2,"uid":"bob"}"#,
+    }
+}
 
 /// One conversation in the response of `/conversation/sync`.
 #[derive(Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
@@ -48,24 +86,12 @@ pub struct ConversationItem<'a> {
 /// One conversation of a user.
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ConversationParam {
-    /// The user's uid.
-    pub uid: Required,
     #[serde(rename = "..channel")]
     pub channel: ChannelParam,
 }
 
-impl ConversationParam {
-    /// Returns the uid, the channel ID and the channel type. Fails if the type is missing.
-    pub fn into_parts(self) -> Result<(Text, Text, u8), InvalidRequest> {
-        let ChannelParam { channel_id, channel_type } = self.channel.require_type()?;
-        Ok((self.uid.0, channel_id.0, channel_type))
-    }
-}
-
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SyncConversationsRequest {
-    /// The user's uid.
-    pub uid: Required,
     /// The highest `version` that the client has. Only the conversations that have changed since then are returned.
     pub version: LargeInteger,
     /// The last message that the client has in each channel, as `id:type:seq` entries joined by `|`.
@@ -83,17 +109,39 @@ pub struct SyncConversationsRequest {
     pub page_size: i64,
     /// A new random number for each page 1. Later pages with this number keep its order, or fail with 400.
     pub page_id: u32,
-    /// If true, the `channel_id` of a message in a person channel is the reader's peer instead of the recipient.
-    pub peer_channel_id: bool,
 }
 
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SetUnreadRequest {
-    #[serde(rename = "..conversation")]
-    pub conversation: ConversationParam,
+    #[serde(rename = "..channel")]
+    pub channel: ChannelParam,
     /// The number of unread messages.
     #[schema(minimum = 0)]
     pub unread: i64,
     /// The seq of the last read message. If present, `unread` is ignored.
     pub readed_to_msg_seq: Option<u64>,
+}
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct DeleteConversationRequest {
+    #[serde(rename = "..channel")]
+    pub channel: ChannelParam,
+    /// Hide only the messages up to this seq. The default is the last seq.
+    pub deleted_to_msg_seq: Option<u64>,
+}
+
+/// A user who syncs conversations.
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
+pub struct SyncViewerParam {
+    /// The user's uid.
+    pub uid: Required,
+    /// If true, the `channel_id` of a message in a person channel is the reader's peer instead of the recipient.
+    pub peer_channel_id: bool,
+}
+
+impl Subject for SyncViewerParam {
+    fn of_user(uid: Uid) -> Self {
+        // The SDKs expect each message of a person channel to name the other user.
+        Self { uid: uid.into(), peer_channel_id: true }
+    }
 }

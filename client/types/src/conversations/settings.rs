@@ -1,8 +1,35 @@
 //! A user's settings of conversations, and the user's change feeds (http-api 7.13, 7.14, 7.16).
 
-use super::ConversationParam;
-use crate::input::Required;
+use crate::operation::{PAGED, operations};
+use crate::subject::{UserParam, ViewerParam};
+use crate::{ChannelParam, Status};
 use serde::{Deserialize, Serialize};
+
+operations! {
+    /// Changes one or more of a user's settings of a conversation. An omitted setting keeps its value.
+    SetConversationSettings: Post "/conversations/settings" (SetConversationSettingsRequest) -> Status {
+        access: Users(Fixed),
+        subject: UserParam,
+        example: r#"{"uid":"ann","channel_id":"bob","channel_type":1,"notify":"mentions","pinned":true}"#,
+    }
+
+    /// Returns a user's conversation settings that have changed since a cursor.
+    SyncConversationSettings: Post "/conversations/settings/sync" (SyncConversationSettingsRequest)
+        -> ConversationSettingsResponse
+    {
+        access: Users(Fixed),
+        subject: ViewerParam,
+        maxima: PAGED,
+        example: r#"{"uid":"ann"}"#,
+    }
+
+    /// Returns the conversations that a user has read, marked as unread, deleted or activated since a cursor.
+    SyncReadState: Post "/conversations/read/sync" (SyncConversationSettingsRequest) -> ReadStateResponse {
+        access: BackendOnly,
+        subject: ViewerParam,
+        example: r#"{"uid":"ann"}"#,
+    }
+}
 
 /// A user's settings of a conversation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
@@ -69,8 +96,8 @@ pub struct ReadStateItem {
 
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SetConversationSettingsRequest {
-    #[serde(rename = "..conversation")]
-    pub conversation: ConversationParam,
+    #[serde(rename = "..channel")]
+    pub channel: ChannelParam,
     /// The messages that cause a notification: `all`, `mentions` or `none`.
     #[schema(pattern = "^(all|mentions|none)$")]
     pub notify: Option<String>,
@@ -83,12 +110,8 @@ pub struct SetConversationSettingsRequest {
 
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SyncConversationSettingsRequest {
-    /// The user's uid.
-    pub uid: Required,
     /// The `next_cursor` of the previous response. Omit it to get a first cursor.
     pub cursor: String,
     /// The maximum number of conversations. Default: 100. Maximum: 200.
     pub limit: u32,
-    /// If true, the `channel_id` of the user's agent channel is the agent's uid.
-    pub peer_channel_id: bool,
 }

@@ -146,6 +146,11 @@ impl<'de> Deserializer<'de> for Input<'_, 'de> {
         if self.value.is_null() { visitor.visit_none() } else { visitor.visit_some(self) }
     }
 
+    /// `()` is a request without fields, so it accepts any value.
+    fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, InputError> {
+        visitor.visit_unit()
+    }
+
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, InputError> {
         let entries = parse_object(self.value)?.into_iter();
         let entries = entries.map(|(name, value)| (name, Self::new(value, Source::Field)));
@@ -165,7 +170,7 @@ impl<'de> Deserializer<'de> for Input<'_, 'de> {
     }
 
     serde::forward_to_deserialize_any! {
-        i8 i16 i32 u16 f32 f64 char bytes byte_buf unit unit_struct newtype_struct seq tuple tuple_struct enum
+        i8 i16 i32 u16 f32 f64 char bytes byte_buf unit_struct newtype_struct seq tuple tuple_struct enum
         identifier ignored_any
     }
 }

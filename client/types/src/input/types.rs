@@ -12,7 +12,7 @@ use std::borrow::Cow;
 use std::marker::PhantomData;
 use utoipa::openapi::{ArrayBuilder, ObjectBuilder, OneOfBuilder, Type};
 use utoipa::{PartialSchema, ToSchema};
-use wukong_proto::Text;
+use wukong_proto::{Text, Uid};
 
 /// A string that is not blank.
 #[derive(Clone, Default, Serialize, ToSchema)]
@@ -22,6 +22,12 @@ pub struct Required(pub Text);
 impl From<&str> for Required {
     fn from(text: &str) -> Self {
         Self(text.into())
+    }
+}
+
+impl From<Uid> for Required {
+    fn from(uid: Uid) -> Self {
+        Self(uid.into())
     }
 }
 

@@ -1,14 +1,75 @@
 //! Groups with roles (http-api 6.12).
 
 use super::profiles::{Profile, ProfileChange, UserList};
-use crate::ChannelParam;
 use crate::input::{Required, RequiredUids};
+use crate::operation::operations;
+use crate::subject::{ActorParam, LoginParam};
+use crate::{ChannelParam, ChannelRef, Status};
 use serde::{Deserialize, Serialize};
+
+operations! {
+    /// Creates a group that the user owns, and returns its ID.
+    CreateGroup: Post "/group/create" (CreateGroupRequest) -> ChannelRef {
+        access: UsersWith(Groups, PerItem("uids")),
+        /// The owner.
+        subject: LoginParam,
+        example: r#"{"login_uid":"ann","request_id":"r1","uids":["bob"],"name":"Team"}"#,
+    }
+
+    /// Adds members to a group, as its admin or owner.
+    AddGroupMembers: Post "/group/add" (ChangeMembersRequest) -> Status {
+        access: UsersWith(Groups, PerItem("uids")),
+        subject: ActorParam,
+        example: r#"{"channel_id":"group1","channel_type":2,"uids":["cat"]}"#,
+    }
+
+    /// Removes members from a group, as its admin or owner. Only the owner removes admins.
+    RemoveGroupMembers: Post "/group/remove" (ChangeMembersRequest) -> Status {
+        access: UsersWith(Groups, PerItem("uids")),
+        subject: ActorParam,
+        example: r#"{"channel_id":"group1","channel_type":2,"uids":["bob"]}"#,
+    }
+
+    /// Leaves a group. An owner who is not the last member must first transfer or disband the group.
+    LeaveGroup: Post "/group/leave" (LeaveGroupRequest) -> Status {
+        access: UsersWith(Groups, Fixed),
+        /// The member who leaves.
+        subject: LoginParam,
+        example: r#"{"login_uid":"bob","channel_id":"group1","channel_type":2}"#,
+    }
+
+    /// Changes the role of a member, as the owner of the group.
+    SetRole: Post "/group/role" (SetRoleRequest) -> Status {
+        access: UsersWith(Groups, Fixed),
+        subject: ActorParam,
+        example: r#"{"channel_id":"group1","channel_type":2,"member_uid":"bob","role":1}"#,
+    }
+
+    /// Disbands a group, as its owner. The members can still read its history.
+    DisbandGroup: Post "/group/disband" (GroupParam) -> Status {
+        access: UsersWith(Groups, Fixed),
+        subject: ActorParam,
+        example: r#"{"channel_id":"group1","channel_type":2}"#,
+    }
+
+    /// Returns one page of a group's members with their roles. Only members may read it.
+    ListGroupMembers: Post "/group/members" (GroupMembersRequest) -> GroupMembersResponse {
+        access: UsersWith(Groups, Fixed),
+        subject: ActorParam,
+        example: r#"{"channel_id":"group1","channel_type":2}"#,
+    }
+
+    /// Returns one page of the user's groups, including those without messages. Disbanded groups are omitted.
+    ListGroups: Post "/group/list" (ListGroupsRequest) -> ListGroupsResponse {
+        access: UsersWith(Groups, Scan),
+        /// The user whose groups are listed.
+        subject: LoginParam,
+        example: r#"{"login_uid":"ann"}"#,
+    }
+}
 
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct CreateGroupRequest {
-    /// The owner.
-    pub login_uid: Required,
     /// A random text of at most 64 bytes. A request that repeats it returns the same group and changes nothing.
     pub request_id: Required,
     /// The other members.
@@ -17,35 +78,31 @@ pub struct CreateGroupRequest {
     pub profile: ProfileChange,
 }
 
-/// A group, and the user who acts in it.
+/// A group.
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct GroupParam {
-    /// The user whose role must allow the request. Omit it to act as the backend.
-    pub login_uid: String,
     #[serde(rename = "..channel")]
     pub channel: ChannelParam,
 }
 
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ChangeMembersRequest {
-    #[serde(rename = "..group")]
-    pub group: GroupParam,
+    #[serde(rename = "..channel")]
+    pub channel: ChannelParam,
     /// At most 100 users.
     pub uids: RequiredUids,
 }
 
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct LeaveGroupRequest {
-    /// The member who leaves.
-    pub login_uid: Required,
     #[serde(rename = "..channel")]
     pub channel: ChannelParam,
 }
 
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SetRoleRequest {
-    #[serde(rename = "..group")]
-    pub group: GroupParam,
+    #[serde(rename = "..channel")]
+    pub channel: ChannelParam,
     /// The member who gets the role.
     pub member_uid: Required,
     /// 0 member, 1 owner, 2 admin. A previous owner becomes an admin.
@@ -55,8 +112,8 @@ pub struct SetRoleRequest {
 
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct GroupMembersRequest {
-    #[serde(rename = "..group")]
-    pub group: GroupParam,
+    #[serde(rename = "..channel")]
+    pub channel: ChannelParam,
     /// The `next_cursor` of the previous page.
     pub cursor: String,
     /// The maximum number of members, up to 200. Default: 100.
@@ -88,8 +145,6 @@ pub struct GroupMember {
 
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ListGroupsRequest {
-    /// The user whose groups are listed.
-    pub login_uid: Required,
     /// The `next_cursor` of the previous page.
     pub cursor: String,
     /// The maximum number of groups, up to 100. Default: 100.

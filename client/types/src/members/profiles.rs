@@ -1,12 +1,64 @@
 //! Profiles, blocking and the online query (http-api 6.12).
 
-use crate::ChannelParam;
 use crate::conversations::settings::ConversationSettings;
-use crate::input::{List, Required, RequiredUids, Texts};
+use crate::input::{List, RequiredUids, Texts};
+use crate::operation::operations;
+use crate::subject::{ActorParam, LoginParam};
+use crate::{ChannelParam, Status};
 use serde::{Deserialize, Serialize};
 
 pub(super) type UserList = Texts<100>;
 type ProfileKeys = List<ChannelParam, 100>;
+
+operations! {
+    /// Returns the profiles of users, and of the groups in which the reader is a member.
+    GetProfiles: Post "/profile/get" (ProfilesRequest) -> ProfilesResponse {
+        access: UsersWith(Profiles, PerItem("channels")),
+        /// The user who reads. Omit it to read as the backend.
+        subject: ActorParam,
+        example: r#"{"channels":[{"channel_id":"ann","channel_type":1}]}"#,
+    }
+
+    /// Changes the user's own profile, or the profile and the rules of a group as its admin.
+    SetProfile: Post "/profile/set" (SetProfileRequest) -> Status {
+        access: UsersWith(Profiles, Fixed),
+        /// The user whose profile changes, or who changes the group as an admin. Needed without `channel_id`.
+        subject: ActorParam,
+        example: r#"{"login_uid":"ann","name":"Ann"}"#,
+    }
+
+    /// Blocks users. They can no longer send to the user, add the user to groups, or see the user's online status.
+    BlockUsers: Post "/user/block" (BlockRequest) -> Status {
+        access: UsersWith(Blocking, PerItem("uids")),
+        /// The user whose deny list changes.
+        subject: LoginParam,
+        example: r#"{"login_uid":"ann","uids":["eve"]}"#,
+    }
+
+    /// Unblocks users.
+    UnblockUsers: Post "/user/unblock" (BlockRequest) -> Status {
+        access: UsersWith(Blocking, PerItem("uids")),
+        /// The user whose deny list changes.
+        subject: LoginParam,
+        example: r#"{"login_uid":"ann","uids":["eve"]}"#,
+    }
+
+    /// Lists the users whom the user has blocked, up to 1,000.
+    ListBlockedUsers: Post "/user/blocked" (BlockedUsersRequest) -> UidsResponse {
+        access: UsersWith(Blocking, Fixed),
+        /// The user whose deny list is read.
+        subject: LoginParam,
+        example: r#"{"login_uid":"ann"}"#,
+    }
+
+    /// Returns those of the given users who are connected. A user who accepts no messages from the caller is omitted.
+    ListOnlineUsers: Post "/user/online" (OnlineUsersRequest) -> UidsResponse {
+        access: UsersWith(Online, PerItem("uids")),
+        /// The user who asks. Omit it to ask as the backend.
+        subject: ActorParam,
+        example: r#"{"login_uid":"bob","uids":["ann"]}"#,
+    }
+}
 
 /// New values for a profile. An omitted field keeps its value.
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
@@ -27,8 +79,6 @@ pub struct ProfileChange {
 
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SetProfileRequest {
-    /// The user whose profile changes, or who changes the group as an admin. Needed without `channel_id`.
-    pub login_uid: String,
     /// The group whose profile changes. Omit it for the user's own profile.
     pub channel_id: String,
     /// 2, or 1 if the backend changes the user `channel_id` without `login_uid`. Needed with `channel_id`.
@@ -39,8 +89,6 @@ pub struct SetProfileRequest {
 
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ProfilesRequest {
-    /// The user who reads. Omit it to read as the backend.
-    pub login_uid: String,
     /// The users (type 1) and the groups (type 2).
     pub channels: ProfileKeys,
 }
@@ -99,22 +147,15 @@ pub struct GroupInfo {
 
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct BlockRequest {
-    /// The user whose deny list changes.
-    pub login_uid: Required,
     /// At most 100 users.
     pub uids: RequiredUids,
 }
 
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
-pub struct BlockedUsersRequest {
-    /// The user whose deny list is read.
-    pub login_uid: Required,
-}
+pub struct BlockedUsersRequest {}
 
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct OnlineUsersRequest {
-    /// The user who asks. Omit it to ask as the backend.
-    pub login_uid: String,
     /// The users to look up.
     pub uids: UserList,
 }

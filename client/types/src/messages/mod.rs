@@ -8,11 +8,24 @@ pub mod updates;
 use crate::ChannelParam;
 use crate::input::{Required, StartSeq};
 use crate::is_zero;
+use crate::operation::{PAGED, operations};
 use crate::reactions::ReactionCount;
+use crate::subject::Subject;
 use events::{EventMeta, SyncHint};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use updates::RevisionFields;
+use wukong_proto::Uid;
+
+operations! {
+    /// Returns a page of a channel's messages.
+    SyncMessages: Post "/channel/messagesync" (SyncMessagesRequest) -> Page<'static> {
+        access: Users(Fixed),
+        subject: HistoryViewerParam,
+        maxima: PAGED,
+        example: r#"{"channel_id":"group1","channel_type":2,"login_uid":"ann"}"#,
+    }
+}
 
 /// The flags of a message, each 0 or 1.
 #[derive(Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
@@ -129,15 +142,27 @@ pub struct MessageRange {
 
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SyncMessagesRequest {
-    /// The user for whom messages are read. A non-member gets only the messages that are addressed to that user.
-    /// `____system` reads all messages.
-    pub login_uid: Required,
     #[serde(rename = "..range")]
     pub range: MessageRange,
     /// `basic` omits the accumulated content of message events.
     pub event_summary_mode: String,
-    /// If true, the `channel_id` of a message in a person channel is the reader's peer instead of the recipient.
-    pub peer_channel_id: bool,
     /// If true, the page has no placeholders.
     pub no_placeholders: bool,
+}
+
+/// A user who reads a channel's messages.
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
+pub struct HistoryViewerParam {
+    /// The user for whom messages are read. A non-member gets only the messages that are addressed to that user.
+    /// `____system` reads all messages.
+    pub login_uid: Required,
+    /// If true, the `channel_id` of a message in a person channel is the reader's peer instead of the recipient.
+    pub peer_channel_id: bool,
+}
+
+impl Subject for HistoryViewerParam {
+    fn of_user(uid: Uid) -> Self {
+        // The SDKs expect each message of a person channel to name the other user.
+        Self { login_uid: uid.into(), peer_channel_id: true }
+    }
 }

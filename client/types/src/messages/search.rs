@@ -1,7 +1,10 @@
 //! The route, limits, requests and responses of message search.
 
 use super::Message;
-use crate::input::{List, Required, Texts};
+use crate::Array;
+use crate::input::{List, Texts};
+use crate::operation::operations;
+use crate::subject::UserParam;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -10,6 +13,8 @@ use std::collections::BTreeMap;
 pub const ROUTE: &str = "/plugins/wk.plugin.search/usersearch";
 /// The number of messages per page if the request specifies no `limit`, or one that is out of range.
 pub const PAGE_SIZE_DEFAULT: usize = 20;
+/// The largest `limit` that a user gets.
+const USER_PAGE_SIZE_MAX: u64 = 100;
 /// The number of matches at which a search stops counting its `total`. If the requested page ends beyond this number,
 /// counting continues up to the first match after that page.
 pub const MATCH_COUNT_MAX: usize = 1_000;
@@ -17,6 +22,25 @@ pub const MATCH_COUNT_MAX: usize = 1_000;
 pub const PAYLOAD_TYPES_MAX: usize = 64;
 /// Maximum number of payload fields that a query can search or highlight.
 pub const QUERY_FIELDS_MAX: usize = 8;
+
+operations! {
+    /// Searches the messages that a user can read, newest first. Requires the `search.on` setting.
+    SearchMessages: Post ROUTE (SearchRequest) -> SearchResponse {
+        access: BackendOnly,
+        /// The uid of the user whose messages are searched.
+        subject: UserParam,
+        example: r#"{"uid":"bob","payload":{"content":"hello"},"limit":10,"highlights":["payload.content"]}"#,
+    }
+
+    /// Searches a user's messages. An older form of the search route that returns only the list of messages.
+    SearchMessagesByKeyword: Post "/message/search" (SearchFilter) -> Array<SearchHit<'static>> {
+        access: Users(Scan),
+        /// The uid of the user whose messages are searched.
+        subject: UserParam,
+        maxima: &[("limit", USER_PAGE_SIZE_MAX)],
+        example: r#"{"uid":"bob","keyword":"hello"}"#,
+    }
+}
 
 /// The state of the search index, as returned by `GET /search/status`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
@@ -49,8 +73,6 @@ pub type Highlights = Texts<QUERY_FIELDS_MAX>;
 /// The conditions and the page of a search.
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SearchFilter {
-    /// The uid of the user whose messages are searched.
-    pub uid: Required,
     /// Maps payload field names to search texts. A field matches if it contains every space-separated part of its text,
     /// ignoring case and accents. At least one field must match.
     pub payload: BTreeMap<String, String>,

@@ -1,8 +1,37 @@
 //! Sending messages, and fetching commands (http-api 4.1 to 4.4).
 
+use super::Message;
 use crate::input::{Base64, Uids};
+use crate::operation::{PAGED, operations};
+use crate::subject::UserParam;
+use crate::{Array, Status};
 use serde::{Deserialize, Serialize};
 use wukong_proto::{Flags, ReasonCode, Text};
+
+operations! {
+    /// Sends a message. Returns its ID and seq, or the reason why it was rejected.
+    SendMessage: Post "/message/send" (SendMessageRequest) -> SendResponse {
+        access: BackendOnly,
+        subject: (),
+        example: r#"{"channel_id":"group1","channel_type":2,"from_uid":"ann","payload":"aGVsbG8=",
+            "client_msg_no":"n1"}"#,
+    }
+
+    /// Returns a user's unacknowledged commands.
+    SyncCommands: Post "/message/sync" (SyncCommandsRequest) -> Array<Message<'static>> {
+        access: Users(Scan),
+        subject: UserParam,
+        maxima: PAGED,
+        example: r#"{"uid":"bob","limit":10}"#,
+    }
+
+    /// Acknowledges the commands that the last `/message/sync` call returned.
+    AckCommands: Post "/message/syncack" (AckCommandsRequest) -> Status {
+        access: Users(Fixed),
+        subject: UserParam,
+        example: r#"{"uid":"bob","last_message_seq":1}"#,
+    }
+}
 
 /// The outcome of a send. It is repeated in `data`, so that callers written for any upstream version can find it.
 #[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
@@ -103,4 +132,22 @@ pub struct SendMessageRequest {
     /// Whether to wait until the message is stored. If false, the server responds once it has admitted the message.
     /// Default: true.
     pub wait: Option<bool>,
+}
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct SyncCommandsRequest {
+    /// The maximum number of commands. Default: 200.
+    #[schema(minimum = 0)]
+    pub limit: i64,
+    /// A stable ID of the device. From its first sync on, the device also gets the commands that others acknowledge.
+    pub device_id: String,
+}
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct AckCommandsRequest {
+    /// The seq of the last command in the response of `/message/sync`.
+    #[schema(minimum = 1)]
+    pub last_message_seq: u64,
+    /// The `device_id` of the sync.
+    pub device_id: String,
 }

@@ -4,8 +4,43 @@ use super::Header;
 use super::events::EventMeta;
 use crate::ChannelParam;
 use crate::input::{Base64, MessageIdParam, Required};
+use crate::operation::{PAGED, operations};
+use crate::subject::{ActorParam, LoginParam};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
+
+operations! {
+    /// Replaces the payload of a stored message.
+    ///
+    /// The ID, the seq and the unread counts do not change. Fails with 409 `version_conflict` if the message has
+    /// changed since the caller read it. After status 503, repeat the same request.
+    UpdateMessage: Post "/message/update" (UpdateMessageRequest) -> UpdateMessageResponse {
+        access: Users(Fixed),
+        /// A user who must have access to the message, but need not be its sender. Required for a person channel.
+        subject: ActorParam,
+        example: r#"{"channel_id":"group1","channel_type":2,"message_id":"1783445566778899456",
+            "expected_version":"0","expected_content_epoch":"0","request_id":"edit-1","payload":"aGVsbG8="}"#,
+    }
+
+    /// Permanently replaces the content of a stored message with a notice. A repeated request gets the same response.
+    RecallMessage: Post "/message/recall" (MessageTarget) -> UpdateMessageResponse {
+        access: Users(Fixed),
+        /// A user who must have access to the message, but need not be its sender. Required for a person channel.
+        subject: ActorParam,
+        example: r#"{"channel_id":"group1","channel_type":2,"message_id":"1783445566778899456"}"#,
+    }
+
+    /// Returns the messages of a channel that were edited, recalled or deleted since a cursor.
+    ///
+    /// Get the first cursor before you read the messages, so that you miss no change.
+    SyncMessageUpdates: Post "/channel/messageupdates" (MessageUpdatesRequest) -> MessageUpdatesResponse {
+        access: Users(Fixed),
+        /// The user for whom the changes are read. `____system` reads all changes.
+        subject: LoginParam,
+        maxima: PAGED,
+        example: r#"{"channel_id":"group1","channel_type":2,"login_uid":"ann"}"#,
+    }
+}
 
 /// The fields that only an edited or recalled message has.
 #[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
@@ -103,8 +138,6 @@ pub struct MessageVersion {
 /// The message to change.
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct MessageTarget {
-    /// A user who must have access to the message, but need not be its sender. Required for a person channel.
-    pub login_uid: String,
     #[serde(rename = "..channel")]
     pub channel: ChannelParam,
     #[serde(rename = "..id")]
@@ -128,8 +161,6 @@ pub struct UpdateMessageRequest {
 
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct MessageUpdatesRequest {
-    /// The user for whom the changes are read. `____system` reads all changes.
-    pub login_uid: Required,
     #[serde(rename = "..channel")]
     pub channel: ChannelParam,
     /// The `next_update_cursor` of the previous response. Omit it to get a first cursor.

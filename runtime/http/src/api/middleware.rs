@@ -24,6 +24,7 @@ use std::time::Instant;
 use tower::Service as _;
 use tracing::{Instrument as _, Span};
 use utoipa::ToSchema;
+use wukong_proto::Actor;
 use wukong_util::access::{CrossOriginError, INVALID_HEADER, OriginHeaders};
 
 /// The path at which chat clients look up the address to connect to. A chat client may be a web page, so this path is
@@ -181,7 +182,10 @@ async fn check_access(api: &Api, mut request: Request, router: &mut Router) -> R
         Some(error) => with_connection_close(reject_cross_origin(api, error)),
         None if request.method() == Method::OPTIONS => response::empty(StatusCode::NO_CONTENT),
         None => match authenticate(api, &mut request) {
-            Ok(()) => read_body(api, request, router).await,
+            Ok(()) => {
+                request.extensions_mut().insert(Actor::Backend);
+                read_body(api, request, router).await
+            }
             Err(rejection) => with_connection_close(*rejection),
         },
     };

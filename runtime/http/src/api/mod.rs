@@ -6,6 +6,7 @@
 
 mod audit;
 mod body_budget;
+mod call;
 pub mod client;
 mod conn_limiter;
 mod error_codes;
@@ -105,7 +106,8 @@ pub struct Api {
     pub files: Option<Arc<Files>>,
     /// The listen address of the console, or `None` if the console is not running.
     pub manager_addr: Option<SocketAddr>,
-    actor: client::Actor,
+    /// The times for which users may change their messages. They do not apply to the backend.
+    change_windows: client::ChangeWindows,
     /// The reactions that users may set. Only the client API checks them.
     allowed_reactions: Vec<String>,
     /// The optional features that the caller may use. The backend has all of them.
@@ -255,7 +257,7 @@ impl Api {
             inspector: None,
             files: None,
             manager_addr: None,
-            actor: client::Actor::Backend,
+            change_windows: client::ChangeWindows::default(),
             allowed_reactions: Vec::new(),
             client_features: client::ClientFeature::ALL.into(),
             body_budget,

@@ -1,6 +1,6 @@
-//! Generates the OpenAPI document from the routes and the types in the signatures of their handlers.
+//! Generates the OpenAPI document from the routes, their declarations and the signatures of their handlers.
 
-pub(super) use wukong_types::schema::{TypeSchema, field_names};
+pub(super) use wukong_types::schema::TypeSchema;
 
 use super::middleware::{BENCH_PREFIX, BenchAuthError, is_public};
 use super::response::ErrorBody;
@@ -8,6 +8,7 @@ use super::route::Route;
 use axum::http::{Method, StatusCode};
 use serde_json::{Value, json};
 use utoipa::ToSchema;
+use wukong_types::operation::Declaration;
 use wukong_types::schema::{Components, Usage};
 
 const DESCRIPTION: &str = "The HTTP API that your backend uses to manage messages, channels, conversations and users. \
@@ -45,18 +46,49 @@ impl<T: Describe, E: Describe> Describe for Result<T, E> {
     }
 }
 
+/// The API that a document describes.
+#[derive(Clone, Copy)]
+pub(super) enum Audience {
+    /// The HTTP API.
+    Backend,
+    /// The client API.
+    Users,
+}
+
 /// The description of one route, while it is being built.
 pub(super) struct Operation<'a> {
     json: Value,
     route: &'a Route,
+    audience: Audience,
     components: &'a mut Components,
 }
 
 impl Operation<'_> {
     /// Describes the JSON body, which has the type `ty`.
     pub fn set_body(&mut self, ty: TypeSchema) {
-        let mut content = json!({"schema": self.components.schema_of(ty, Usage::Request)});
-        if let Ok(example) = serde_json::from_str(self.route.example) {
+        let schema = self.components.schema_of(ty, Usage::Request);
+        self.set_content(schema, serde_json::from_str(self.route.example).ok());
+    }
+
+    /// Describes the JSON body of a declared operation. A user's body has no subject.
+    pub fn set_declared_body(&mut self, declaration: &Declaration) {
+        let mut example = serde_json::from_str(declaration.example).ok();
+        let schema = match self.audience {
+            Audience::Backend => self.components.backend_request(declaration),
+            Audience::Users => {
+                if let Some(Value::Object(fields)) = &mut example {
+                    let subject = declaration.subject.field_names();
+                    fields.retain(|name, _| !subject.contains(name));
+                }
+                self.components.user_request(declaration)
+            }
+        };
+        self.set_content(schema, example);
+    }
+
+    fn set_content(&mut self, schema: Value, example: Option<Value>) {
+        let mut content = json!({"schema": schema});
+        if let Some(example) = example {
             content["example"] = example;
         }
         self.json["requestBody"] = json!({"required": true, "content": {"application/json": content}});
@@ -97,8 +129,8 @@ impl Operation<'_> {
     }
 }
 
-fn describe_route(route: &Route, components: &mut Components) -> Value {
-    let mut operation = Operation { json: json!((route.operation)()), route, components };
+fn describe_route(route: &Route, audience: Audience, components: &mut Components) -> Value {
+    let mut operation = Operation { json: route.description(), route, audience, components };
     (route.describe)(&mut operation);
     if route.path.starts_with(BENCH_PREFIX) {
         operation.add_response(TypeSchema::of::<BenchAuthError>(), 401);
@@ -117,10 +149,10 @@ fn describe_route(route: &Route, components: &mut Components) -> Value {
 }
 
 /// Returns the OpenAPI document of `routes`.
-pub(super) fn document(routes: &[Route]) -> Value {
+pub(super) fn document(routes: &[Route], audience: Audience) -> Value {
     let (mut components, mut paths, mut tags) = (Components::default(), json!({}), Vec::new());
     for route in routes {
-        paths[&route.path][route.method.as_str().to_lowercase()] = describe_route(route, &mut components);
+        paths[&route.path][route.method.as_str().to_lowercase()] = describe_route(route, audience, &mut components);
         tags.extend(Some(json!({"name": route.tag})).filter(|tag| !tags.contains(tag)));
     }
     let error =

@@ -1,9 +1,14 @@
-//! Declares routes. A handler's `#[utoipa::path]` attribute provides the method and the path, its doc comment provides
-//! the description, and its signature provides the types of the request and the response.
+//! Connects handlers to paths. A handler takes a [`Call`] of its operation, whose declaration provides the method, the
+//! path, the description and the callers.
+//!
+//! A route that only the backend or an operator calls, and whose types no client shares, may instead have a
+//! `#[utoipa::path]` attribute and a doc comment. The client API cannot serve such a route.
 
 use super::Api;
 use super::audit::{self, Audit};
+use super::call::Call;
 use super::openapi::{Describe, Operation};
+use super::response::{Either, HttpError, Json};
 use crate::auth::Permission;
 use axum::Router;
 use axum::extract::Request;
@@ -13,19 +18,46 @@ use axum::middleware::{Next, from_fn};
 use axum::response::Response;
 use axum::routing::{MethodRouter, any, get, post};
 use futures_util::future::BoxFuture;
+use serde_json::{Value, json};
 use std::sync::Arc;
 use utoipa::openapi::HttpMethod;
+use wukong_types::operation::{self, Access, Declaration, doc_text};
 
-/// Lists the routes of a module: `routes! { "Tag": handler, handler.option(..).option(..) }`. The tag names their
-/// section in the documentation. The options are methods of [`Route`].
+/// Lists the routes of a module: `routes! { "Tag": operations { handler, handler.option(..) } other, other }`. The tag
+/// names their section in the documentation. The options are methods of [`Route`]. The handlers after `operations` have
+/// a `#[utoipa::path]` attribute.
 macro_rules! routes {
-    ($tag:literal: $($handler:ident $(.$option:ident($($argument:expr)?))*),* $(,)?) => {
+    (
+        $tag:literal: operations { $($declared:ident $(.$setter:ident($($value:expr)?))*),* $(,)? }
+        $($handler:ident $(.$option:ident($($argument:expr)?))*),* $(,)?
+    ) => {
         pastey::paste! {
-            vec![$(Route::new::<[<__path_ $handler>], _, _, _>($tag, $handler) $(.$option($($argument)?))*),*]
+            vec![
+                $(Route::declared($tag, stringify!($declared), $declared) $(.$setter($($value)?))*,)*
+                $(Route::from_attribute::<[<__path_ $handler>], _, _, _>($tag, $handler) $(.$option($($argument)?))*,)*
+            ]
         }
     };
+    ($tag:literal: $($handlers:tt)*) => { routes! { $tag: operations {} $($handlers)* } };
 }
 pub(super) use routes;
+
+/// The definition of a route.
+enum Definition {
+    /// The operation, and the name of its handler.
+    Declared(&'static Declaration, &'static str),
+    /// Returns the information from the handler's attribute and doc comment.
+    Attribute(fn() -> utoipa::openapi::path::Operation),
+}
+
+/// Information about a user's token that the client API passes to a handler as an extension.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum TokenData {
+    /// The [`LoginScope`](super::client::LoginScope).
+    LoginScope,
+    /// The [`ProfileClaims`](super::client::ProfileClaims), if profiles come from JWTs.
+    ProfileClaims,
+}
 
 /// One method and path of the API.
 pub(super) struct Route {
@@ -37,8 +69,9 @@ pub(super) struct Route {
     pub tag: &'static str,
     /// An example of the JSON body, or of the query string of a `GET` route. Empty if the route has none.
     pub example: &'static str,
-    /// Returns the information from the handler's attribute and doc comment.
-    pub operation: fn() -> utoipa::openapi::path::Operation,
+    definition: Definition,
+    /// `None` if the handler needs only the user's uid.
+    pub token_data: Option<TokenData>,
     /// Adds the types from the handler's signature to the operation.
     pub describe: fn(&mut Operation),
     /// The permissions that a console account needs. Empty if the console does not forward the route.
@@ -50,17 +83,91 @@ pub(super) struct Route {
 }
 
 impl Route {
+    /// Creates the route of the operation that `handler` takes. `name` is the name of the handler.
+    pub fn declared<H, T: 'static, A: HasCall>(tag: &'static str, name: &'static str, handler: H) -> Self
+    where
+        H: Handler<T, Arc<Api>, Future = BoxFuture<'static, Response>> + Signature<A>,
+        H::Returned: ResponseOf<<A::Operation as operation::Operation>::Response>,
+    {
+        let declaration = <A::Operation as operation::Operation>::DECLARATION;
+        assert_eq!(declaration.method, operation::Method::Post, "a `Call` reads only a body");
+        let definition = Definition::Declared(declaration, name);
+        Self::new(tag, definition, &[HttpMethod::Post], declaration.path.to_owned(), handler)
+            .example(declaration.example)
+    }
+
     /// Creates the route of `handler`. `P` is the type that `#[utoipa::path]` generates for the handler.
     ///
     /// If the attribute names several methods, the route accepts all methods and is documented as `GET`.
-    pub fn new<P: utoipa::Path, H, T: 'static, A>(tag: &'static str, handler: H) -> Self
+    pub fn from_attribute<P: utoipa::Path, H, T: 'static, A>(tag: &'static str, handler: H) -> Self
+    where
+        H: Handler<T, Arc<Api>, Future = BoxFuture<'static, Response>> + Signature<A>,
+    {
+        Self::new(tag, Definition::Attribute(P::operation), &P::methods(), P::path(), handler)
+    }
+
+    fn new<H, T: 'static, A>(
+        tag: &'static str,
+        definition: Definition,
+        methods: &[HttpMethod],
+        path: String,
+        handler: H,
+    ) -> Self
     where
         H: Handler<T, Arc<Api>, Future = BoxFuture<'static, Response>> + Signature<A>,
     {
         let handler = BoxedHandler(Arc::new(move |request, api| handler.clone().call(request, api)));
-        let (method, handler) = handler.into_method_router(&P::methods());
-        let (path, operation, describe, handler) = (P::path(), P::operation, H::describe, Some(handler));
-        Self { method, path, tag, example: "", operation, describe, permissions: &[], audit: None, handler }
+        let (method, handler) = handler.into_method_router(methods);
+        Self {
+            method,
+            path,
+            tag,
+            example: "",
+            definition,
+            token_data: None,
+            describe: H::describe,
+            permissions: &[],
+            audit: None,
+            handler: Some(handler),
+        }
+    }
+
+    /// Returns the declaration of the route's operation, or `None` if the route has an attribute instead.
+    pub const fn declaration(&self) -> Option<&'static Declaration> {
+        match self.definition {
+            Definition::Declared(declaration, _) => Some(declaration),
+            Definition::Attribute(_) => None,
+        }
+    }
+
+    /// Returns the callers of the route.
+    pub fn access(&self) -> Access {
+        self.declaration().map_or(Access::BackendOnly, |declaration| declaration.access)
+    }
+
+    /// Returns the OpenAPI description of the route, without the types in the handler's signature.
+    pub fn description(&self) -> Value {
+        match self.definition {
+            Definition::Attribute(operation) => json!(operation()),
+            Definition::Declared(declaration, name) => {
+                let text = doc_text(declaration.description);
+                match text.split_once(
+                    "
+
+",
+                ) {
+                    Some((summary, details)) => {
+                        json!({"operationId": name, "summary": summary, "description": details})
+                    }
+                    None => json!({"operationId": name, "summary": text}),
+                }
+            }
+        }
+    }
+
+    /// Makes the client API pass `data` to the handler.
+    pub fn needs(self, data: TokenData) -> Self {
+        Self { token_data: Some(data), ..self }
     }
 
     /// Sets the example: a JSON body, or the query string of a `GET` route. `tests/e2e/openapi.rs` runs it.
@@ -137,6 +244,9 @@ impl Handler<(), Arc<Api>> for BoxedHandler {
 
 /// A handler whose arguments `A` and result describe themselves.
 pub(super) trait Signature<A> {
+    /// The result of the handler.
+    type Returned;
+
     /// Adds the request and response types to `operation`.
     fn describe(operation: &mut Operation);
 }
@@ -148,6 +258,8 @@ macro_rules! impl_signature {
             H: FnOnce($($argument),*) -> F,
             F: Future<Output: Describe>,
         {
+            type Returned = F::Output;
+
             fn describe(operation: &mut Operation) {
                 $($argument::describe(operation);)*
                 <F::Output as Describe>::describe(operation);
@@ -156,6 +268,29 @@ macro_rules! impl_signature {
     )*};
 }
 impl_signature! { () (A) (A, B) (A, B, C) (A, B, C, D) }
+
+/// The arguments of a handler that end with the [`Call`] of an operation.
+pub(super) trait HasCall {
+    type Operation: operation::Operation;
+}
+
+impl<A, O: operation::Operation> HasCall for (A, Call<O>) {
+    type Operation = O;
+}
+
+impl<A, O: operation::Operation> HasCall for (A, Result<Call<O>, HttpError>) {
+    type Operation = O;
+}
+
+impl<A, B, O: operation::Operation> HasCall for (A, B, Call<O>) {
+    type Operation = O;
+}
+
+/// The result of a handler whose operation declares the response `T`.
+pub(super) trait ResponseOf<T> {}
+
+impl<T> ResponseOf<T> for Result<Json<T>, HttpError> {}
+impl<T, B> ResponseOf<T> for Result<Either<T, B>, HttpError> {}
 
 /// The routes that the console forwards, each with the permissions that it requires.
 pub(crate) struct ConsoleRoutes(Vec<(Method, String, &'static [Permission])>);

@@ -14,7 +14,7 @@ use wukong_api::api::hooks::{HookCall, HookPayload, HookResult, TokenCheck};
 use wukong_api::error::{JwtError, LoginError, Refusal};
 use wukong_api::ids::{Receiver, channel};
 use wukong_api::limits::TOKEN_MAX;
-use wukong_proto::Text;
+use wukong_proto::{Text, Uid};
 use wukong_util::clock::wall_ms;
 
 /// The ways in which this node checks the tokens of users. The default accepts any token.
@@ -83,7 +83,7 @@ impl Api {
         uid: Option<&str>,
         token: &str,
         device_flag: u8,
-    ) -> Result<Text, UserAuthError> {
+    ) -> Result<Uid, UserAuthError> {
         if token.len() > TOKEN_MAX {
             return Err(Rejected(LoginError::TokenTooLong));
         }
@@ -107,16 +107,16 @@ impl Api {
         }
     }
 
-    async fn authenticate_jwt(&self, jwt: &JwtVerifier, uid: Option<&str>, token: &str) -> Result<Text, UserAuthError> {
+    async fn authenticate_jwt(&self, jwt: &JwtVerifier, uid: Option<&str>, token: &str) -> Result<Uid, UserAuthError> {
         let token = jwt.verify(token, uid).await.map_err(|error| Rejected(LoginError::Jwt(error)))?;
         let token = token.ok_or(Failed(Refusal::Busy))?;
         self.check_credential(self.ordinary_uid(&token.uid)?, Credential::Jwt(token.claims)).await
     }
 
-    async fn authenticate_token(&self, uid: &str, token: &str, device_flag: u8) -> Result<Text, UserAuthError> {
+    async fn authenticate_token(&self, uid: &str, token: &str, device_flag: u8) -> Result<Uid, UserAuthError> {
         let (uid, token) = (self.ordinary_uid(uid)?, Text::from(token));
         if let Some((timeout, hub)) = self.user_auth.token_check.zip(self.hooks.hub.as_ref()) {
-            let check = TokenCheck { uid: uid.clone(), token, device_id: Text::EMPTY, device_flag };
+            let check = TokenCheck { uid: uid.clone().into(), token, device_id: Text::EMPTY, device_flag };
             let payload = HookPayload::CheckToken(Box::new(check));
             let (permit, hub) = (self.user_auth.token_checks.acquire().await?, Arc::clone(hub));
             // The call continues if the client disconnects, so a separate task must hold the permit.
@@ -137,16 +137,16 @@ impl Api {
         if record.is_some_and(|record| record.flags.ban) { Err(Rejected(LoginError::Banned)) } else { Ok(uid) }
     }
 
-    async fn check_credential(&self, uid: Text, credential: Credential) -> Result<Text, UserAuthError> {
+    async fn check_credential(&self, uid: Uid, credential: Credential) -> Result<Uid, UserAuthError> {
         let _permit = self.user_auth.lookups.acquire().await?;
-        let error = call_shard(self, Authenticate { uid: uid.clone(), credential }).await.map_err(Failed)?;
+        let error = call_shard(self, Authenticate { uid: uid.clone().into(), credential }).await.map_err(Failed)?;
         error.map_or(Ok(uid), |error| Err(Rejected(error)))
     }
 
     /// Rejects a uid that is malformed or reserved.
-    fn ordinary_uid(&self, uid: &str) -> Result<Text, UserAuthError> {
+    fn ordinary_uid(&self, uid: &str) -> Result<Uid, UserAuthError> {
         let is_valid = channel::check_uid(uid).is_ok() && uid != self.settings.manager_uid;
-        is_valid.then(|| uid.into()).ok_or(Rejected(LoginError::InvalidUid))
+        Uid::new(uid).filter(|_| is_valid).ok_or(Rejected(LoginError::InvalidUid))
     }
 
     /// Waits for the next full second if JWT login is enabled. Libraries round `iat` down to a second, so a logout also

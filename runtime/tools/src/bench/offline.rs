@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use wukong_types::conversations::{ConversationItem, SyncConversationsRequest};
-use wukong_types::input::to_json;
+use wukong_types::conversations::{ConversationItem, SyncConversationsRequest, SyncViewerParam};
+use wukong_types::op::SyncConversations;
+use wukong_types::operation::Operation;
 
 use super::args::Args;
 use super::channels::ChannelLoad;
@@ -90,7 +91,8 @@ pub fn run(args: &Args, target: &Target, messages: &MessageFactory) -> Result<Re
 
 /// Returns the body of a full sync with one message per conversation.
 pub fn sync_request(uid: &str) -> Value {
-    to_json(&SyncConversationsRequest { uid: uid.into(), msg_count: 1, ..Default::default() })
+    let user = SyncViewerParam { uid: uid.into(), peer_channel_id: false };
+    SyncConversations::backend_body(&user, &SyncConversationsRequest { msg_count: 1, ..Default::default() })
 }
 
 /// Checks a `/conversation/sync` response. It must contain each expected conversation exactly once. In each

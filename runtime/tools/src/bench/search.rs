@@ -13,6 +13,9 @@ use wukong_api::ids::channel_type::GROUP;
 use wukong_client::blocking::Api;
 use wukong_client::{Event, OutgoingMessage};
 use wukong_proto::{Flags, ReasonCode, Text};
+use wukong_types::op::SearchMessages;
+use wukong_types::operation::Operation;
+use wukong_types::subject::UserParam;
 
 use super::args::Args;
 use super::corpus::{Corpus, VOCABULARY_SIZE, Word};
@@ -196,8 +199,9 @@ impl QueryRunner {
                 ([first, first], first.text())
             };
             let payload = ["content", "name"].map(|field| (field.to_owned(), text.clone())).into();
-            let filter = SearchFilter { uid: uid.into(), payload, ..Default::default() };
-            let body = SearchRequest { filter, highlights: List::new(&["payload.content"]) };
+            let filter = SearchFilter { payload, ..Default::default() };
+            let request = SearchRequest { filter, highlights: List::new(&["payload.content"]) };
+            let body = SearchMessages::backend_body(&UserParam { uid: uid.into() }, &request);
             let start = Instant::now();
             let response: SearchResponse = self.api.post_json(ROUTE, &body).with_context(|| format!("POST {ROUTE}"))?;
             let micros = (start.elapsed().as_micros() as u64).max(1);

@@ -20,7 +20,7 @@ use wukong_api::error::{LoginError, Refusal};
 use wukong_api::ids::slot_of;
 use wukong_api::limits::TOKEN_MAX;
 use wukong_api::network::Network;
-use wukong_proto::Text;
+use wukong_proto::Uid;
 use wukong_util::limits::SLOTS;
 
 /// The device flag of a request without `X-WK-Device-Flag`: web.
@@ -34,6 +34,10 @@ pub(in crate::api) struct LoginScope {
     /// The applied index of the user's slot from before the last check of the token.
     pub index: u64,
 }
+
+/// The claims of the JWT from which a user's name and avatar come. `null` if the token is not a JWT.
+#[derive(Clone)]
+pub(in crate::api) struct ProfileClaims(pub serde_json::Value);
 
 /// The unverified credentials of a request.
 struct Credentials {
@@ -79,7 +83,7 @@ pub(super) fn rate_limited() -> HttpError {
 
 impl ClientApi {
     /// Returns the verified uid of the request, and the permit that counts the request for that user.
-    pub(super) async fn authenticate(self: &Arc<Self>, head: &Parts) -> Result<(Text, InFlight), HttpError> {
+    pub(super) async fn authenticate(self: &Arc<Self>, head: &Parts) -> Result<(Uid, InFlight), HttpError> {
         let credentials = Credentials::parse(&head.headers)?;
         let source = self.manager.caller(&head.extensions, &head.headers).source;
         let address = Network::from_ip(source.client);
@@ -150,7 +154,7 @@ impl ClientApi {
     }
 
     /// Returns the user who owns `credentials`, and records the result in the throttles.
-    async fn verify(&self, credentials: Credentials, source: Source) -> Result<Text, HttpError> {
+    async fn verify(&self, credentials: Credentials, source: Source) -> Result<Uid, HttpError> {
         let (Credentials { uid, token, device_flag }, address) = (credentials, Network::from_ip(source.client));
         let result = self.manager.authenticate_user(uid.as_deref(), &token, device_flag).await;
         match result {

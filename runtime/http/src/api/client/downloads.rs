@@ -18,9 +18,9 @@ use tokio::time::{Instant, sleep, timeout_at};
 use wukong_api::api::{CheckFile, FileState};
 use wukong_api::error::{ErrorCode, Refusal};
 use wukong_api::network::Network;
-
-/// The path of a link without the id.
-pub(super) const PREFIX: &str = "/file/";
+use wukong_types::files::LINK_PREFIX;
+use wukong_types::op::DownloadFile;
+use wukong_types::operation::{Operation, doc_text};
 
 /// Limits the shard calls for links, separately from those of authenticated users.
 pub(super) struct DownloadLimiter {
@@ -46,7 +46,7 @@ impl ClientApi {
     /// Redirects to the object of the file in the request's path.
     pub(super) async fn download(&self, head: &Parts) -> Result<Response, HttpError> {
         let files = self.api.files.as_ref().ok_or(Refusal::Coded(ErrorCode::FilesDisabled))?;
-        let id = head.uri.path().strip_prefix(PREFIX).unwrap_or_default();
+        let id = head.uri.path().strip_prefix(LINK_PREFIX).unwrap_or_default();
         let address = Network::from_ip(self.manager.caller(&head.extensions, &head.headers).source.client);
         let (deadline, mut delays) = (Instant::now() + QUEUE_TIMEOUT, LINK_DELAYS_MS.into_iter());
         while Instant::now() < deadline {
@@ -76,7 +76,7 @@ pub(super) fn describe() -> Value {
     json!({"get": {
         "operationId": "download_file",
         "tags": ["Messages"],
-        "summary": "Redirects to the content of a file while its message or profile exists.",
+        "summary": doc_text(DownloadFile::DECLARATION.description),
         "security": [],
         "parameters": [{"name": "file_id", "in": "path", "required": true, "schema": {"type": "string"}}],
         "responses": {

@@ -60,12 +60,6 @@ pub const ADDRESS_DOWNLOADS_MAX: usize = 4;
 pub const DOWNLOAD_QUEUES: usize = 1_024;
 /// The delays between the checks of a file that has no message yet. SDKs show an image while they are still sending it.
 pub const LINK_DELAYS_MS: [u64; 3] = [100, 300, 600];
-/// The maximum `limit` or `page_size` of a request.
-pub const PAGE_SIZE_MAX: u64 = 200;
-/// The maximum `limit` of a search.
-pub const SEARCH_PAGE_SIZE_MAX: u64 = 100;
-/// The maximum number of messages per conversation in `/conversation/sync`.
-pub const RECENT_MESSAGES_MAX: u64 = 20;
 /// The number of entries below which a rate limiter does not remove its idle entries.
 pub const LIMITER_SWEEP_MIN: usize = 1_024;
 /// The maximum number of allowed reactions that an error lists.

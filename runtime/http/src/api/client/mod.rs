@@ -1,8 +1,8 @@
 //! The client API: the routes that an app calls with its user's own token (http-api 22).
 //!
-//! Except for downloads, the client API has no handlers of its own. It authenticates the user, builds a new request
-//! body from the user's uid and the fields that users may set, and passes that body to the handler of the HTTP API. The
-//! handlers run on a second [`Api`], so users do not share memory budgets with the backend.
+//! Except for downloads, the client API has no handlers of its own. It authenticates the user, checks the request, and
+//! passes it with an [`Actor::User`] to the handler of the declared operation. The handlers run on a second [`Api`], so
+//! users do not share memory budgets with the backend.
 
 mod cors;
 mod credentials;
@@ -13,13 +13,15 @@ mod rate_limiter;
 mod routes;
 mod wrong_tokens;
 
-pub(super) use credentials::LoginScope;
+pub(super) use credentials::{LoginScope, ProfileClaims};
 pub use document::openapi_document;
+pub use wukong_types::operation::ClientFeature;
 
 use super::body_budget::BodyBudget;
 use super::error_codes::add_error_code;
 use super::middleware::{run_handler, with_connection_close};
-use super::routes::{add_restore_epoch, call_shard};
+use super::route::TokenData;
+use super::routes::{add_restore_epoch, for_users};
 use super::streaming::{ReservedBytes, ResponseBudget};
 use super::{Api, ConnPermit, HttpError, response};
 use crate::auth::Authenticator;
@@ -35,7 +37,8 @@ use futures_util::FutureExt as _;
 use http_body_util::BodyExt as _;
 use hyper::body::Body as _;
 use rate_limiter::{InFlight, RateLimiter};
-use routes::{ClientRoute, ListLength};
+use routes::ClientRoute;
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
@@ -43,9 +46,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use wrong_tokens::WrongTokens;
-use wukong_api::api::{ChannelLocator, ReadConversationFloor};
 use wukong_api::error::Refusal;
+use wukong_proto::Actor;
 use wukong_services::metrics::Metric;
+use wukong_types::files::LINK_PREFIX;
+use wukong_types::operation::Cost;
 
 /// The address on which the chat page enables the client API.
 pub const DEFAULT_ADDR: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 5400);
@@ -69,60 +74,13 @@ pub struct ClientApiOptions {
     pub windows: ChangeWindows,
 }
 
-/// A set of routes that users may call only if the operator has enabled it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ClientFeature {
-    /// Reading and changing profiles.
-    Profiles,
-    /// Creating, managing and listing groups.
-    Groups,
-    /// Managing one's own deny list.
-    Blocking,
-    /// Learning whether other users are connected.
-    Online,
-}
-
-impl ClientFeature {
-    /// All features.
-    pub const ALL: [Self; 4] = [Self::Profiles, Self::Groups, Self::Blocking, Self::Online];
-
-    /// Returns the name in the setting `clientApi.features`.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Profiles => "profiles",
-            Self::Groups => "groups",
-            Self::Blocking => "blocking",
-            Self::Online => "online",
-        }
-    }
-}
-
 /// The times after sending for which users may change their own messages.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct ChangeWindows {
     /// The time for edits.
     pub edit: Duration,
     /// The time for a recall.
     pub recall: Duration,
-}
-
-/// The sender of the requests that an [`Api`] handles.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Actor {
-    Backend,
-    /// A user, who may edit and recall only their own messages, within these times.
-    User(ChangeWindows),
-}
-
-impl Api {
-    /// Returns the seq up to which the user has deleted the conversation. A backend applies its own rule, and gets 0.
-    pub(super) async fn conversation_floor(&self, locator: &ChannelLocator) -> Result<u64, Refusal> {
-        if matches!(self.actor, Actor::Backend) {
-            return Ok(0);
-        }
-        Ok(call_shard(self, ReadConversationFloor { locator: locator.clone() }).await?.0)
-    }
 }
 
 /// The values of the label `result` in the metric of the requests.
@@ -159,7 +117,9 @@ struct ClientApi {
     manager: Arc<Api>,
     /// The state of `handlers`.
     api: Arc<Api>,
-    /// The handlers of the client routes, and no others.
+    /// The routes by path.
+    routes: BTreeMap<&'static str, Arc<ClientRoute>>,
+    /// The handlers of `routes`, and no others.
     handlers: Router,
     token_auth: bool,
     jwt_profiles: bool,
@@ -183,15 +143,22 @@ pub fn router(manager: Arc<Api>, options: &ClientApiOptions) -> Router {
         search: manager.search.clone(),
         user_auth: manager.user_auth.clone(),
         notifier: manager.notifier.clone(),
-        actor: Actor::User(options.windows),
+        change_windows: options.windows,
         allowed_reactions: options.reactions.clone(),
         client_features: options.features.clone(),
         body_budget: BodyBudget::with_sizes(limits::BODY_BYTES_MAX, limits::BODIES_BYTES_MAX),
         response_budget: ResponseBudget::for_client_api(),
         ..Api::new(core, Authenticator::default(), manager.node_id, addresses, Box::new(Vec::new))
     });
+    let mut routes = BTreeMap::new();
+    let mut handlers = Router::new();
+    for route in for_users() {
+        routes.extend(ClientRoute::new(&route).map(|route| (route.operation.path, Arc::new(route))));
+        handlers = route.add_to(handlers);
+    }
     let client = Arc::new(ClientApi {
-        handlers: routes::handlers().fold(Router::new(), |router, route| route.add_to(router)).with_state(api.clone()),
+        routes,
+        handlers: handlers.with_state(api.clone()),
         manager,
         api,
         token_auth: options.token_auth,
@@ -237,16 +204,16 @@ impl ClientApi {
         add_standard_headers(&mut response);
         self.manager.counters.client.count(response.status());
         // The path of a link grants access to its file.
-        let route = if head.uri.path().starts_with(downloads::PREFIX) { downloads::PREFIX } else { head.uri.path() };
+        let route = if head.uri.path().starts_with(LINK_PREFIX) { LINK_PREFIX } else { head.uri.path() };
         tracing::debug!(route, status = response.status().as_u16(), "client API request finished");
         response
     }
 
     async fn dispatch(self: &Arc<Self>, head: &Parts, body: Body) -> Result<Response, HttpError> {
-        match (&head.method, ClientRoute::find(head.uri.path())) {
-            (&Method::POST, Some(route)) => self.call(route, head, body).await,
+        match (&head.method, self.routes.get(head.uri.path())) {
+            (&Method::POST, Some(route)) => self.call(Arc::clone(route), head, body).await,
             (&Method::OPTIONS, _) => Ok(response::empty(StatusCode::NO_CONTENT)),
-            (&Method::GET, None) if head.uri.path().starts_with(downloads::PREFIX) => self.download(head).await,
+            (&Method::GET, None) if head.uri.path().starts_with(LINK_PREFIX) => self.download(head).await,
             (&Method::GET, _) if head.uri.path() == "/openapi.json" => {
                 Ok(response::json_text(self.api.openapi.get_or_init(|| openapi_document().into()).clone()))
             }
@@ -255,12 +222,7 @@ impl ClientApi {
     }
 
     /// Authenticates the user and runs the handler of `route` on that user's behalf.
-    async fn call(
-        self: &Arc<Self>,
-        route: &'static ClientRoute,
-        head: &Parts,
-        body: Body,
-    ) -> Result<Response, HttpError> {
+    async fn call(self: &Arc<Self>, route: Arc<ClientRoute>, head: &Parts, body: Body) -> Result<Response, HttpError> {
         let (uid, in_flight) = match self.authenticate(head).await {
             Ok(user) => user,
             // The body stays unread, so the connection cannot be used again.
@@ -282,22 +244,25 @@ impl ClientApi {
         })
         .await;
         let (body, _reservation, running, turn) = ready?;
-        let is_registration = route.path == "/notifications/register";
-        let login = if is_registration { Some(self.login_scope(head, &uid).await?) } else { None };
+        let mut request = Request::post(route.operation.path).body(body.clone().into()).map_err(HttpError::new)?;
+        request.extensions_mut().insert(Actor::User(uid.clone()));
+        let needs_login_scope = route.token_data == Some(TokenData::LoginScope);
+        if needs_login_scope {
+            request.extensions_mut().insert(self.login_scope(head, &uid).await?);
+        }
         // The client controls these waits, so it could extend them past a logout, a ban or the token's expiry.
-        if has_waited || is_registration {
+        if has_waited || needs_login_scope {
             self.authenticate_again(head).await?;
         }
-        let uses_claims = self.jwt_profiles && route.path == "/profile/set";
-        let claims = if uses_claims { Some(self.jwt_claims(head, &uid).await.unwrap_or_default()) } else { None };
-        let (client, shard_call) = (Arc::clone(self), self.acquire_shard_call().await?);
+        if self.jwt_profiles && route.token_data == Some(TokenData::ProfileClaims) {
+            request.extensions_mut().insert(ProfileClaims(self.jwt_claims(head, &uid).await.unwrap_or_default()));
+        }
+        let client = Arc::clone(self);
+        let shard_call = self.acquire_shard_call().await?;
         run_to_completion(async move {
             let _permits = (shard_call, turn);
-            let mut request = route.authorize(&client.api, &uid, body, claims).await?;
-            if let Some(login) = login {
-                request.extensions_mut().insert(login);
-            }
-            let response = client.run_and_charge(route, request, &in_flight).await;
+            let item_count = route.authorize(&client.api, &uid, body).await?;
+            let response = client.run_and_charge(route.cost, item_count, request, &in_flight).await;
             // The body holds the permits, so a user who reads slowly cannot occupy the memory of all users.
             let hold_permit = move |error: axum::Error| {
                 let _permits = (&in_flight, &running);
@@ -308,13 +273,12 @@ impl ClientApi {
         .await
     }
 
-    /// Runs the handler, and charges its cost to the user.
-    async fn run_and_charge(&self, route: &ClientRoute, request: Request, in_flight: &InFlight) -> Response {
+    /// Runs the handler, and charges its cost to the user. `item_count` is the length of a [`Cost::PerItem`] list.
+    async fn run_and_charge(&self, cost: Cost, item_count: usize, request: Request, in_flight: &InFlight) -> Response {
         let started_at = Instant::now();
-        let list_cost =
-            request.extensions().get::<ListLength>().map_or(0, |length| length.0 / limits::ITEMS_PER_REQUEST);
+        let list_cost = item_count / limits::ITEMS_PER_REQUEST;
         let response = run_handler(&mut self.handlers.clone(), request).await;
-        let scan_time = if route.scans_conversations() { started_at.elapsed() } else { Duration::ZERO };
+        let scan_time = if cost == Cost::Scan { started_at.elapsed() } else { Duration::ZERO };
         let bytes =
             response.extensions().get().map_or(response.body().size_hint().lower() as usize, |ReservedBytes(n)| *n);
         let cost = (list_cost + bytes / limits::RESPONSE_BYTES_PER_REQUEST) as u32 + self.users.scan_cost(scan_time);

@@ -9,7 +9,7 @@ mod tests;
 
 pub(super) use wukong_types::input::*;
 
-use super::openapi::{self, Describe, Operation, TypeSchema};
+use super::openapi::{Describe, Operation, TypeSchema};
 use super::response::HttpError;
 use axum::extract::{FromRequest, FromRequestParts, Request};
 use axum::http::Uri;
@@ -25,6 +25,7 @@ use wukong_api::limits;
 
 // `wukong_types` repeats these limits, because it does not depend on the core.
 const _: () = assert!(LIST_CHANGE_MAX == limits::LIST_CHANGE_MAX && FIND_MESSAGES_MAX == limits::FIND_MESSAGES_MAX);
+const _: () = assert!(wukong_types::users::ONLINE_UIDS_MAX == limits::ONLINE_UIDS_MAX);
 const _: () = assert!(wukong_types::cluster::REMOVED_NODES_MAX == limits::BOOTSTRAP_NODES_MAX);
 const _: () =
     assert!(wukong_types::conversations::list::CHANNELS_MAX == wukong_api::api::ConversationPage::CHANNELS_MAX);
@@ -90,12 +91,48 @@ fn parse_json(body: &[u8]) -> Result<JsonText<'_>, HttpError> {
     JsonText::parse(body).map_err(|e| HttpError::new(format!("the body is not valid JSON: {e}")))
 }
 
+/// A valid JSON body whose fields are located, but not parsed yet.
+pub struct JsonBody<'a> {
+    value: JsonText<'a>,
+    /// `None` if the body is not an object.
+    fields: Option<Vec<Field<'a>>>,
+}
+
+impl<'a> JsonBody<'a> {
+    /// Validates `body`. If it is an object, `check` validates its fields.
+    pub fn new(body: &'a [u8], check: fn(&[Field]) -> Result<(), HttpError>) -> Result<Self, HttpError> {
+        let value = parse_json(body)?;
+        let fields = value.is_object().then(|| parse_object(value)).transpose()?;
+        check(fields.as_deref().unwrap_or_default())?;
+        Ok(Self { value, fields })
+    }
+
+    fn input(&self) -> Input<'_, 'a> {
+        Input { value: self.value, source: Source::Field, fields: self.fields.as_deref() }
+    }
+
+    /// Parses the fields of `T`.
+    pub fn read<T: DeserializeOwned>(&self) -> Result<T, HttpError> {
+        Ok(T::deserialize(self.input())?)
+    }
+
+    /// Returns the value that [`Self::read`] uses for the field `name`.
+    pub fn field(&self, name: &str) -> JsonText<'a> {
+        self.input().field(name).value
+    }
+
+    /// Replaces the value of the field `name` in an object.
+    pub fn replace(&mut self, name: &'a str, value: JsonText<'a>) {
+        if let Some(fields) = &mut self.fields {
+            // The last exact match of a name takes precedence.
+            fields.push((name.into(), value));
+        }
+    }
+}
+
 /// Parses `body`. If it is an object, `check` validates its fields first.
 fn parse_body<T: DeserializeOwned>(body: &[u8], check: fn(&[Field]) -> Result<(), HttpError>) -> Result<T, HttpError> {
-    let value = parse_json(body)?;
-    let fields = value.is_object().then(|| parse_object(value)).transpose()?;
-    check(fields.as_deref().unwrap_or_default())?;
-    Ok(T::deserialize(Input { value, source: Source::Field, fields: fields.as_deref() })?)
+    JsonBody::new(body, check)?.read()
 }
 
 /// Runs `parse`. A large body is parsed on another thread, so that it does not delay the other requests.
@@ -120,7 +157,8 @@ async fn run_on_parser_thread(
     tokio::task::spawn_blocking(move || (parse(), permit).0).await.map_err(HttpError::new)
 }
 
-fn reject_dry_run(fields: &[Field]) -> Result<(), HttpError> {
+/// Fails if the fields ask for a dry run.
+pub fn reject_dry_run(fields: &[Field]) -> Result<(), HttpError> {
     if fields.iter().any(|(name, value)| is_dry_run(name) && !value.is_null() && value.boolean() != Some(false)) {
         return Err(HttpError::new("this route does not support dry_run; omit the field to make the change"));
     }
@@ -128,7 +166,7 @@ fn reject_dry_run(fields: &[Field]) -> Result<(), HttpError> {
 }
 
 fn reject_unknown_or_null<T: ToSchema>(fields: &[Field]) -> Result<(), HttpError> {
-    let allowed = openapi::field_names::<T>();
+    let allowed = TypeSchema::of::<T>().field_names();
     if let Some((name, _)) = fields.iter().find(|(name, _)| !allowed.iter().any(|k| k.eq_ignore_ascii_case(name))) {
         let allowed = if allowed.is_empty() { "no fields".to_owned() } else { allowed.join(", ") };
         return Err(HttpError::new(format!("unknown field {name:.64}; this route accepts {allowed}")));

@@ -4,22 +4,16 @@ use super::prelude::*;
 use axum::http::StatusCode;
 use wukong_api::api::{ChannelLocator, CreateFile};
 use wukong_api::error::{ErrorCode, Refusal};
-use wukong_proto::Actor;
-use wukong_types::files::{UploadRequest, UploadResponse};
-
-const EXAMPLE: &str =
-    r#"{"login_uid":"ann","channel_id":"cat","channel_type":1,"size":2048,"content_type":"image/png","name":"a.png"}"#;
+use wukong_types::files::{LINK_PREFIX, UploadRequest, UploadResponse};
 
 pub(super) fn routes() -> Vec<Route> {
-    routes! { "Messages": upload_file.example(EXAMPLE).coded_errors() }
+    routes! { "Messages": operations { upload_file.coded_errors() } }
 }
 
-/// Returns a URL to which a user can upload a file, and the link to that file.
-#[utoipa::path(post, path = "/file/upload")]
-async fn upload_file(api: ApiState, Body(body): Body<UploadRequest>) -> HandlerResult<UploadResponse> {
+async fn upload_file(api: ApiState, Call { subject, body, .. }: Call<op::UploadFile>) -> HandlerResult<UploadResponse> {
     let files = api.files.as_ref().ok_or(Refusal::Coded(ErrorCode::FilesDisabled))?;
-    let (UploadRequest { login_uid, channel_id, channel_type, avatar, size, content_type, name }, options) =
-        (body, &files.options);
+    let UploadRequest { channel_id, channel_type, avatar, size, content_type, name } = body;
+    let options = &files.options;
     if size > options.size_max {
         let msg =
             format!("the file has {size} bytes, but files.maxSize allows {}; send a smaller one", options.size_max);
@@ -30,7 +24,7 @@ async fn upload_file(api: ApiState, Body(body): Body<UploadRequest>) -> HandlerR
     // Browsers report a recording with its codecs, and an unknown file without a type.
     let content_type = content_type.split(';').next().map(str::trim).filter(|text| !text.is_empty());
     let request = CreateFile {
-        locator: ChannelLocator::new(Actor::from_login_uid(login_uid.0), channel_id, channel_type),
+        locator: ChannelLocator::new(subject.actor(), channel_id, channel_type),
         is_avatar: avatar,
         random: u128::from_be_bytes(random),
         size,
@@ -41,7 +35,7 @@ async fn upload_file(api: ApiState, Body(body): Body<UploadRequest>) -> HandlerR
     let upload = files.sign_upload(request).await?;
     Ok(Json::new(&UploadResponse {
         file_id: upload.id.to_string(),
-        url: format!("{}/file/{}", options.link_base, upload.id),
+        url: format!("{}{LINK_PREFIX}{}", options.link_base, upload.id),
         upload_url: upload.url,
         headers: upload.headers.into(),
         expires_in: upload.ttl.as_secs(),

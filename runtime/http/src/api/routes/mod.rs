@@ -1,4 +1,4 @@
-//! The routes (http-api 3) and the helpers shared by the handlers. Each submodule declares one group of routes in its
+//! The routes (http-api 3) and the helpers shared by the handlers. Each submodule lists one group of routes in its
 //! `routes` function. The name of a handler is its operation id, so it must be unique.
 
 mod backup;
@@ -25,9 +25,9 @@ mod rpc;
 mod stats;
 mod timeline;
 mod unsupported;
-pub(super) mod users;
+mod users;
 
-pub(super) use cluster::{client_routes, slot_leaders};
+pub(super) use cluster::slot_leaders;
 pub use formats::visit_formats;
 pub use hooks::HookContext;
 pub(super) use hooks::ReceiverStates;
@@ -39,16 +39,18 @@ mod prelude {
     pub(super) use super::{ApiState, ChannelParamExt, HandlerResult, call_ok, call_shard};
     pub(super) use crate::api::Api;
     pub(super) use crate::api::audit::Audit;
+    pub(super) use crate::api::call::Call;
     pub(super) use crate::api::input::*;
     pub(super) use crate::api::response::{Array, Either, HttpError, Json, Paged, Status, ok};
     pub(super) use crate::api::route::{Route, routes};
     pub(super) use crate::auth::{Permission::*, Resource::*};
     pub(super) use serde::{Deserialize, Serialize};
     pub(super) use utoipa::ToSchema;
-    pub(super) use wukong_proto::Text;
-    pub(super) use wukong_types::ChannelParam;
+    pub(super) use wukong_proto::{Actor, Text};
+    pub(super) use wukong_types::{ChannelParam, op};
 }
 
+use super::openapi::Audience;
 use prelude::*;
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,8 +59,8 @@ use wukong_api::error::Refusal;
 use wukong_api::ids::channel::{agent_channel_users, has_reserved_char};
 use wukong_api::ids::{ChannelKey, channel_type};
 use wukong_api::limits;
-use wukong_proto::Actor;
 use wukong_types::ChannelRef;
+use wukong_types::subject::UserParam;
 
 /// The time that a handler waits for a shard. The shard enforces `limits::CALL_TIMEOUT` itself, so this longer timeout
 /// expires only if the shard is stalled or has stopped.
@@ -67,19 +69,28 @@ const SHARD_TIMEOUT: Duration = limits::CALL_TIMEOUT.saturating_add(Duration::fr
 type ApiState = axum::extract::State<Arc<Api>>;
 type HandlerResult<T = Status> = Result<Json<T>, HttpError>;
 
-/// Returns all routes that this node serves.
+/// Returns all routes that this node serves to the backend.
 pub(super) fn all(api: &Api) -> Vec<Route> {
-    select(api.search.is_some(), api.settings.bench.is_some())
+    for_backend(api.search.is_some(), api.settings.bench.is_some())
 }
 
 /// Returns the OpenAPI document as JSON. It includes the benchmark routes only if `with_bench` is set.
 #[must_use]
 pub fn openapi_document(with_bench: bool) -> String {
-    format!("{:#}", super::openapi::document(&select(true, with_bench)))
+    format!("{:#}", super::openapi::document(&for_backend(true, with_bench), Audience::Backend))
 }
 
-/// Returns the routes of a node with the given features.
-pub(super) fn select(with_search: bool, with_bench: bool) -> Vec<Route> {
+fn for_backend(with_search: bool, with_bench: bool) -> Vec<Route> {
+    select(with_search, with_bench).into_iter().filter(|route| route.access().allows_backend()).collect()
+}
+
+/// Returns the routes that a user may call with a token.
+pub(super) fn for_users() -> Vec<Route> {
+    select(true, false).into_iter().filter(|route| route.access().user_cost().is_some()).collect()
+}
+
+/// Returns the routes of both APIs on a node with the given features.
+fn select(with_search: bool, with_bench: bool) -> Vec<Route> {
     let groups = [
         messages::send::routes(),
         messages::routes(),
@@ -100,6 +111,7 @@ pub(super) fn select(with_search: bool, with_bench: bool) -> Vec<Route> {
         receipts::routes(),
         reactions::routes(),
         users::routes(),
+        users::sessions::routes(),
         users::connections::routes(),
         inspect::routes(),
         retention::routes(),
@@ -149,7 +161,7 @@ trait ChannelParamExt: Sized {
     fn reject_reserved_chars(self) -> Result<Self, HttpError>;
     fn reject_person_channel(self) -> Result<Self, HttpError>;
     fn into_key(self) -> ChannelKey;
-    fn into_locator(self, login_uid: impl Into<Text>) -> ChannelLocator;
+    fn into_locator(self, actor: Actor) -> ChannelLocator;
 }
 
 impl ChannelParamExt for ChannelParam {
@@ -171,16 +183,9 @@ impl ChannelParamExt for ChannelParam {
         ChannelKey { id: self.channel_id.0, kind: self.channel_type }
     }
 
-    fn into_locator(self, login_uid: impl Into<Text>) -> ChannelLocator {
-        ChannelLocator::new(Actor::from_login_uid(login_uid), self.channel_id.0, self.channel_type)
+    fn into_locator(self, actor: Actor) -> ChannelLocator {
+        ChannelLocator::new(actor, self.channel_id.0, self.channel_type)
     }
-}
-
-/// A user.
-#[derive(Deserialize, ToSchema)]
-struct UserParam {
-    /// The user's uid.
-    uid: Required,
 }
 
 /// The node that a request is about.
@@ -188,4 +193,22 @@ struct UserParam {
 struct NodeParam {
     /// The ID of the node. By default, the node that receives the request.
     node_id: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use wukong_types::operation::Access;
+
+    #[test]
+    fn every_declared_operation_has_one_handler() {
+        let routes = select(true, true);
+        // The client API serves links before it looks for a route.
+        for operation in op::all().filter(|operation| operation.access != Access::LinkHolders) {
+            let handlers = routes.iter().filter_map(Route::declaration).filter(|other| other.name == operation.name);
+            assert_eq!(handlers.count(), 1, "{}", operation.name);
+        }
+        let mut declared = routes.iter().filter_map(Route::declaration);
+        assert!(declared.all(|route| op::all().any(|listed| listed.name == route.name)), "`op` lacks a feature");
+    }
 }

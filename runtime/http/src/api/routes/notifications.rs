@@ -1,45 +1,41 @@
 //! Routes for push notifications and mentions (docs/guide/notifications.md).
 
-use super::UserParam;
 use super::prelude::*;
 use super::rpc::ApiRpc;
 use crate::api::client::LoginScope;
+use crate::api::route::TokenData;
 use axum::Extension;
 use bytes::Bytes;
 use wukong_api::api::notifications::{ListMentions, NotificationTarget, Platform, RegisterTarget, UnregisterTarget};
 use wukong_hooks::notifications::{PushServiceStatus, subscription_keys};
-use wukong_types::notifications::{
-    Mention, MentionsResponse, NotificationConfig, RegisterDeviceRequest, UnregisterDeviceRequest,
-};
+use wukong_types::notifications::{Mention, MentionsResponse, NotificationConfig, RegisterDeviceRequest};
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Notifications":
-        get_notification_config.coded_errors().example("{}"),
-        register_device
-            .coded_errors()
-            .example(r#"{"uid":"ann","device_id":"phone","platform":"ios","token":"740f4707"}"#),
-        unregister_device.coded_errors().example(r#"{"uid":"ann","device_id":"phone"}"#),
-        list_mentions.coded_errors().example(r#"{"uid":"ann"}"#),
+        operations {
+            get_notification_config.coded_errors(),
+            register_device.needs(TokenData::LoginScope).coded_errors(),
+            unregister_device.coded_errors(),
+            list_mentions.coded_errors(),
+        }
         get_notification_status.console(&[Read(Hooks)]),
     }
 }
 
-/// An object without fields.
-#[derive(Deserialize, ToSchema)]
-struct NotificationConfigRequest {}
-
-/// Returns the enabled platforms, and the key with which browsers subscribe.
-#[utoipa::path(post, path = "/notifications/config")]
 async fn get_notification_config(
     api: ApiState,
-    _: Body<NotificationConfigRequest>,
+    _: Call<op::GetNotificationConfig>,
 ) -> HandlerResult<NotificationConfig> {
     let Some(notifier) = &api.notifier else { return Ok(Json::new(&NotificationConfig::default())) };
     let web_push_key = notifier.vapid_key().await?.map(str::to_owned);
     Ok(Json::new(&NotificationConfig { web_push_key, gorush: notifier.supports(Platform::Ios) }))
 }
 
-fn parse_target(api: &Api, body: RegisterDeviceRequest) -> Result<NotificationTarget, HttpError> {
+fn parse_target(
+    api: &Api,
+    body: RegisterDeviceRequest,
+    device_flag: Option<u8>,
+) -> Result<NotificationTarget, HttpError> {
     let (platform, setting) = match body.platform.0.as_str() {
         "web" => (Platform::Web, "webPushContact"),
         "ios" => (Platform::Ios, "gorushUrl"),
@@ -62,7 +58,8 @@ fn parse_target(api: &Api, body: RegisterDeviceRequest) -> Result<NotificationTa
         // gorush puts the token into the path of a URL.
         return Err(HttpError::new("token may contain only letters, digits and the characters -_:+="));
     };
-    let (device_id, device_flag, preview) = (body.device_id.0, body.device_flag, body.preview.unwrap_or(true));
+    let device_id = body.device_id.0;
+    let preview = body.preview.unwrap_or(true);
     let target = NotificationTarget { device_id, device_flag, platform, address: address.into(), keys, preview };
     if !notifier.allows(&target) {
         let endpoint = target.address.as_str();
@@ -72,34 +69,22 @@ fn parse_target(api: &Api, body: RegisterDeviceRequest) -> Result<NotificationTa
     Ok(target)
 }
 
-/// Registers a device for push notifications, for 60 days. Call it after each login.
-///
-/// An eleventh device replaces the user's oldest one. Any other user who has registered the same address loses it.
-#[utoipa::path(post, path = "/notifications/register")]
 async fn register_device(
     api: ApiState,
     login: Option<Extension<LoginScope>>,
-    Body(body): Body<RegisterDeviceRequest>,
+    Call { subject, body, .. }: Call<op::RegisterDevice>,
 ) -> HandlerResult {
-    let mut request = RegisterTarget { uid: body.uid.0.clone(), target: parse_target(&api, body)?, login_index: None };
-    if let Some(Extension(login)) = login {
-        (request.target.device_flag, request.login_index) = (login.device_flag, Some(login.index));
-    }
-    call_ok(&api, request).await
+    let device_flag = login.map_or(subject.device_flag, |login| login.device_flag);
+    let target = parse_target(&api, body, device_flag)?;
+    call_ok(&api, RegisterTarget { uid: subject.uid.0, target, login_index: login.map(|login| login.index) }).await
 }
 
-/// Stops the push notifications of a device. Call it when the user logs out.
-#[utoipa::path(post, path = "/notifications/unregister")]
-async fn unregister_device(api: ApiState, Body(body): Body<UnregisterDeviceRequest>) -> HandlerResult {
-    call_ok(&api, UnregisterTarget { uid: body.uid.0, device_id: body.device_id.0 }).await
+async fn unregister_device(api: ApiState, Call { subject, body, .. }: Call<op::UnregisterDevice>) -> HandlerResult {
+    call_ok(&api, UnregisterTarget { uid: subject.uid.0, device_id: body.device_id.0 }).await
 }
 
-/// Returns the conversations whose newest mention of a user is unread.
-///
-/// The server records mentions only while notifications are enabled.
-#[utoipa::path(post, path = "/conversations/mentions")]
-async fn list_mentions(api: ApiState, Body(body): Body<UserParam>) -> HandlerResult<MentionsResponse> {
-    let mentions = call_shard(&api, ListMentions { uid: body.uid.0 }).await?.into_iter();
+async fn list_mentions(api: ApiState, Call { subject, .. }: Call<op::ListMentions>) -> HandlerResult<MentionsResponse> {
+    let mentions = call_shard(&api, ListMentions { uid: subject.uid.0 }).await?.into_iter();
     let mentions = mentions.map(|(key, message_seq)| Mention {
         channel_id: key.id.to_string(),
         channel_type: key.kind,

@@ -1,31 +1,29 @@
 //! Routes for reactions (http-api 4.14, 4.15).
 
+use super::conversations::conversation_floor;
 use super::messages::updates::parse_cursor;
 use super::prelude::*;
-use crate::api::client::Actor;
 use crate::api::streaming;
 use std::collections::BTreeMap;
 use wukong_api::api::{ChangedReaction, React, ReadReactions, ReadUpdates};
 use wukong_api::error::ErrorCode;
 use wukong_hooks::message::reactions::reaction_fields;
-use wukong_types::reactions::{MessageReactions, ReactRequest, ReactionsRequest, ReactionsResponse, UserReaction};
-
-const REACT_EXAMPLE: &str =
-    r#"{"login_uid":"ann","channel_id":"group1","channel_type":2,"message_id":"1783445566778899456","emoji":"+1"}"#;
+use wukong_types::reactions::{MessageReactions, ReactionsResponse, UserReaction};
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Messages":
-        react.example(REACT_EXAMPLE).coded_errors(),
-        sync_reactions.example(r#"{"channel_id":"group1","channel_type":2,"login_uid":"ann"}"#).coded_errors(),
+        operations {
+            react.coded_errors(),
+            sync_reactions.coded_errors(),
+        }
     }
 }
 
-/// Sets or clears the one reaction of a user to a message. A repeated request changes nothing.
-#[utoipa::path(post, path = "/message/react")]
-async fn react(api: ApiState, Body(body): Body<ReactRequest>) -> HandlerResult {
-    let (locator, message_id) = (body.channel.require_type()?.into_locator(body.login_uid.0), body.id.get_exact()?);
-    let as_backend = body.emoji.is_empty() && matches!(api.actor, Actor::Backend);
-    let floor = api.conversation_floor(&locator).await?;
+async fn react(api: ApiState, Call { caller, subject, body }: Call<op::React>) -> HandlerResult {
+    let locator = body.channel.require_type()?.into_locator(subject.actor());
+    let message_id = body.id.get_exact()?;
+    let as_backend = body.emoji.is_empty() && caller.is_backend();
+    let floor = conversation_floor(&api, &caller, &locator).await?;
     let result = call_ok(&api, React { locator, message_id, emoji: body.emoji.into(), floor, as_backend }).await;
     result.map_err(|mut error| {
         // Other routes find a recalled message, so the general text does not name that cause.
@@ -36,14 +34,15 @@ async fn react(api: ApiState, Body(body): Body<ReactRequest>) -> HandlerResult {
     })
 }
 
-/// Returns the reactions in a channel that have changed since a cursor.
-#[utoipa::path(post, path = "/channel/reactions")]
-async fn sync_reactions(api: ApiState, Body(body): Body<ReactionsRequest>) -> HandlerResult<ReactionsResponse> {
+async fn sync_reactions(
+    api: ApiState,
+    Call { caller, subject, body }: Call<op::SyncReactions>,
+) -> HandlerResult<ReactionsResponse> {
     let invalid = |_| HttpError::new(format!("limit must be from 1 to 200, not {}; omit it to get 100", body.limit));
     let limit = u32::try_from(body.limit).map_err(invalid)?;
     let cursor = parse_cursor("cursor", &body.cursor)?;
-    let locator = body.channel.require_type()?.into_locator(body.login_uid.0);
-    let query = ReadUpdates { floor: api.conversation_floor(&locator).await?, locator, cursor, limit };
+    let locator = body.channel.require_type()?.into_locator(subject.actor());
+    let query = ReadUpdates { floor: conversation_floor(&api, &caller, &locator).await?, locator, cursor, limit };
     let (page, _reservation) = streaming::call_with_reservation(&api, ReadReactions { query }).await?;
     let ids = BTreeMap::from_iter(page.changes.iter().map(|change| (change.seq, change.message_id)));
     let messages = ids.into_iter().map(|(message_seq, id)| {

@@ -1,24 +1,24 @@
 //! Routes that mark messages as read, and that list the readers of a message (http-api 7.8, 7.9).
 
 use super::conversations::list::{decode_cursor, encode_cursor};
-use super::conversations::upsert;
+use super::conversations::{conversation_floor, upsert};
 use super::prelude::*;
 use crate::api::streaming;
 use wukong_api::api::{MarkRead, ReadReceipts, UserReceipt};
-use wukong_types::receipts::{MarkReadRequest, MessageReader, ReceiptsRequest, ReceiptsResponse};
+use wukong_types::receipts::{MessageReader, ReceiptsResponse};
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Conversations":
-        mark_read.coded_errors().example(r#"{"uid":"ann","channel_id":"group1","channel_type":2,"message_seq":1}"#),
-        list_receipts.coded_errors().example(r#"{"channel_id":"group1","channel_type":2}"#),
+        operations {
+            mark_read.coded_errors(),
+            list_receipts.coded_errors(),
+        }
     }
 }
 
-/// Marks the messages of a conversation as read, up to a seq. The read position never moves back.
-#[utoipa::path(post, path = "/conversations/read")]
-async fn mark_read(api: ApiState, Body(body): Body<MarkReadRequest>) -> HandlerResult {
-    let MarkReadRequest { conversation, message_seq: seq } = body;
-    upsert(conversation, &api, |uid, channel_id, channel_type| MarkRead { uid, channel_id, channel_type, seq }).await
+async fn mark_read(api: ApiState, Call { caller, subject, body }: Call<op::MarkRead>) -> HandlerResult {
+    let build = |uid, channel_id, channel_type| MarkRead { uid, channel_id, channel_type, seq: body.message_seq };
+    upsert(&api, &caller, subject, body.channel, build).await
 }
 
 /// The content of a cursor. It carries the count, so that later pages need not scan all receipts again.
@@ -29,13 +29,14 @@ struct ReceiptsCursor {
     count_is_partial: bool,
 }
 
-/// Counts and lists the users who have read a message. Needs the setting `readReceipts`.
-#[utoipa::path(post, path = "/channel/receipts")]
-async fn list_receipts(api: ApiState, Body(body): Body<ReceiptsRequest>) -> HandlerResult<ReceiptsResponse> {
+async fn list_receipts(
+    api: ApiState,
+    Call { caller, subject, body }: Call<op::ListReceipts>,
+) -> HandlerResult<ReceiptsResponse> {
     let cursor: Option<ReceiptsCursor> = decode_cursor(&body.cursor)?;
-    let locator = body.channel.require_type()?.into_locator(body.login_uid);
+    let locator = body.channel.require_type()?.into_locator(subject.actor);
     let request = ReadReceipts {
-        floor: api.conversation_floor(&locator).await?,
+        floor: conversation_floor(&api, &caller, &locator).await?,
         locator,
         seq: body.message_seq,
         after: cursor.as_ref().map_or(Text::EMPTY, |cursor| cursor.after.as_str().into()),

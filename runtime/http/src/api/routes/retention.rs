@@ -11,7 +11,6 @@ use wukong_api::api::{Authorize, ChannelLocator};
 use wukong_api::ids::{ChannelKey, access, channel};
 use wukong_api::store::access::Action;
 use wukong_api::store::retention::RetentionRule;
-use wukong_proto::Actor;
 use wukong_search::Subject;
 use wukong_services::retention::{CompactionReport, EraseReport, PassStats};
 use wukong_types::cluster::ClockReport;

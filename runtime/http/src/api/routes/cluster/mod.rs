@@ -25,14 +25,10 @@ use wukong_util::time_format::format_duration;
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Cluster":
+        operations { get_own_route }
         get_route, get_routes.example(r#"["ann"]"#),
         transfer_slot.example(r#"{"slot":17,"node_id":1001}"#).console(&[Write(Resource::Cluster)]),
     }
-}
-
-/// Returns the routes that only the client API serves.
-pub(in crate::api) fn client_routes() -> Vec<Route> {
-    routes! { "Cluster": get_own_route.example("{}") }
 }
 
 /// Resolves a node id from a request. Returns the cluster and the node if `id` is another node, `None` if `id` is 0 or
@@ -204,17 +200,9 @@ async fn get_route(api: ApiState, Query(query): Query<UserRouteQuery>) -> Handle
     Ok(Json::new(&group_uids_by_node(&api, query.route, uids).await?[0].0))
 }
 
-#[derive(Deserialize, ToSchema)]
-struct OwnRouteRequest {
-    /// The user's uid.
-    uid: String,
-}
-
-/// Returns the addresses that the user should connect to.
-#[utoipa::path(post, path = "/route")]
-async fn get_own_route(api: ApiState, Body(body): Body<OwnRouteRequest>) -> HandlerResult<ClientAddresses> {
+async fn get_own_route(api: ApiState, Call { subject, .. }: Call<op::GetOwnRoute>) -> HandlerResult<ClientAddresses> {
     // The error describes the cluster, which concerns only the operator.
-    let groups = group_uids_by_node(&api, RouteQuery::default(), vec![body.uid.as_str()]).await;
+    let groups = group_uids_by_node(&api, RouteQuery::default(), vec![subject.uid.0.as_str()]).await;
     Ok(Json::new(&groups.map_err(|_| Refusal::Busy)?[0].0))
 }
 

@@ -16,26 +16,24 @@ use wukong_api::api::{
 use wukong_api::ids::{ChannelKey, channel};
 use wukong_api::store::Record;
 use wukong_hooks::message::update::revision_fields;
-use wukong_types::conversations::ConversationParam;
 use wukong_types::conversations::list::{
-    ConversationListItem, ConversationListResponse, ListConversationsRequest, MessagePreview,
-    RetryConversationsRequest, UnreadTotalResponse, ViewerParam,
+    ConversationListItem, ConversationListResponse, MessagePreview, UnreadTotalResponse,
 };
 use wukong_types::conversations::settings::ConversationSettings;
+use wukong_types::subject::{UserParam, ViewerParam};
 
 const NANOS_PER_MS: u64 = 1_000_000;
-const CONVERSATION_EXAMPLE: &str = r#"{"uid":"ann","channel_id":"group1","channel_type":2}"#;
 
 pub fn routes() -> Vec<Route> {
     routes! { "Conversations":
-        list_conversations.coded_errors().example(r#"{"uid":"ann","limit":50}"#),
-        retry_conversations
-            .coded_errors()
-            .example(r#"{"uid":"ann","channels":[{"channel_id":"group1","channel_type":2}]}"#),
-        count_unread.coded_errors().example(r#"{"uid":"ann"}"#),
-        activate_conversation.coded_errors().example(CONVERSATION_EXAMPLE),
-        bind_commands.coded_errors().example(CONVERSATION_EXAMPLE),
-        unbind_commands.coded_errors().example(CONVERSATION_EXAMPLE),
+        operations {
+            list_conversations.coded_errors(),
+            retry_conversations.coded_errors(),
+            count_unread.coded_errors(),
+            activate_conversation.coded_errors(),
+            bind_commands.coded_errors(),
+            unbind_commands.coded_errors(),
+        }
     }
 }
 
@@ -116,54 +114,44 @@ async fn fetch_page(
     Ok(streaming::json_list(&empty, items, reservation))
 }
 
-/// Returns one page of a user's conversations, most recently activated first. Messages do not affect the order.
-#[utoipa::path(post, path = "/conversation/list")]
-async fn list_conversations(api: ApiState, Body(body): Body<ListConversationsRequest>) -> PageResult {
+async fn list_conversations(api: ApiState, Call { subject, body, .. }: Call<op::ListConversations>) -> PageResult {
     let request =
-        ListConversations { uid: body.viewer.uid.0.clone(), after: decode_cursor(&body.cursor)?, limit: body.limit };
-    fetch_page(&api, body.viewer, request).await
+        ListConversations { uid: subject.uid.0.clone(), after: decode_cursor(&body.cursor)?, limit: body.limit };
+    fetch_page(&api, subject, request).await
 }
 
-#[derive(Deserialize, ToSchema)]
-struct CountUnreadRequest {
-    /// The user's uid.
-    uid: Required,
-    /// Also count the conversations that the user has muted.
-    include_muted: bool,
-}
-
-/// Returns a user's total of unread messages, for a badge.
-#[utoipa::path(post, path = "/conversation/unread")]
-async fn count_unread(api: ApiState, Body(body): Body<CountUnreadRequest>) -> HandlerResult<UnreadTotalResponse> {
-    let request = CountUnread { uid: body.uid.0, include_muted: body.include_muted };
+async fn count_unread(
+    api: ApiState,
+    Call { subject, body, .. }: Call<op::CountUnread>,
+) -> HandlerResult<UnreadTotalResponse> {
+    let request = CountUnread { uid: subject.uid.0, include_muted: body.include_muted };
     let UnreadTotal { unread, conversations, is_partial } = call_shard(&api, request).await?;
     Ok(Json::new(&UnreadTotalResponse { unread, conversations, is_partial }))
 }
 
-/// Returns the given conversations of a user in the format of `/conversation/list`.
-#[utoipa::path(post, path = "/conversation/retry")]
-async fn retry_conversations(api: ApiState, Body(body): Body<RetryConversationsRequest>) -> PageResult {
+async fn retry_conversations(api: ApiState, Call { subject, body, .. }: Call<op::RetryConversations>) -> PageResult {
     let channels = body.channels.0.into_iter().map(|channel| channel.require_type().map(ChannelParam::into_key));
-    let request = RetryConversations { uid: body.viewer.uid.0.clone(), channels: channels.collect::<Result<_, _>>()? };
-    fetch_page(&api, body.viewer, request).await
+    let request = RetryConversations { uid: subject.uid.0.clone(), channels: channels.collect::<Result<_, _>>()? };
+    fetch_page(&api, subject, request).await
 }
 
-/// Moves a conversation to the start of `/conversation/list`, where it then appears even without a message.
-#[utoipa::path(post, path = "/conversations/activate")]
-async fn activate_conversation(api: ApiState, Body(body): Body<ConversationParam>) -> HandlerResult {
-    upsert(body, &api, |uid, channel_id, channel_type| ActivateConversation { uid, channel_id, channel_type }).await
+async fn activate_conversation(
+    api: ApiState,
+    Call { caller, subject, body }: Call<op::ActivateConversation>,
+) -> HandlerResult {
+    let build = |uid, channel_id, channel_type| ActivateConversation { uid, channel_id, channel_type };
+    upsert(&api, &caller, subject, body.channel, build).await
 }
 
-/// Includes the later commands of a channel in a user's `/message/sync`, provided that the user may read the channel.
-#[utoipa::path(post, path = "/message/cmd/bind")]
-async fn bind_commands(api: ApiState, Body(body): Body<ConversationParam>) -> HandlerResult {
-    let (uid, channel_id, channel_type) = body.into_parts()?;
-    call_ok(&api, BindCommands { uid, channel_id, channel_type, bind: true }).await
+async fn set_binding(api: &Api, user: UserParam, channel: ChannelParam, bind: bool) -> HandlerResult {
+    let ChannelKey { id: channel_id, kind: channel_type } = channel.require_type()?.into_key();
+    call_ok(api, BindCommands { uid: user.uid.0, channel_id, channel_type, bind }).await
 }
 
-/// Excludes the commands of a channel from a user's `/message/sync`. Online devices still receive them.
-#[utoipa::path(post, path = "/message/cmd/unbind")]
-async fn unbind_commands(api: ApiState, Body(body): Body<ConversationParam>) -> HandlerResult {
-    let (uid, channel_id, channel_type) = body.into_parts()?;
-    call_ok(&api, BindCommands { uid, channel_id, channel_type, bind: false }).await
+async fn bind_commands(api: ApiState, Call { subject, body, .. }: Call<op::BindCommands>) -> HandlerResult {
+    set_binding(&api, subject, body.channel, true).await
+}
+
+async fn unbind_commands(api: ApiState, Call { subject, body, .. }: Call<op::UnbindCommands>) -> HandlerResult {
+    set_binding(&api, subject, body.channel, false).await
 }

@@ -6,20 +6,20 @@ pub(super) mod settings;
 
 use super::prelude::*;
 use super::{ChannelRef, UserParam};
-use crate::api::client::Actor;
 use crate::api::streaming;
 use axum::http::HeaderValue;
 use axum::response::IntoResponse;
 use settings::settings_of;
 use wukong_api::api::{
     ChannelLocator, Conversation, ConversationChannels, ConversationState, ConversationSync, CursorMove, LastMessage,
-    MoveCursor, RequestSpec, SyncByChannels,
+    MoveCursor, ReadConversationFloor, RequestSpec, SyncByChannels,
 };
+use wukong_api::error::Refusal;
 use wukong_api::ids::access;
 use wukong_api::ids::{ChannelKey, channel, channel_type};
 use wukong_api::limits;
 use wukong_hooks::message::encode_conversation;
-use wukong_types::conversations::{ConversationItem, ConversationParam, SetUnreadRequest, SyncConversationsRequest};
+use wukong_types::conversations::ConversationItem;
 
 /// The default number of messages per channel for `/conversation/syncByChannels`.
 const MSG_COUNT_DEFAULT: i64 = 15;
@@ -28,13 +28,15 @@ const EXCLUDED_TYPES_MAX: usize = 256;
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Conversations":
-        sync_conversations.example(r#"{"uid":"ann","msg_count":1}"#),
+        operations {
+            sync_conversations,
+            clear_unread,
+            set_unread,
+            delete_conversation,
+        }
         sync_conversations_by_channels
             .example(r#"{"uid":"ann","channels":[{"channel_id":"group1","channel_type":2}]}"#),
         list_conversation_channels.example(r#"{"uid":"ann"}"#),
-        clear_unread.example(r#"{"channel_id":"group1","channel_type":2,"uid":"ann"}"#),
-        set_unread.example(r#"{"channel_id":"group1","channel_type":2,"uid":"ann","unread":1}"#),
-        delete_conversation.example(r#"{"channel_id":"group1","channel_type":2,"uid":"bob"}"#),
     }
 }
 
@@ -90,24 +92,21 @@ async fn fetch_conversations<R: RequestSpec<Response = Vec<Conversation>>>(
     Ok(Json::from_response(response))
 }
 
-/// Returns a user's conversations with their newest messages and unread counts, most recent first.
-///
-/// The header `X-WK-Partial: true` means that unavailable channels are missing. A later sync returns them.
-#[utoipa::path(post, path = "/conversation/sync")]
-async fn sync_conversations(api: ApiState, Body(body): Body<SyncConversationsRequest>) -> Conversations {
+async fn sync_conversations(api: ApiState, Call { subject, body, .. }: Call<op::SyncConversations>) -> Conversations {
     let count = body.exclude_channel_types.0.len();
     if count > EXCLUDED_TYPES_MAX {
         return Err(HttpError::new(format!("exclude_channel_types has {count} elements; list each type only once")));
     }
-    let (uid, has_peer_ids) = (body.uid.0.clone(), body.peer_channel_id || api.settings.peer_channel_id);
+    let uid = subject.uid.0;
+    let has_peer_ids = subject.peer_channel_id || api.settings.peer_channel_id;
     // The uid is copied into entries, so check its length first.
-    channel::check_uid(&body.uid.0).map_err(wukong_api::error::Refusal::from)?;
+    channel::check_uid(&uid).map_err(Refusal::from)?;
     let mut last_seqs = parse_last_seqs(&body.last_msg_seqs);
     for (id, ..) in last_seqs.iter_mut().filter(|(id, kind, _)| *kind == channel_type::AGENT && !id.contains('@')) {
-        *id = Text::concat([body.uid.0.as_str(), "@", id.as_str()]);
+        *id = Text::concat([uid.as_str(), "@", id.as_str()]);
     }
     let request = ConversationSync {
-        uid: body.uid.0,
+        uid: uid.clone(),
         version: body.version.0,
         last_seqs,
         msg_count: body.msg_count,
@@ -173,23 +172,32 @@ async fn list_conversation_channels(api: ApiState, Body(body): Body<UserParam>) 
     )))
 }
 
-/// Runs a request that creates the conversation's row if it is missing. `build` gets
-/// [`ConversationParam::into_parts`].
+/// Returns the seq up to which a user has deleted the conversation. The backend applies its own rule, and gets 0.
+pub(super) async fn conversation_floor(api: &Api, caller: &Actor, locator: &ChannelLocator) -> Result<u64, Refusal> {
+    match caller {
+        Actor::Backend => Ok(0),
+        Actor::User(_) => Ok(call_shard(api, ReadConversationFloor { locator: locator.clone() }).await?.0),
+    }
+}
+
+/// Runs a request that creates the conversation's row if it is missing. `build` gets the uid, the channel ID and the
+/// channel type.
 ///
-/// A user can invent any number of channels that need no membership, such as direct chats. On the client API, the
+/// A user can invent any number of channels that need no membership, such as direct chats. If the caller is a user, the
 /// request therefore changes nothing if such a channel has never had a message.
 pub(super) async fn upsert<R: RequestSpec<Response = ()>>(
-    conversation: ConversationParam,
     api: &Api,
+    caller: &Actor,
+    user: UserParam,
+    channel: ChannelParam,
     build: impl FnOnce(Text, Text, u8) -> R,
 ) -> HandlerResult {
-    let (login_uid, channel_id, channel_type) = conversation.into_parts()?;
-    let mut request = build(login_uid.clone(), channel_id.clone(), channel_type);
-    let needs_no_membership = |channel: ChannelKey| access::has_conversation(&login_uid, &channel, 0);
-    if matches!(api.actor, Actor::User(_))
-        && access::resolve(&login_uid, &channel_id, channel_type).is_ok_and(needs_no_membership)
+    let ChannelKey { id, kind } = channel.require_type()?.into_key();
+    let mut request = build(user.uid.0, id.clone(), kind);
+    if let Actor::User(uid) = caller
+        && access::resolve(uid, &id, kind).is_ok_and(|channel| access::has_conversation(uid, &channel, 0))
     {
-        let locator = ChannelLocator::new(wukong_proto::Actor::from_login_uid(login_uid), channel_id, channel_type);
+        let locator = ChannelLocator::new(caller.clone(), id, kind);
         let (page, _) = streaming::call_with_reservation(api, LastMessage { locator }).await?;
         if page.end == 0 {
             request.normalize_and_check()?;
@@ -199,37 +207,25 @@ pub(super) async fn upsert<R: RequestSpec<Response = ()>>(
     call_ok(api, request).await
 }
 
-async fn move_cursor(conversation: ConversationParam, api: &Api, to: CursorMove) -> HandlerResult {
-    upsert(conversation, api, |uid, channel_id, channel_type| MoveCursor { uid, channel_id, channel_type, to }).await
+/// Returns the `build` argument of [`upsert`] for a move of the read position.
+fn move_cursor(to: CursorMove) -> impl FnOnce(Text, Text, u8) -> MoveCursor {
+    move |uid, channel_id, channel_type| MoveCursor { uid, channel_id, channel_type, to }
 }
 
-/// Marks all messages of a conversation as read.
-#[utoipa::path(post, path = "/conversations/clearUnread")]
-async fn clear_unread(api: ApiState, Body(body): Body<ConversationParam>) -> HandlerResult {
-    move_cursor(body, &api, CursorMove::Clear).await
+async fn clear_unread(api: ApiState, Call { caller, subject, body }: Call<op::ClearUnread>) -> HandlerResult {
+    upsert(&api, &caller, subject, body.channel, move_cursor(CursorMove::Clear)).await
 }
 
-/// Sets the unread count or the read position of a conversation.
-#[utoipa::path(post, path = "/conversations/setUnread")]
-async fn set_unread(api: ApiState, Body(body): Body<SetUnreadRequest>) -> HandlerResult {
+async fn set_unread(api: ApiState, Call { caller, subject, body }: Call<op::SetUnread>) -> HandlerResult {
     let to = body.readed_to_msg_seq.map(CursorMove::ReadTo).or(body.unread.try_into().ok().map(CursorMove::Unread));
-    move_cursor(body.conversation, &api, to.ok_or_else(|| HttpError::new("unread must not be negative"))?).await
+    let to = to.ok_or_else(|| HttpError::new("unread must not be negative"))?;
+    upsert(&api, &caller, subject, body.channel, move_cursor(to)).await
 }
 
-#[derive(Deserialize, ToSchema)]
-struct DeleteConversationRequest {
-    #[serde(rename = "..conversation")]
-    conversation: ConversationParam,
-    /// Hide only the messages up to this seq. The default is the last seq.
-    deleted_to_msg_seq: Option<u64>,
-}
-
-/// Hides a conversation until its next message.
-#[utoipa::path(post, path = "/conversations/delete")]
-async fn delete_conversation(api: ApiState, Body(body): Body<DeleteConversationRequest>) -> HandlerResult {
-    let (uid, channel_id, channel_type) = body.conversation.into_parts()?;
+async fn delete_conversation(api: ApiState, Call { subject, body, .. }: Call<op::DeleteConversation>) -> HandlerResult {
+    let ChannelKey { id: channel_id, kind: channel_type } = body.channel.require_type()?.into_key();
     let to = body.deleted_to_msg_seq.map_or(CursorMove::Delete, CursorMove::DeleteTo);
-    call_ok(&api, MoveCursor { uid, channel_id, channel_type, to }).await
+    call_ok(&api, MoveCursor { uid: subject.uid.0, channel_id, channel_type, to }).await
 }
 
 #[cfg(test)]

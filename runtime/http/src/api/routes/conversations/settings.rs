@@ -10,16 +10,15 @@ use wukong_api::api::{
 use wukong_api::ids::ChannelKey;
 use wukong_types::conversations::settings::{
     ConversationSettings, ConversationSettingsItem, ConversationSettingsResponse, ReadStateItem, ReadStateResponse,
-    SetConversationSettingsRequest, SyncConversationSettingsRequest,
 };
 
 pub fn routes() -> Vec<Route> {
     routes! { "Conversations":
-        set_conversation_settings
-            .coded_errors()
-            .example(r#"{"uid":"ann","channel_id":"bob","channel_type":1,"notify":"mentions","pinned":true}"#),
-        sync_conversation_settings.coded_errors().example(r#"{"uid":"ann"}"#),
-        sync_read_state.coded_errors().example(r#"{"uid":"ann"}"#),
+        operations {
+            set_conversation_settings.coded_errors(),
+            sync_conversation_settings.coded_errors(),
+            sync_read_state.coded_errors(),
+        }
     }
 }
 
@@ -55,25 +54,25 @@ pub async fn settings_of(
     Ok(rows.into_iter().map(|row| (row.position > 0).then(|| settings_json(row))).collect())
 }
 
-/// Changes one or more of a user's settings of a conversation. An omitted setting keeps its value.
-#[utoipa::path(post, path = "/conversations/settings")]
-async fn set_conversation_settings(api: ApiState, Body(body): Body<SetConversationSettingsRequest>) -> HandlerResult {
-    let (uid, id, kind) = body.conversation.into_parts()?;
+async fn set_conversation_settings(
+    api: ApiState,
+    Call { subject, body, .. }: Call<op::SetConversationSettings>,
+) -> HandlerResult {
+    let channel = body.channel.require_type()?.into_key();
     let notify = body.notify.as_deref().map(parse_level).transpose()?;
     let patch = SettingsPatch { notify, mute_until: body.mute_until, pinned: body.pinned };
-    call_ok(&api, SetConversationSettings { uid, channel: ChannelKey { id, kind }, patch }).await
+    call_ok(&api, SetConversationSettings { uid: subject.uid.0, channel, patch }).await
 }
 
-/// Returns a user's conversation settings that have changed since a cursor.
-#[utoipa::path(post, path = "/conversations/settings/sync")]
 async fn sync_conversation_settings(
     api: ApiState,
-    Body(body): Body<SyncConversationSettingsRequest>,
+    Call { subject, body, .. }: Call<op::SyncConversationSettings>,
 ) -> HandlerResult<ConversationSettingsResponse> {
-    let (uid, cursor) = (body.uid.0, parse_cursor("cursor", &body.cursor)?);
+    let uid = subject.uid.0;
+    let cursor = parse_cursor("cursor", &body.cursor)?;
     let page = call_shard(&api, SyncConversationSettings { uid: uid.clone(), cursor, limit: body.limit }).await?;
     let items = page.conversations.into_iter().map(|(ChannelKey { mut id, kind }, row)| {
-        if body.peer_channel_id || api.settings.peer_channel_id {
+        if subject.peer_channel_id || api.settings.peer_channel_id {
             shorten_agent_id(&uid, &mut id, kind);
         }
         ConversationSettingsItem { channel_id: id.to_string(), channel_type: kind, settings: settings_json(row) }
@@ -86,18 +85,17 @@ async fn sync_conversation_settings(
     }))
 }
 
-/// Returns the conversations that a user has read, marked as unread, deleted or activated since a cursor.
-#[utoipa::path(post, path = "/conversations/read/sync")]
 async fn sync_read_state(
     api: ApiState,
-    Body(body): Body<SyncConversationSettingsRequest>,
+    Call { subject, body, .. }: Call<op::SyncReadState>,
 ) -> HandlerResult<ReadStateResponse> {
-    let (uid, cursor) = (body.uid.0, parse_cursor("cursor", &body.cursor)?);
+    let uid = subject.uid.0;
+    let cursor = parse_cursor("cursor", &body.cursor)?;
     let request = SyncReadState { page: SyncConversationSettings { uid: uid.clone(), cursor, limit: body.limit } };
     let page = call_shard(&api, request).await?;
     let items =
         page.conversations.into_iter().map(|(ChannelKey { mut id, kind }, readed_to_msg_seq, deleted_to_msg_seq)| {
-            if body.peer_channel_id || api.settings.peer_channel_id {
+            if subject.peer_channel_id || api.settings.peer_channel_id {
                 shorten_agent_id(&uid, &mut id, kind);
             }
             ReadStateItem { channel_id: id.to_string(), channel_type: kind, readed_to_msg_seq, deleted_to_msg_seq }

@@ -14,31 +14,31 @@ use wukong_api::config::HistoryVisibility;
 use wukong_api::ids::channel_type;
 use wukong_api::store::lists::ChannelFlags;
 use wukong_api::store::lists::ListKind::{self, Allowed, Denied, Members};
-use wukong_types::members::{
-    ChangeListRequest, ChannelSettings, CreateChannelRequest, SetListRequest, SubscribersRequest,
-};
+use wukong_types::members::{ChannelSettings, SubscribersRequest};
 
 /// The maximum number of uids that one shard call adds or removes.
 const UIDS_PER_CALL: usize = 10_000;
 
 pub(super) fn routes() -> Vec<Route> {
-    let channel = r#"{"channel_id":"group9","channel_type":2}"#;
-    let members = r#"{"channel_id":"group1","channel_type":2,"subscribers":["carl"]}"#;
-    let list = r#"{"channel_id":"group8","channel_type":2,"uids":["eve"]}"#;
     routes! { "Channels":
-        create_channel.audit(Audit::IfSet(&["ban", "disband", "reset", "send_ban"]))
-            .example(r#"{"channel_id":"group1","channel_type":2,"subscribers":["ann","bob"]}"#),
-        // The flags of channel type 1 are those of a user.
-        update_channel.example(channel).console(&[Write(Channels), Write(Users)]),
-        disband_channel.audit(Audit::Always).example(channel),
-        add_subscribers.audit(Audit::IfSet(&["reset"])).example(members),
-        remove_subscribers.audit(Audit::Always).example(members),
-        clear_subscribers.audit(Audit::Always).example(channel),
-        add_to_blacklist.audit(Audit::Always).example(list), remove_from_blacklist.example(list),
-        set_blacklist.audit(Audit::Always).example(list), clear_blacklist.audit(Audit::Always).example(channel),
-        add_to_whitelist.example(list), remove_from_whitelist.audit(Audit::Always).example(list),
-        set_whitelist.audit(Audit::Always).example(list), clear_whitelist.audit(Audit::Always).example(channel),
-        set_temp_subscribers.example(r#"{"channel_id":"t1","uids":["ann"]}"#),
+        operations {
+            create_channel.audit(Audit::IfSet(&["ban", "disband", "reset", "send_ban"])),
+            // The flags of channel type 1 are those of a user.
+            update_channel.console(&[Write(Channels), Write(Users)]),
+            disband_channel.audit(Audit::Always),
+            add_subscribers.audit(Audit::IfSet(&["reset"])),
+            remove_subscribers.audit(Audit::Always),
+            clear_subscribers.audit(Audit::Always),
+            add_to_blacklist.audit(Audit::Always),
+            remove_from_blacklist,
+            set_blacklist.audit(Audit::Always),
+            clear_blacklist.audit(Audit::Always),
+            add_to_whitelist,
+            remove_from_whitelist.audit(Audit::Always),
+            set_whitelist.audit(Audit::Always),
+            clear_whitelist.audit(Audit::Always),
+            set_temp_subscribers,
+        }
     }
 }
 
@@ -88,9 +88,7 @@ async fn change_list(api: &Api, channel: ChannelParam, list: ListKind, change: L
     Ok(ok())
 }
 
-/// Creates or updates a channel, and optionally adds or replaces its members.
-#[utoipa::path(post, path = "/channel")]
-async fn create_channel(api: ApiState, Body(body): Body<CreateChannelRequest>) -> HandlerResult {
+async fn create_channel(api: ApiState, Call { body, .. }: Call<op::CreateChannel>) -> HandlerResult {
     let ((channel, flags), uids) = (split_settings(body.settings)?, body.subscribers.without_blanks());
     let channel = channel.reject_reserved_chars()?;
     let is_person = channel.channel_type == channel_type::PERSON;
@@ -111,16 +109,12 @@ async fn create_channel(api: ApiState, Body(body): Body<CreateChannelRequest>) -
     change_list(&api, channel, Members, if body.reset == 1 { Set(uids) } else { Add(uids) }).await
 }
 
-/// Replaces all flags of a channel.
-#[utoipa::path(post, path = "/channel/info")]
-async fn update_channel(api: ApiState, Body(body): Body<ChannelSettings>) -> HandlerResult {
+async fn update_channel(api: ApiState, Call { body, .. }: Call<op::UpdateChannel>) -> HandlerResult {
     let (channel, flags) = split_settings(body)?;
     call_ok(&api, SetChannel { channel: channel.into_key(), flags }).await
 }
 
-/// Disbands a group. Further messages to it are rejected.
-#[utoipa::path(post, path = "/channel/delete")]
-async fn disband_channel(api: ApiState, Body(body): Body<ChannelParam>) -> HandlerResult {
+async fn disband_channel(api: ApiState, Call { body, .. }: Call<op::DisbandChannel>) -> HandlerResult {
     call_ok(&api, Disband { channel: body.reject_person_channel()?.into_key() }).await
 }
 
@@ -134,96 +128,54 @@ async fn change_members(
     change_list(api, channel.reject_person_channel()?, Members, make_change(body.subscribers.0)).await
 }
 
-#[derive(Deserialize, ToSchema)]
-struct AddSubscribersRequest {
-    #[serde(rename = "..members")]
-    members: SubscribersRequest,
-    /// 1: replace all current members with `subscribers`.
-    reset: i64,
-    /// Not supported. Must be 0.
-    temp_subscriber: i64,
-}
-
-/// Adds members to a channel, or replaces all members.
-#[utoipa::path(post, path = "/channel/subscriber_add")]
-async fn add_subscribers(api: ApiState, Body(body): Body<AddSubscribersRequest>) -> HandlerResult {
+async fn add_subscribers(api: ApiState, Call { body, .. }: Call<op::AddSubscribers>) -> HandlerResult {
     if body.temp_subscriber == 1 {
         return Err(HttpError::new("temporary subscribers are not supported; send a command to a list of subscribers"));
     }
     change_members(body.members, &api, if body.reset == 1 { Set } else { Add }).await
 }
 
-/// Removes members from a channel.
-#[utoipa::path(post, path = "/channel/subscriber_remove")]
-async fn remove_subscribers(api: ApiState, Body(body): Body<SubscribersRequest>) -> HandlerResult {
+async fn remove_subscribers(api: ApiState, Call { body, .. }: Call<op::RemoveSubscribers>) -> HandlerResult {
     change_members(body, &api, Remove).await
 }
 
-/// Removes all members from a channel.
-#[utoipa::path(post, path = "/channel/subscriber_remove_all")]
-async fn clear_subscribers(api: ApiState, Body(body): Body<ChannelParam>) -> HandlerResult {
+async fn clear_subscribers(api: ApiState, Call { body, .. }: Call<op::ClearSubscribers>) -> HandlerResult {
     change_list(&api, body.require_type()?.reject_person_channel()?, Members, Set(Vec::new())).await
 }
 
-/// Adds users to the deny list of a channel or user.
-#[utoipa::path(post, path = "/channel/blacklist_add")]
-async fn add_to_blacklist(api: ApiState, Body(body): Body<ChangeListRequest>) -> HandlerResult {
+async fn add_to_blacklist(api: ApiState, Call { body, .. }: Call<op::AddToBlacklist>) -> HandlerResult {
     change_list(&api, body.channel.require_type()?, Denied, Add(body.uids.0)).await
 }
 
-/// Removes users from the deny list of a channel or user.
-#[utoipa::path(post, path = "/channel/blacklist_remove")]
-async fn remove_from_blacklist(api: ApiState, Body(body): Body<ChangeListRequest>) -> HandlerResult {
+async fn remove_from_blacklist(api: ApiState, Call { body, .. }: Call<op::RemoveFromBlacklist>) -> HandlerResult {
     change_list(&api, body.channel.require_type()?, Denied, Remove(body.uids.0)).await
 }
 
-/// Replaces the deny list of a channel or user.
-#[utoipa::path(post, path = "/channel/blacklist_set")]
-async fn set_blacklist(api: ApiState, Body(body): Body<SetListRequest>) -> HandlerResult {
+async fn set_blacklist(api: ApiState, Call { body, .. }: Call<op::SetBlacklist>) -> HandlerResult {
     change_list(&api, body.channel, Denied, Set(body.uids.without_blanks())).await
 }
 
-/// Clears the deny list of a channel or user.
-#[utoipa::path(post, path = "/channel/blacklist_remove_all")]
-async fn clear_blacklist(api: ApiState, Body(body): Body<ChannelParam>) -> HandlerResult {
+async fn clear_blacklist(api: ApiState, Call { body, .. }: Call<op::ClearBlacklist>) -> HandlerResult {
     change_list(&api, body.require_type()?, Denied, Set(Vec::new())).await
 }
 
-/// Adds users to the allow list of a channel or user.
-#[utoipa::path(post, path = "/channel/whitelist_add")]
-async fn add_to_whitelist(api: ApiState, Body(body): Body<ChangeListRequest>) -> HandlerResult {
+async fn add_to_whitelist(api: ApiState, Call { body, .. }: Call<op::AddToWhitelist>) -> HandlerResult {
     change_list(&api, body.channel.require_type()?.reject_reserved_chars()?, Allowed, Add(body.uids.0)).await
 }
 
-/// Removes users from the allow list of a channel or user.
-#[utoipa::path(post, path = "/channel/whitelist_remove")]
-async fn remove_from_whitelist(api: ApiState, Body(body): Body<ChangeListRequest>) -> HandlerResult {
+async fn remove_from_whitelist(api: ApiState, Call { body, .. }: Call<op::RemoveFromWhitelist>) -> HandlerResult {
     change_list(&api, body.channel.require_type()?.reject_reserved_chars()?, Allowed, Remove(body.uids.0)).await
 }
 
-/// Replaces the allow list of a channel or user.
-#[utoipa::path(post, path = "/channel/whitelist_set")]
-async fn set_whitelist(api: ApiState, Body(body): Body<SetListRequest>) -> HandlerResult {
+async fn set_whitelist(api: ApiState, Call { body, .. }: Call<op::SetWhitelist>) -> HandlerResult {
     change_list(&api, body.channel, Allowed, Set(body.uids.without_blanks())).await
 }
 
-/// Clears the allow list of a channel or user.
-#[utoipa::path(post, path = "/channel/whitelist_remove_all")]
-async fn clear_whitelist(api: ApiState, Body(body): Body<ChannelParam>) -> HandlerResult {
+async fn clear_whitelist(api: ApiState, Call { body, .. }: Call<op::ClearWhitelist>) -> HandlerResult {
     change_list(&api, body.require_type()?, Allowed, Set(Vec::new())).await
 }
 
-#[derive(Deserialize, ToSchema)]
-struct TempSubscribersRequest {
-    /// The ID of the temporary channel.
-    channel_id: Required,
-    /// The uids of the members.
-    uids: RequiredUids,
-}
-
-/// Replaces the members of a temporary channel.
-#[utoipa::path(post, path = "/tmpchannel/subscriber_set")]
-async fn set_temp_subscribers(api: ApiState, Body(body): Body<TempSubscribersRequest>) -> HandlerResult {
+async fn set_temp_subscribers(api: ApiState, Call { body, .. }: Call<op::SetTempSubscribers>) -> HandlerResult {
     let channel = ChannelParam { channel_id: body.channel_id, channel_type: channel_type::TEMP };
     change_list(&api, channel.reject_reserved_chars()?, Members, Set(body.uids.0)).await
 }

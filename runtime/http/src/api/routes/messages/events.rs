@@ -5,7 +5,6 @@
 use crate::api::routes::prelude::*;
 use wukong_api::api::{EventRequest, EventSync, LanePage};
 use wukong_hooks::message::stream::event_row;
-use wukong_proto::Actor;
 use wukong_types::messages::events::EventRow;
 
 pub fn routes() -> Vec<Route> {

@@ -5,6 +5,7 @@ pub(super) mod search;
 pub(super) mod send;
 pub(super) mod updates;
 
+use super::conversations::conversation_floor;
 use super::prelude::*;
 use crate::api::streaming::{self, ResponseReservation};
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,8 +16,7 @@ use wukong_api::limits::{FIND_MESSAGES_MAX, SYNC_BYTES_MAX};
 use wukong_hooks::message::placeholder::{self, PageItem, placeholder_json};
 use wukong_hooks::message::reactions::with_reactions;
 use wukong_hooks::message::{message_json, message_with_events, page_json, page_without_messages};
-use wukong_proto::Actor;
-use wukong_types::messages::{Message, MessageRange, Page, SyncMessagesRequest};
+use wukong_types::messages::{Message, MessageRange, Page};
 
 /// The maximum number of channels in one `/channel/messagesyncbatch` request.
 const BATCH_CHANNELS_MAX: usize = 200;
@@ -26,12 +26,11 @@ const BATCH_BYTES_MAX: usize = 48 * 1024 * 1024;
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Messages":
+        operations { sync_messages.console(&[Read(Messages)]) }
         find_messages
             .example(r#"{"channel_id":"group1","channel_type":2,"message_seqs":[1]}"#).console(&[Read(Messages)]),
         find_message.example(r#"{"channel_id":"group1","channel_type":2,"client_msg_no":"n1"}"#),
         find_message_by_client_msg_no.example("channel_id=group1&channel_type=2&client_msg_no=n1"),
-        sync_messages
-            .example(r#"{"channel_id":"group1","channel_type":2,"login_uid":"ann"}"#).console(&[Read(Messages)]),
         sync_messages_batch.example(r#"{"login_uid":"ann","items":[{"channel_id":"group1","channel_type":2}]}"#),
         get_max_message_seq.example("channel_id=group1&channel_type=2").console(&[Read(Channels)]),
         get_last_message.example("channel_id=group1&channel_type=2"),
@@ -90,7 +89,11 @@ impl ReaderParam {
         if self.channel.channel_type == channel_type::PERSON && self.login_uid.trim().is_empty() {
             return Err(HttpError::new("login_uid is required for a person channel (channel_type 1)"));
         }
-        Ok(self.channel.into_locator(self.login_uid))
+        Ok(self.into_unchecked_locator())
+    }
+
+    fn into_unchecked_locator(self) -> ChannelLocator {
+        self.channel.into_locator(Actor::from_login_uid(self.login_uid))
     }
 }
 
@@ -211,7 +214,8 @@ struct ClientMsgNoQuery {
 #[utoipa::path(get, path = "/message/byclientmsgno")]
 async fn find_message_by_client_msg_no(api: ApiState, Query(query): Query<ClientMsgNoQuery>) -> MessageResult {
     let LookupParam { reader, from_uid } = query.lookup;
-    let (locator, from_uid) = (reader.channel.require_type()?.into_locator(reader.login_uid), from_uid.into());
+    let locator = reader.channel.require_type()?.into_locator(Actor::from_login_uid(reader.login_uid));
+    let from_uid = from_uid.into();
     let client_msg_nos = vec![query.client_msg_no.0];
     let request = FindMessages { locator, seqs: Vec::new(), ids: Vec::new(), client_msg_nos, from_uid };
     single_message_response(&find_unambiguous(&api, request).await?.0)
@@ -224,14 +228,17 @@ fn sync_request(range: MessageRange, login_uid: Text) -> MessageSync {
     MessageSync { actor, channel_id, channel_type, start, end, limit, pull_up: pull_mode == 1, floor: 0 }
 }
 
-/// Returns a page of a channel's messages.
-#[utoipa::path(post, path = "/channel/messagesync")]
-async fn sync_messages(api: ApiState, Body(body): Body<SyncMessagesRequest>) -> HandlerResult<Page<'static>> {
-    let (uid, requested_id) = (body.login_uid.0, body.range.channel.channel_id.0.clone());
-    let floor = api.conversation_floor(&body.range.channel.clone().into_locator(uid.clone())).await?;
+async fn sync_messages(
+    api: ApiState,
+    Call { caller, subject, body }: Call<op::SyncMessages>,
+) -> HandlerResult<Page<'static>> {
+    let uid = subject.login_uid.0;
+    let requested_id = body.range.channel.channel_id.0.clone();
+    let locator = body.range.channel.clone().into_locator(Actor::from_login_uid(uid.clone()));
+    let floor = conversation_floor(&api, &caller, &locator).await?;
     let request = MessageSync { floor, ..sync_request(body.range, uid.clone()) };
     let (mut page, reservation) = streaming::call_with_reservation(&api, request).await?;
-    if (body.peer_channel_id || api.settings.peer_channel_id) && page.channel_type == channel_type::PERSON {
+    if (subject.peer_channel_id || api.settings.peer_channel_id) && page.channel_type == channel_type::PERSON {
         page.channel_id = peer(&page.channel_id, &uid).unwrap_or(&page.channel_id).into();
     }
     if body.no_placeholders {
@@ -328,7 +335,7 @@ struct MaxMessageSeq {
 async fn get_max_message_seq(api: ApiState, Query(query): Query<ReaderParam>) -> HandlerResult<MaxMessageSeq> {
     // An id of the form `a@b` already names both users of a person channel, so it needs no `login_uid`.
     let names_both_users = split(&query.channel.channel_id.0).is_some();
-    let locator = if names_both_users { query.channel.into_locator(query.login_uid) } else { query.into_locator()? };
+    let locator = if names_both_users { query.into_unchecked_locator() } else { query.into_locator()? };
     let (page, _) = streaming::call_with_reservation(&api, LastMessage { locator }).await?;
     Ok(Json::new(&MaxMessageSeq { message_seq: page.end }))
 }

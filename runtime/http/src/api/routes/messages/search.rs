@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use wukong_api::ids::access;
 use wukong_hooks::message::{for_viewer, message_with_events};
 use wukong_proto::events::is_json;
-use wukong_search::{CONTENT_FIELD, Error, Hits, ROUTE, Search, limits};
-use wukong_types::messages::search::{SearchFilter, SearchHit, SearchRequest, SearchResponse};
+use wukong_search::{CONTENT_FIELD, Error, Hits, Search, limits};
+use wukong_types::messages::search::{SearchFilter, SearchHit, SearchResponse};
 
 /// The error message for a search request while search is disabled.
 pub const DISABLED_MESSAGE: &str =
@@ -16,12 +16,14 @@ pub const DISABLED_MESSAGE: &str =
 
 pub fn routes(is_enabled: bool) -> Vec<Route> {
     routes! { "Search":
-        // If built-in search is disabled, requests reach the generic route of plugins, so that upstream's search plugin
-        // can serve them.
-        search_messages.served_if(is_enabled)
-            .example(r#"{"uid":"bob","payload":{"content":"hello"},"limit":10,"highlights":["payload.content"]}"#),
-        search_messages_by_keyword.example(r#"{"uid":"bob","keyword":"hello"}"#),
-        get_search_status, rebuild_search_index.audit(Audit::Always),
+        operations {
+            // If built-in search is disabled, requests reach the generic route of plugins, so that upstream's search
+            // plugin can serve them.
+            search_messages.served_if(is_enabled),
+            search_messages_by_keyword,
+        }
+        get_search_status,
+        rebuild_search_index.audit(Audit::Always),
     }
 }
 
@@ -54,7 +56,7 @@ async fn rebuild_search_index(api: ApiState, _: NoBody) -> HandlerResult {
     Ok(ok())
 }
 
-fn build_query(filter: SearchFilter) -> Result<wukong_search::Query, HttpError> {
+fn build_query(uid: Text, filter: SearchFilter) -> Result<wukong_search::Query, HttpError> {
     let limit = usize::try_from(filter.limit).ok().filter(|limit| (1..=limits::PAGE_SIZE_MAX).contains(limit));
     let limit = limit.unwrap_or(limits::PAGE_SIZE_DEFAULT);
     let end = usize::try_from(filter.page.max(1)).unwrap_or(usize::MAX).saturating_mul(limit);
@@ -78,7 +80,7 @@ fn build_query(filter: SearchFilter) -> Result<wukong_search::Query, HttpError> 
     if !filter.channel_id.trim().is_empty() {
         let param = ChannelParam { channel_id: Required(filter.channel_id.into()), channel_type: filter.channel_type };
         let key = param.require_type()?.into_key();
-        channel = Some(access::resolve(&filter.uid.0, &key.id, key.kind).map_err(HttpError::new)?);
+        channel = Some(access::resolve(&uid, &key.id, key.kind).map_err(HttpError::new)?);
     }
     Ok(wukong_search::Query {
         field_texts,
@@ -94,14 +96,16 @@ fn build_query(filter: SearchFilter) -> Result<wukong_search::Query, HttpError> 
         time_range_secs: filter.start_time..=if filter.end_time > 0 { filter.end_time } else { i64::MAX },
         skip: end - limit,
         limit,
-        uid: filter.uid.0,
+        uid,
     })
 }
 
-/// Searches the messages that a user can read, newest first. Requires the `search.on` setting.
-#[utoipa::path(post, path = ROUTE)]
-async fn search_messages(api: ApiState, Body(body): Body<SearchRequest>) -> HandlerResult<SearchResponse> {
-    let (search, query) = (search(&api)?, build_query(body.filter)?);
+async fn search_messages(
+    api: ApiState,
+    Call { subject, body, .. }: Call<op::SearchMessages>,
+) -> HandlerResult<SearchResponse> {
+    let search = search(&api)?;
+    let query = build_query(subject.uid.0, body.filter)?;
     let paths = body.highlights.0.iter().map(|h| h.strip_prefix("payload.").unwrap_or(h).to_owned()).collect();
     let was_rebuilding = search.is_rebuilding();
     let (hits, reservation) = fetch_hits(&api, &query).await?;
@@ -117,13 +121,11 @@ async fn search_messages(api: ApiState, Body(body): Body<SearchRequest>) -> Hand
     Ok(streaming::json_list(&empty, encode_hits(hits, query, paths), reservation))
 }
 
-/// Searches a user's messages. An older form of the search route that returns only the list of messages.
-#[utoipa::path(post, path = "/message/search")]
 async fn search_messages_by_keyword(
     api: ApiState,
-    Body(body): Body<SearchFilter>,
+    Call { subject, body, .. }: Call<op::SearchMessagesByKeyword>,
 ) -> HandlerResult<Array<SearchHit<'static>>> {
-    let query = build_query(body)?;
+    let query = build_query(subject.uid.0, body)?;
     let (hits, reservation) = fetch_hits(&api, &query).await?;
     Ok(streaming::json_list(&Array(Vec::new()), encode_hits(hits, query, BTreeSet::new()), reservation))
 }

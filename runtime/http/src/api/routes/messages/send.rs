@@ -15,19 +15,19 @@ use wukong_api::store::record::payload_hash;
 use wukong_hooks::message::{message_with_events, msg_no_or_generate};
 use wukong_proto::{ReasonCode, Setting};
 use wukong_types::messages::Message;
-use wukong_types::messages::send::{FlagsParam, SendMessageRequest, SendOutcome, SendResponse};
+use wukong_types::messages::send::{FlagsParam, SendOutcome, SendResponse};
 
 /// The default number of commands in a `/message/sync` response.
 const COMMAND_LIMIT_DEFAULT: u32 = 200;
 
 pub fn routes() -> Vec<Route> {
     routes! { "Messages":
-        send_message.example(
-            r#"{"channel_id":"group1","channel_type":2,"from_uid":"ann","payload":"aGVsbG8=","client_msg_no":"n1"}"#
-        ),
+        operations {
+            send_message,
+            sync_commands,
+            ack_commands,
+        }
         send_batch.example(r#"{"from_uid":"ann","subscribers":["bob"],"payload":"aGVsbG8="}"#),
-        sync_commands.example(r#"{"uid":"bob","limit":10}"#),
-        ack_commands.example(r#"{"uid":"bob","last_message_seq":1}"#),
     }
 }
 
@@ -37,12 +37,10 @@ struct SendQuery {
     wait: Option<String>,
 }
 
-/// Sends a message. Returns its ID and seq, or the reason why it was rejected.
-#[utoipa::path(post, path = "/message/send")]
 async fn send_message(
     api: ApiState,
     Query(query): Query<SendQuery>,
-    Body(body): Body<SendMessageRequest>,
+    Call { body, .. }: Call<op::SendMessage>,
 ) -> HandlerResult<SendResponse> {
     // A request without a `channel_id` is a command to the users in `subscribers`. Such a command always gets a
     // generated `client_msg_no` (http-api 4.1), so a retry cannot be deduplicated.
@@ -150,24 +148,14 @@ fn reason_name(reason: ReasonCode) -> String {
     reason.name().map_or_else(|| format!("reason {reason}"), str::to_owned)
 }
 
-#[derive(Deserialize, ToSchema)]
-struct SyncCommandsRequest {
-    /// The user's uid.
-    uid: Required,
-    /// The maximum number of commands. Default: 200.
-    #[schema(minimum = 0)]
-    limit: i64,
-    /// A stable ID of the device. From its first sync on, the device also gets the commands that others acknowledge.
-    device_id: String,
-}
-
 fn device_hash(device_id: &str) -> Option<u64> {
     (!device_id.is_empty()).then(|| payload_hash(device_id.as_bytes()))
 }
 
-/// Returns a user's unacknowledged commands.
-#[utoipa::path(post, path = "/message/sync")]
-async fn sync_commands(api: ApiState, Body(body): Body<SyncCommandsRequest>) -> HandlerResult<Array<Message<'static>>> {
+async fn sync_commands(
+    api: ApiState,
+    Call { subject, body, .. }: Call<op::SyncCommands>,
+) -> HandlerResult<Array<Message<'static>>> {
     let limit = match body.limit {
         ..0 => return Err(HttpError::new("limit must not be negative")),
         0 => COMMAND_LIMIT_DEFAULT,
@@ -178,34 +166,21 @@ async fn sync_commands(api: ApiState, Body(body): Body<SyncCommandsRequest>) -> 
     }
     let device = device_hash(&body.device_id);
     let (CommandPage { commands, events }, reservation) =
-        streaming::call_with_reservation(&api, CommandSync { uid: body.uid.0, limit, device }).await?;
+        streaming::call_with_reservation(&api, CommandSync { uid: subject.uid.0, limit, device }).await?;
     let messages = commands.into_iter().map(move |(channel, record)| {
         streaming::encode(&message_with_events(&record, &command_id(&channel.id), channel.kind, &events, true))
     });
     Ok(streaming::json_list(&Array(Vec::new()), messages, reservation))
 }
 
-#[derive(Deserialize, ToSchema)]
-struct AckCommandsRequest {
-    /// The user's uid.
-    uid: Required,
-    /// The seq of the last command in the response of `/message/sync`.
-    #[schema(minimum = 1)]
-    last_message_seq: u64,
-    /// The `device_id` of the sync.
-    device_id: String,
-}
-
-/// Acknowledges the commands that the last `/message/sync` call returned.
-#[utoipa::path(post, path = "/message/syncack")]
-async fn ack_commands(api: ApiState, body: Result<Body<AckCommandsRequest>, HttpError>) -> HandlerResult {
+async fn ack_commands(api: ApiState, call: Result<Call<op::AckCommands>, HttpError>) -> HandlerResult {
     if !api.settings.command_sync {
         // Like upstream, do not validate the body if command sync is disabled.
         return Ok(ok());
     }
-    let Body(body) = body?;
+    let Call { subject, body, .. } = call?;
     if body.last_message_seq == 0 {
         return Err(HttpError::new("last_message_seq is required"));
     }
-    call_ok(&api, CommandAck { uid: body.uid.0, device: device_hash(&body.device_id) }).await
+    call_ok(&api, CommandAck { uid: subject.uid.0, device: device_hash(&body.device_id) }).await
 }

@@ -1,6 +1,6 @@
 //! Routes that edit and recall messages, and that report these changes to devices (http-api 4.11 to 4.13).
 
-use crate::api::client::Actor;
+use crate::api::routes::conversations::conversation_floor;
 use crate::api::routes::prelude::*;
 use crate::api::streaming;
 use wukong_api::api::{AuthorRule, ChangeCursor, MessageChange, ReadUpdates, UpdateMessage, UpdatePage};
@@ -8,19 +8,16 @@ use wukong_api::ids::channel_type;
 use wukong_api::store::Record;
 use wukong_hooks::message::update::{mark_deleted, revision_fields, update_json};
 use wukong_types::messages::updates::{
-    DeletedSeqs, MessageTarget, MessageUpdatesRequest, MessageUpdatesResponse, MessageVersion, UpdateMessageRequest,
-    UpdateMessageResponse,
+    DeletedSeqs, MessageTarget, MessageUpdatesResponse, MessageVersion, UpdateMessageResponse,
 };
-
-const UPDATE_EXAMPLE: &str = r#"{"channel_id":"group1","channel_type":2,"message_id":"1783445566778899456",
-    "expected_version":"0","expected_content_epoch":"0","request_id":"edit-1","payload":"aGVsbG8="}"#;
-const RECALL_EXAMPLE: &str = r#"{"channel_id":"group1","channel_type":2,"message_id":"1783445566778899456"}"#;
 
 pub fn routes() -> Vec<Route> {
     routes! { "Messages":
-        update_message.example(UPDATE_EXAMPLE).coded_errors(),
-        recall_message.example(RECALL_EXAMPLE).coded_errors().console(&[Write(Messages)]),
-        sync_message_updates.example(r#"{"channel_id":"group1","channel_type":2,"login_uid":"ann"}"#).coded_errors(),
+        operations {
+            update_message.coded_errors(),
+            recall_message.console(&[Write(Messages)]).coded_errors(),
+            sync_message_updates.coded_errors(),
+        }
     }
 }
 
@@ -29,19 +26,24 @@ pub fn parse_decimal(name: &str, value: &str) -> Result<u64, HttpError> {
     value.parse().map_err(error)
 }
 
+/// Changes a message as `actor`. If the caller is a user, the message must be a recent one of that user.
 async fn change_message(
     api: &Api,
+    caller: &Actor,
+    actor: Actor,
     target: MessageTarget,
     change: MessageChange,
 ) -> HandlerResult<UpdateMessageResponse> {
-    let author_rule = match api.actor {
-        Actor::Backend => None,
-        Actor::User(windows) => {
-            let window = if matches!(change, MessageChange::Recall) { windows.recall } else { windows.edit };
-            Some(AuthorRule { window_ms: window.as_millis() as u64 })
-        }
+    let window = match change {
+        MessageChange::Recall => api.change_windows.recall,
+        _ => api.change_windows.edit,
     };
-    let (locator, message_id) = (target.channel.require_type()?.into_locator(target.login_uid), target.id.get_exact()?);
+    let author_rule = match caller {
+        Actor::Backend => None,
+        Actor::User(_) => Some(AuthorRule { window_ms: window.as_millis() as u64 }),
+    };
+    let locator = target.channel.require_type()?.into_locator(actor);
+    let message_id = target.id.get_exact()?;
     let updated = call_shard(api, UpdateMessage { locator, message_id, change, author_rule }).await?;
     let (message_id, message_seq, revision) =
         (message_id.to_string(), updated.seq.to_string(), revision_fields(updated.revision));
@@ -49,25 +51,24 @@ async fn change_message(
     Ok(Json::new(&UpdateMessageResponse { status: 200, data }))
 }
 
-/// Replaces the payload of a stored message.
-///
-/// The ID, the seq and the unread counts do not change. Fails with 409 `version_conflict` if the message has changed
-/// since the caller read it. After status 503, repeat the same request.
-#[utoipa::path(post, path = "/message/update")]
-async fn update_message(api: ApiState, Body(body): Body<UpdateMessageRequest>) -> HandlerResult<UpdateMessageResponse> {
+async fn update_message(
+    api: ApiState,
+    Call { caller, subject, body }: Call<op::UpdateMessage>,
+) -> HandlerResult<UpdateMessageResponse> {
     let change = MessageChange::Edit {
         expected_version: parse_decimal("expected_version", &body.expected_version.0)?,
         expected_content_epoch: parse_decimal("expected_content_epoch", &body.expected_content_epoch.0)?,
         request_id: body.request_id.0,
         payload: body.payload.0.into(),
     };
-    change_message(&api, body.target, change).await
+    change_message(&api, &caller, subject.actor, body.target, change).await
 }
 
-/// Permanently replaces the content of a stored message with a notice. A repeated request gets the same response.
-#[utoipa::path(post, path = "/message/recall")]
-async fn recall_message(api: ApiState, Body(body): Body<MessageTarget>) -> HandlerResult<UpdateMessageResponse> {
-    change_message(&api, body, MessageChange::Recall).await
+async fn recall_message(
+    api: ApiState,
+    Call { caller, subject, body }: Call<op::RecallMessage>,
+) -> HandlerResult<UpdateMessageResponse> {
+    change_message(&api, &caller, subject.actor, body, MessageChange::Recall).await
 }
 
 /// Parses the cursor of a change feed in the request field `field`. An empty one is `None`.
@@ -76,18 +77,15 @@ pub fn parse_cursor(field: &str, text: &str) -> Result<Option<ChangeCursor>, Htt
     (!text.is_empty()).then(|| ChangeCursor::parse(text).ok_or_else(invalid)).transpose()
 }
 
-/// Returns the messages of a channel that were edited, recalled or deleted since a cursor.
-///
-/// Get the first cursor before you read the messages, so that you miss no change.
-#[utoipa::path(post, path = "/channel/messageupdates")]
 async fn sync_message_updates(
     api: ApiState,
-    Body(body): Body<MessageUpdatesRequest>,
+    Call { caller, subject, body }: Call<op::SyncMessageUpdates>,
 ) -> HandlerResult<MessageUpdatesResponse> {
-    let (viewer, cursor) = (body.login_uid.0, parse_cursor("update_cursor", &body.update_cursor)?);
+    let cursor = parse_cursor("update_cursor", &body.update_cursor)?;
     let requested = body.channel.clone().into_key();
-    let locator = body.channel.require_type()?.into_locator(viewer.clone());
-    let request = ReadUpdates { floor: api.conversation_floor(&locator).await?, locator, cursor, limit: body.limit };
+    let locator = body.channel.require_type()?.into_locator(subject.actor());
+    let request =
+        ReadUpdates { floor: conversation_floor(&api, &caller, &locator).await?, locator, cursor, limit: body.limit };
     let (page, reservation) = streaming::call_with_reservation(&api, request).await?;
     let UpdatePage { channel, mut updates, events, deleted, deleted_ids, next, more, reset_required } = page;
     // A client that knows only edits would replace the streamed text with the initial payload.
@@ -103,7 +101,7 @@ async fn sync_message_updates(
     let deleted_records =
         deleted_ids.into_iter().map(|(seq, message_id)| Record { seq, message_id, ..Record::default() });
     let items = updates.into_iter().chain(deleted_records).map(move |record| {
-        let update = update_json(&record, &channel, &events, &viewer);
+        let update = update_json(&record, &channel, &events, &subject.login_uid.0);
         streaming::encode(&if deleted.contains(record.seq) { mark_deleted(update) } else { update })
     });
     Ok(streaming::json_list(&empty, items, reservation))

@@ -4,20 +4,22 @@
 //! (semantics 9.8). The routes use upstream's name, "system uid".
 
 pub(super) mod connections;
-pub(in crate::api) mod sessions;
+pub(super) mod sessions;
 
 use super::prelude::*;
 use wukong_api::api::{ChangeSystemUids, OnlineStatus, QuitDevices, SetToken, SystemUids};
 use wukong_api::error::Refusal;
 use wukong_api::limits;
 use wukong_proto::ReasonCode;
-use wukong_types::users::{OnlineDevice, QuitDevicesRequest, SetTokenRequest};
+use wukong_types::users::{OnlineDevice, SetTokenRequest};
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Users":
-        set_token.example(r#"{"uid":"ann","token":"secret","device_flag":0,"device_level":0}"#),
-        quit_devices.audit(Audit::Always).example(r#"{"uid":"carl","device_flag":-1}"#),
-        get_online_status.example(r#"["ann"]"#).console(&[Read(Users)]),
+        operations {
+            set_token,
+            quit_devices.audit(Audit::Always),
+            get_online_status.console(&[Read(Users)]),
+        }
         list_system_uids,
         add_system_uids.audit(Audit::Always).example(r#"{"uids":["robot"]}"#),
         remove_system_uids.audit(Audit::Always).example(r#"{"uids":["robot"]}"#),
@@ -30,11 +32,7 @@ pub(super) fn token_request(SetTokenRequest { uid, token, device_flag, device_le
     SetToken { uid: uid.0, token: token.0, device_flag, device_level }
 }
 
-/// Registers the token with which a device logs in.
-///
-/// If the user has the flag `ban` or `disband`, the response has HTTP status 200 and the reason code in `status`.
-#[utoipa::path(post, path = "/user/token")]
-async fn set_token(api: ApiState, Body(body): Body<SetTokenRequest>) -> HandlerResult {
+async fn set_token(api: ApiState, Call { body, .. }: Call<op::SetToken>) -> HandlerResult {
     let status = match call_shard(&api, token_request(body)).await {
         Err(Refusal::Reason(reason @ (ReasonCode::BAN | ReasonCode::DISBAND))) => reason.0.into(),
         result => result.map(|()| 200)?,
@@ -42,12 +40,7 @@ async fn set_token(api: ApiState, Body(body): Body<SetTokenRequest>) -> HandlerR
     Ok(Json::new(&Status { status }))
 }
 
-/// Logs out a user's devices and deletes their tokens.
-///
-/// Also revokes the user's JWTs. With JWT login, the response takes up to a second, so that a JWT that is issued after
-/// it is valid.
-#[utoipa::path(post, path = "/user/device_quit")]
-async fn quit_devices(api: ApiState, Body(body): Body<QuitDevicesRequest>) -> HandlerResult {
+async fn quit_devices(api: ApiState, Call { body, .. }: Call<op::QuitDevices>) -> HandlerResult {
     let flags = match body.device_flag {
         // Include every possible value, because applications can define device types other than app, web and PC.
         -1 => (0..=u8::MAX).collect(),
@@ -64,18 +57,14 @@ async fn quit_devices(api: ApiState, Body(body): Body<QuitDevicesRequest>) -> Ha
     }
 }
 
-/// Returns one entry for each connection of the given users.
-///
-/// For an empty list of uids, returns `{"status":200}` instead of an empty array, as upstream WuKongIM does.
-#[utoipa::path(post, path = "/user/onlinestatus")]
 async fn get_online_status(
     api: ApiState,
-    Body(uids): Body<Texts<{ limits::ONLINE_UIDS_MAX }>>,
+    Call { body, .. }: Call<op::GetOnlineStatus>,
 ) -> Result<Either<Array<OnlineDevice>, Status>, HttpError> {
-    if uids.0.is_empty() {
+    if body.0.is_empty() {
         return Ok(Either::Right(ok()));
     }
-    let devices = call_shard(&api, OnlineStatus { uids: uids.0 }).await?.into_iter();
+    let devices = call_shard(&api, OnlineStatus { uids: body.0 }).await?.into_iter();
     let devices = devices.map(|d| OnlineDevice { uid: d.uid.to_string(), device_flag: d.device_flag, online: 1 });
     Ok(Either::Left(Json::new(&Array(devices.collect()))))
 }

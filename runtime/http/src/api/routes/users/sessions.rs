@@ -5,23 +5,26 @@ use crate::api::user_auth::describe_rejection;
 use wukong_api::api::Validate;
 use wukong_api::api::auth::{JwtClaims, RenewSession, RenewalResult};
 use wukong_api::error::{JwtError, LoginError, Refusal};
-use wukong_types::users::{RenewSessionRequest, RenewSessionResponse};
+use wukong_types::users::RenewSessionResponse;
 
-pub(in crate::api) fn routes() -> Vec<Route> {
-    routes! { "Users":
-        renew_session.example(r#"{"token":"NEW_JWT","previous_token":"OLD_JWT","device_id":"phone"}"#),
-    }
+pub fn routes() -> Vec<Route> {
+    routes! { "Users": operations { renew_session } }
 }
 
-/// Replaces the JWT of an open connection, which then stays open until the new JWT expires.
-#[utoipa::path(post, path = "/session/renew")]
-async fn renew_session(api: ApiState, Body(body): Body<RenewSessionRequest>) -> HandlerResult<RenewSessionResponse> {
-    let (uid, token, previous_token) = (body.uid.0, body.token.0, body.previous_token.0);
+async fn renew_session(
+    api: ApiState,
+    Call { subject, body, .. }: Call<op::RenewSession>,
+) -> HandlerResult<RenewSessionResponse> {
     let Some(verifier) = &api.user_auth.jwt else {
         return Err(HttpError::new("JWT login is disabled, and other tokens do not expire; omit this request"));
     };
-    let mut request =
-        RenewSession { uid, device_id: body.device_id.0, previous_token, token, claims: JwtClaims::default() };
+    let mut request = RenewSession {
+        uid: subject.uid.0,
+        device_id: body.device_id.0,
+        previous_token: body.previous_token.0,
+        token: body.token.0,
+        claims: JwtClaims::default(),
+    };
     request.check()?;
     let verified = verifier.verify(&request.token, Some(&request.uid)).await.map_err(rejection)?;
     request.claims = verified.ok_or(Refusal::Busy)?.claims;
