@@ -715,6 +715,9 @@ export interface components {
       channel_type: number;
       message_seq: number;
     };
+    MentionsRequest: {
+      uid: string;
+    };
     MentionsResponse: {
       mentions: components["schemas"]["Mention"][];
     };
@@ -1739,6 +1742,367 @@ export interface components {
       ws_addr: string;
       wss_addr: string;
     };
+    OwnRouteRequest: Record<string, never>;
+    RenewSessionRequest: {
+      device_id: string;
+      previous_token: string;
+      token: string;
+    };
+    RenewSessionResponse: {
+      renewed: boolean;
+    };
+    ClientRoutes: {
+      "/channel/messagesync": {
+        request: {
+          channel_id: string;
+          channel_type: number;
+          end_message_seq?: number;
+          event_summary_mode?: string;
+          limit?: number;
+          no_placeholders?: boolean;
+          pull_mode?: number;
+          start_message_seq?: number;
+        };
+        response: components["schemas"]["MessagePage"];
+      };
+      "/channel/messageupdates": {
+        request: {
+          channel_id: string;
+          channel_type: number;
+          include_streams?: boolean;
+          limit?: number;
+          update_cursor?: string;
+        };
+        response: components["schemas"]["MessageUpdatesResponse"];
+      };
+      "/channel/reactions": {
+        request: {
+          channel_id: string;
+          channel_type: number;
+          cursor?: string;
+          limit?: number;
+        };
+        response: components["schemas"]["ReactionsResponse"];
+      };
+      "/channel/receipts": {
+        request: {
+          channel_id: string;
+          channel_type: number;
+          cursor?: string;
+          limit?: number;
+          message_seq?: number;
+        };
+        response: components["schemas"]["ReceiptsResponse"];
+      };
+      "/conversation/list": {
+        request: {
+          cursor?: string;
+          limit?: number;
+        };
+        response: components["schemas"]["ConversationListResponse"];
+      };
+      "/conversation/retry": {
+        request: {
+          channels: components["schemas"]["ChannelParam"][];
+        };
+        response: components["schemas"]["ConversationListResponse"];
+      };
+      "/conversation/sync": {
+        request: {
+          exclude_channel_types?: number[];
+          last_msg_seqs?: string;
+          msg_count?: number;
+          only_unread?: number;
+          page?: number;
+          page_id?: number;
+          page_size?: number;
+          version?: components["schemas"]["LargeInteger"];
+        };
+        response: components["schemas"]["Conversation"][];
+      };
+      "/conversation/unread": {
+        request: {
+          include_muted?: boolean;
+        };
+        response: components["schemas"]["UnreadTotalResponse"];
+      };
+      "/conversations/activate": {
+        request: {
+          channel_id: string;
+          channel_type: number;
+        };
+        response: components["schemas"]["Status"];
+      };
+      "/conversations/clearUnread": {
+        request: {
+          channel_id: string;
+          channel_type: number;
+        };
+        response: components["schemas"]["Status"];
+      };
+      "/conversations/delete": {
+        request: {
+          channel_id: string;
+          channel_type: number;
+          deleted_to_msg_seq?: number;
+        };
+        response: components["schemas"]["Status"];
+      };
+      "/conversations/mentions": {
+        request: Record<string, never>;
+        response: components["schemas"]["MentionsResponse"];
+      };
+      "/conversations/read": {
+        request: {
+          channel_id: string;
+          channel_type: number;
+          message_seq: number;
+        };
+        response: components["schemas"]["Status"];
+      };
+      "/conversations/setUnread": {
+        request: {
+          channel_id: string;
+          channel_type: number;
+          readed_to_msg_seq?: number;
+          unread?: number;
+        };
+        response: components["schemas"]["Status"];
+      };
+      "/conversations/settings": {
+        request: {
+          channel_id: string;
+          channel_type: number;
+          mute_until?: number;
+          notify?: string;
+          pinned?: boolean;
+        };
+        response: components["schemas"]["Status"];
+      };
+      "/conversations/settings/sync": {
+        request: {
+          cursor?: string;
+          limit?: number;
+        };
+        response: components["schemas"]["ConversationSettingsResponse"];
+      };
+      "/file/upload": {
+        request: {
+          avatar?: boolean;
+          channel_id?: string;
+          channel_type?: number;
+          content_type?: string;
+          name?: string;
+          size: number;
+        };
+        response: components["schemas"]["UploadResponse"];
+      };
+      "/group/add": {
+        request: {
+          channel_id: string;
+          channel_type: number;
+          uids: string[];
+        };
+        response: components["schemas"]["Status"];
+      };
+      "/group/create": {
+        request: {
+          avatar?: string;
+          extra?: string;
+          history?: string;
+          name?: string;
+          post?: string;
+          request_id: string;
+          uids?: string[];
+        };
+        response: components["schemas"]["ChannelRef"];
+      };
+      "/group/disband": {
+        request: {
+          channel_id: string;
+          channel_type: number;
+        };
+        response: components["schemas"]["Status"];
+      };
+      "/group/leave": {
+        request: {
+          channel_id: string;
+          channel_type: number;
+        };
+        response: components["schemas"]["Status"];
+      };
+      "/group/list": {
+        request: {
+          cursor?: string;
+          limit?: number;
+        };
+        response: components["schemas"]["ListGroupsResponse"];
+      };
+      "/group/members": {
+        request: {
+          channel_id: string;
+          channel_type: number;
+          cursor?: string;
+          limit?: number;
+        };
+        response: components["schemas"]["GroupMembersResponse"];
+      };
+      "/group/remove": {
+        request: {
+          channel_id: string;
+          channel_type: number;
+          uids: string[];
+        };
+        response: components["schemas"]["Status"];
+      };
+      "/group/role": {
+        request: {
+          channel_id: string;
+          channel_type: number;
+          member_uid: string;
+          role: number;
+        };
+        response: components["schemas"]["Status"];
+      };
+      "/message/react": {
+        request: {
+          channel_id: string;
+          channel_type: number;
+          emoji?: string;
+          message_id?: components["schemas"]["LargeInteger"];
+          message_idstr?: string;
+        };
+        response: components["schemas"]["Status"];
+      };
+      "/message/recall": {
+        request: {
+          channel_id: string;
+          channel_type: number;
+          message_id?: components["schemas"]["LargeInteger"];
+          message_idstr?: string;
+        };
+        response: components["schemas"]["UpdateMessageResponse"];
+      };
+      "/message/search": {
+        request: {
+          channel_id?: string;
+          channel_type?: number;
+          content_type?: number;
+          end_time?: number;
+          from_uid?: string;
+          keyword?: string;
+          limit?: number;
+          page?: number;
+          payload?: {
+            [key: string]: string;
+          };
+          payload_types?: number[];
+          start_time?: number;
+          topic?: string;
+        };
+        response: components["schemas"]["SearchHit"][];
+      };
+      "/message/sync": {
+        request: {
+          device_id?: string;
+          limit?: number;
+        };
+        response: components["schemas"]["Message"][];
+      };
+      "/message/syncack": {
+        request: {
+          device_id?: string;
+          last_message_seq: number;
+        };
+        response: components["schemas"]["Status"];
+      };
+      "/message/update": {
+        request: {
+          channel_id: string;
+          channel_type: number;
+          expected_content_epoch: string;
+          expected_version: string;
+          message_id?: components["schemas"]["LargeInteger"];
+          message_idstr?: string;
+          payload: string;
+          request_id: string;
+        };
+        response: components["schemas"]["UpdateMessageResponse"];
+      };
+      "/notifications/config": {
+        request: Record<string, never>;
+        response: components["schemas"]["NotificationConfig"];
+      };
+      "/notifications/register": {
+        request: {
+          device_id: string;
+          endpoint?: string;
+          keys?: components["schemas"]["SubscriptionKeys"];
+          platform: string;
+          preview?: boolean;
+          token?: string;
+        };
+        response: components["schemas"]["Status"];
+      };
+      "/notifications/unregister": {
+        request: {
+          device_id: string;
+        };
+        response: components["schemas"]["Status"];
+      };
+      "/profile/get": {
+        request: {
+          channels?: components["schemas"]["ChannelParam"][];
+        };
+        response: components["schemas"]["ProfilesResponse"];
+      };
+      "/profile/set": {
+        request: {
+          avatar?: string;
+          channel_id?: string;
+          channel_type?: number;
+          extra?: string;
+          history?: string;
+          name?: string;
+          post?: string;
+        };
+        response: components["schemas"]["Status"];
+      };
+      "/route": {
+        request: Record<string, never>;
+        response: components["schemas"]["ClientAddresses"];
+      };
+      "/session/renew": {
+        request: {
+          device_id: string;
+          previous_token: string;
+          token: string;
+        };
+        response: components["schemas"]["RenewSessionResponse"];
+      };
+      "/user/block": {
+        request: {
+          uids: string[];
+        };
+        response: components["schemas"]["Status"];
+      };
+      "/user/blocked": {
+        request: Record<string, never>;
+        response: components["schemas"]["UidsResponse"];
+      };
+      "/user/online": {
+        request: {
+          uids?: string[];
+        };
+        response: components["schemas"]["UidsResponse"];
+      };
+      "/user/unblock": {
+        request: {
+          uids: string[];
+        };
+        response: components["schemas"]["Status"];
+      };
+    };
   };
   responses: never;
   parameters: never;
@@ -1845,6 +2209,7 @@ export type MarkReadRequest = components["schemas"]["MarkReadRequest"];
 export type MaxMessageSeq = components["schemas"]["MaxMessageSeq"];
 export type Membership = components["schemas"]["Membership"];
 export type Mention = components["schemas"]["Mention"];
+export type MentionsRequest = components["schemas"]["MentionsRequest"];
 export type MentionsResponse = components["schemas"]["MentionsResponse"];
 export type Message = components["schemas"]["Message"];
 export type MessageFlags = components["schemas"]["MessageFlags"];
@@ -1979,5 +2344,9 @@ export type UserSendBanRequest = components["schemas"]["UserSendBanRequest"];
 export type UserSummary = components["schemas"]["UserSummary"];
 export type UserSummaryPage = components["schemas"]["UserSummaryPage"];
 export type Varz = components["schemas"]["Varz"];
+export type OwnRouteRequest = components["schemas"]["OwnRouteRequest"];
+export type RenewSessionRequest = components["schemas"]["RenewSessionRequest"];
+export type RenewSessionResponse = components["schemas"]["RenewSessionResponse"];
+export type ClientRoutes = components["schemas"]["ClientRoutes"];
 export type $defs = Record<string, never>;
 export type operations = Record<string, never>;

@@ -1,16 +1,6 @@
 // The calls of the client API. They need only the user's own token.
 
-import type {
-  ChannelRef,
-  ConversationSettingsResponse,
-  Message as ApiMessage,
-  MessagePage,
-  MessageUpdate,
-  MessageUpdatesResponse,
-  ReactionsResponse,
-  ReceiptsResponse,
-  SearchHit,
-} from "./api-types.js";
+import type { ChannelRef, ClientRoutes, Message as ApiMessage, MessageUpdate } from "./api-types.js";
 import { type Channel, type Message, type Settings, SYSTEM, newId } from "./conversation.js";
 import { decodeText, encodeText, parseJson } from "./encoding.js";
 import { ChatError, isTemporary } from "./errors.js";
@@ -23,6 +13,11 @@ import {
   READERS_PAGE_SIZE,
 } from "./limits.js";
 import type { Token } from "./token.js";
+
+/** A path of the client API. */
+export type Path = keyof ClientRoutes;
+export type RequestOf<P extends Path> = ClientRoutes[P]["request"];
+export type ResponseOf<P extends Path> = ClientRoutes[P]["response"];
 
 /** The bit in `setting` that marks a streamed message. */
 const STREAM = 2;
@@ -74,7 +69,7 @@ export class ClientApi {
   /** Returns the page of messages that ends at seq `last`, or the newest page if `last` is 0. */
   async history(channel: Channel, last = 0, limit = HISTORY_PAGE_SIZE) {
     const body = { ...channelFields(channel), start_message_seq: last, limit };
-    const { data, epoch } = await this.call<MessagePage>("/channel/messagesync", body);
+    const { data, epoch } = await this.call("/channel/messagesync", body);
     const messages = data.messages.filter(({ is_deleted }) => !is_deleted).map(toMessage);
     return { messages, totals: data.messages, hasOlder: data.more === 1, epoch };
   }
@@ -82,7 +77,7 @@ export class ClientApi {
   /** Returns one page of the edits, recalls and deletions after `cursor`. An empty cursor gives `reset_required`. */
   async updates(channel: Channel, cursor: string) {
     const body = { ...channelFields(channel), update_cursor: cursor, include_streams: true };
-    const { data } = await this.call<MessageUpdatesResponse>("/channel/messageupdates", body);
+    const { data } = await this.call("/channel/messageupdates", body);
     return { ...data, updates: data.updates.map(toMessage) };
   }
 
@@ -109,7 +104,7 @@ export class ClientApi {
 
   /** Returns one page of the changes of reactions after `cursor`. */
   async reactions(channel: Channel, cursor = "") {
-    return (await this.call<ReactionsResponse>("/channel/reactions", { ...channelFields(channel), cursor })).data;
+    return (await this.call("/channel/reactions", { ...channelFields(channel), cursor })).data;
   }
 
   async changeSettings(channel: Channel, fields: Partial<Settings>) {
@@ -118,7 +113,7 @@ export class ClientApi {
 
   /** Returns one page of the conversation settings that have changed after `cursor`. */
   async settings(cursor: string) {
-    return (await this.call<ConversationSettingsResponse>("/conversations/settings/sync", { cursor })).data;
+    return (await this.call("/conversations/settings/sync", { cursor })).data;
   }
 
   /** Hides the conversation and its messages from this user, on all devices. */
@@ -133,32 +128,32 @@ export class ClientApi {
   /** Returns one page of the readers of message `seq`, or of the other users' read positions if `seq` is 0. */
   async readers(channel: Channel, seq: number, cursor = "") {
     const body = { ...channelFields(channel), message_seq: seq, cursor, limit: READERS_PAGE_SIZE };
-    return (await this.call<ReceiptsResponse>("/channel/receipts", body)).data;
+    return (await this.call("/channel/receipts", body)).data;
   }
 
   /** Returns one page of the user's messages that contain `keyword`. The first page is 1. */
   async search(keyword: string, page = 1) {
-    const { data } = await this.call<SearchHit[]>("/message/search", { keyword, page, limit: HISTORY_PAGE_SIZE });
+    const { data } = await this.call("/message/search", { keyword, page, limit: HISTORY_PAGE_SIZE });
     const hits = data.map((hit) => ({ channel: toChannel(hit), message: toMessage(hit) }));
     return { hits, hasMore: hits.length === HISTORY_PAGE_SIZE };
   }
 
   /** Calls any route. The request must be idempotent, because it is repeated after a temporary failure. */
-  async call<T>(path: string, body: object) {
+  async call<P extends Path>(path: P, body: RequestOf<P>) {
     const token = this.token.value;
-    return this.post<T>(path, body, token).catch(async (error) => {
+    return this.post(path, body, token).catch(async (error) => {
       if (error.code !== "token_expired" || !this.token.isRenewable) throw error;
       if (token === this.token.value) await this.token.renew();
-      return this.post<T>(path, body, this.token.value);
+      return this.post(path, body, this.token.value);
     });
   }
 
-  private async post<T>(
-    path: string,
-    body: object,
+  private async post<P extends Path>(
+    path: P,
+    body: RequestOf<P>,
     token: string,
     attempt = 1,
-  ): Promise<{ data: T; epoch: string; headers: Headers }> {
+  ): Promise<{ data: ResponseOf<P>; epoch: string; headers: Headers }> {
     const response = await fetch(this.url + path, {
       method: "POST",
       headers: {

@@ -31,7 +31,7 @@ export class Files {
 
   private async store(fields: object, file: Blob, options: UploadOptions) {
     const body = { ...fields, size: file.size, content_type: file.type || "application/octet-stream" };
-    const { data } = await this.api.call<UploadResponse>("/file/upload", body);
+    const { data } = await this.api.call("/file/upload", body);
     for (let attempt = 1; ; attempt++) {
       const status = options.signal?.aborted ? 0 : await put(data, file, options);
       options.signal?.throwIfAborted();

@@ -1,7 +1,7 @@
 // The user's groups and their members. The server checks the user's role for each change.
 
-import type { ChannelRef, GroupMember, Profile } from "./api-types.js";
-import { type ClientApi, channelFields, toChannel } from "./api.js";
+import type { ChannelRef } from "./api-types.js";
+import { type ClientApi, type Path, type RequestOf, type ResponseOf, channelFields, toChannel } from "./api.js";
 import { type Channel, newId } from "./conversation.js";
 import { BATCH_SIZE, LIST_PAGES_MAX, MEMBERS_PAGE_SIZE } from "./limits.js";
 import type { ProfileFields } from "./profiles.js";
@@ -24,7 +24,7 @@ export class Groups {
 
   /** Creates a group that this user owns, with up to 100 other members. */
   async create(uids: string[], fields: GroupFields = {}) {
-    const { data } = await this.api.call<ChannelRef>("/group/create", { ...fields, uids, request_id: newId() });
+    const { data } = await this.api.call("/group/create", { ...fields, uids, request_id: newId() });
     await this.onChanged(toChannel(data));
     return toChannel(data);
   }
@@ -47,36 +47,36 @@ export class Groups {
   }
 
   leave(group: Channel) {
-    return this.change("/group/leave", group);
+    return this.change("/group/leave", group, {});
   }
 
   disband(group: Channel) {
-    return this.change("/group/disband", group);
+    return this.change("/group/disband", group, {});
   }
 
   /** Reads the first 5,000 members. */
   async members(group: Channel) {
     const body = { ...channelFields(group), limit: MEMBERS_PAGE_SIZE };
-    return (await this.readPages<{ members: GroupMember[] }>("/group/members", body)).flatMap((page) => page.members);
+    return (await this.readPages("/group/members", body)).flatMap((page) => page.members);
   }
 
   /** Reads the user's groups, including those without messages. */
   async list() {
-    const pages = await this.readPages<{ groups: Profile[] }>("/group/list", { limit: BATCH_SIZE });
+    const pages = await this.readPages("/group/list", { limit: BATCH_SIZE });
     return pages.flatMap((page) => page.groups);
   }
 
-  private async readPages<Page>(path: string, body: object) {
-    const pages: (Page & { next_cursor: string; more: boolean })[] = [];
+  private async readPages<P extends "/group/members" | "/group/list">(path: P, body: RequestOf<P>) {
+    const pages: ResponseOf<P>[] = [];
     do {
       const cursor = pages.at(-1)?.next_cursor;
-      pages.push((await this.api.call<(typeof pages)[0]>(path, { ...body, cursor })).data);
+      pages.push((await this.api.call(path, { ...body, cursor })).data);
     } while (pages.at(-1)!.more && pages.length < LIST_PAGES_MAX);
     return pages;
   }
 
-  private async change(path: string, group: Channel, fields = {}) {
-    await this.api.call(path, { ...channelFields(group), ...fields });
+  private async change<P extends Path>(path: P, group: Channel, fields: Omit<RequestOf<P>, keyof ChannelRef>) {
+    await this.api.call(path, { ...channelFields(group), ...fields } as RequestOf<P>);
     await this.onChanged(group);
   }
 }

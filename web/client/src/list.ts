@@ -48,7 +48,7 @@ export class ConversationList {
     const listed = this.all.filter((each) => each.entry || (each.isListed && !each.isFollowed));
     const seqs = listed.map(({ id, type, entry, lastSeq }) => `${id}:${type}:${entry?.last_msg_seq ?? lastSeq}`);
     const body = { msg_count: 1, version: String(this.version), last_msg_seqs: seqs.join("|") };
-    const { data, headers } = await this.api.call<Entry[]>("/conversation/sync", body);
+    const { data, headers } = await this.api.call("/conversation/sync", body);
     const outdated = data.flatMap((entry) => {
       const conversation = this.get({ id: entry.channel_id, type: entry.channel_type });
       return applyEntry(conversation, entry, before.get(conversation)) ? [conversation] : [];

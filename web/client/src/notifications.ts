@@ -1,6 +1,5 @@
 // Registers devices for push notifications, and reads the user's mentions.
 
-import type { MentionsResponse, NotificationConfig } from "./api-types.js";
 import type { ClientApi } from "./api.js";
 
 /** For the web, pass the fields of `PushSubscription.toJSON()`. `preview: false` omits the sender and the text. */
@@ -14,7 +13,7 @@ export class Notifications {
 
   /** Returns the `applicationServerKey` for `PushManager.subscribe`, or null if Web Push is off. */
   async webPushKey() {
-    return (await this.api.call<NotificationConfig>("/notifications/config", {})).data.web_push_key;
+    return (await this.api.call("/notifications/config", {})).data.web_push_key;
   }
 
   /** Call this at every start of the app, with the same `deviceId`, because a registration expires. */
@@ -29,6 +28,6 @@ export class Notifications {
 
   /** Returns the newest unread mention of each conversation. */
   async mentions() {
-    return (await this.api.call<MentionsResponse>("/conversations/mentions", {})).data.mentions;
+    return (await this.api.call("/conversations/mentions", {})).data.mentions;
   }
 }

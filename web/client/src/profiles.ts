@@ -1,6 +1,6 @@
 // Names and avatars of users and groups, the online query, and the user's block list.
 
-import type { Profile, ProfilesResponse, UidsResponse } from "./api-types.js";
+import type { Profile } from "./api-types.js";
 import { type ClientApi, batches, channelFields, toChannel } from "./api.js";
 import { type Channel, PERSON, channelKey } from "./conversation.js";
 import { TaskQueue } from "./queue.js";
@@ -62,7 +62,7 @@ export class Profiles {
     await this.queue.push(async () => {
       for (const batch of batches(channels)) {
         const body = { channels: batch.map(channelFields) };
-        const { data } = await this.api.call<ProfilesResponse>("/profile/get", body);
+        const { data } = await this.api.call("/profile/get", body);
         data.profiles.forEach((profile) => found.set(channelKey(toChannel(profile)), profile));
       }
       channels.forEach((channel) => this.cache.delete(channelKey(channel)));
@@ -91,7 +91,7 @@ export class Profiles {
 
   /** Returns those of up to 100 users who are online. */
   async online(uids: string[]) {
-    return (await this.api.call<UidsResponse>("/user/online", { uids })).data.uids;
+    return (await this.api.call("/user/online", { uids })).data.uids;
   }
 
   async setBlocked(uid: string, isBlocked: boolean) {
@@ -101,7 +101,7 @@ export class Profiles {
 
   loadBlocked() {
     return this.queue.run("blocked", async () => {
-      this.blocked = (await this.api.call<UidsResponse>("/user/blocked", {})).data.uids;
+      this.blocked = (await this.api.call("/user/blocked", {})).data.uids;
     });
   }
 

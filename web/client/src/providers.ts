@@ -1,7 +1,6 @@
 // The callbacks through which wukongimjssdk's own methods read from the server.
 
 import type * as wk from "wukongimjssdk";
-import type { MessagePage } from "./api-types.js";
 import { channelFields, toMessage } from "./api.js";
 import type { ChatClient } from "./client.js";
 import { type Sdk, fromSdkChannel } from "./connection.js";
@@ -101,7 +100,7 @@ export function registerProviders(sdk: Sdk, client: ChatClient) {
   provider.syncMessagesCallback = async (channel, { startMessageSeq, endMessageSeq, pullMode, limit }) => {
     const range = { start_message_seq: startMessageSeq, end_message_seq: endMessageSeq, pull_mode: pullMode, limit };
     const body = { ...channelFields(fromSdkChannel(channel)), ...range };
-    const { messages } = (await client.api.call<MessagePage>("/channel/messagesync", body)).data;
+    const { messages } = (await client.api.call("/channel/messagesync", body)).data;
     return messages
       .filter(({ is_deleted }) => !is_deleted)
       .map((stored) => toSdkMessage(sdk, channel, toMessage(stored)));
