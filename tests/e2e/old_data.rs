@@ -89,7 +89,7 @@ fn released_cluster_finishes_interrupted_moves_and_removal() {
 #[test]
 fn old_directory_is_rejected_and_unchanged() {
     let [fixture, original] = ["pre-release/a966eb6"; 2].map(|version| Fixture::unpack(version, "standalone"));
-    let mut server = Server::new(fixture.options());
+    let mut server = Server::new(backup::options().arg("--search"));
     fs::rename(fixture.dir.path().join("node1"), server.data_dir()).unwrap();
     let remedy = "run `wukongim backup` with that binary";
     server.spawn().expect("failed to spawn the server");
