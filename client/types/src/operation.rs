@@ -4,12 +4,13 @@
 //! OpenAPI documents and the Rust client follow from these declarations.
 
 use crate::input::to_json;
-use crate::schema::TypeSchema;
-use crate::subject::Subject;
+use crate::schema::{Components, TypeSchema, Usage};
+use crate::subject::{Subject, USER_FIELDS};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
+use serde_json::{Value, json};
 use utoipa::ToSchema;
+use utoipa::openapi::Ref;
 
 /// The largest `limit` or `page_size` that a user gets.
 pub const PAGE_SIZE_MAX: u64 = 200;
@@ -58,6 +59,51 @@ pub struct Declaration {
     pub maxima: &'static [(&'static str, u64)],
     /// A JSON body with the fields of the subject and of the request. Empty if the operation has no body.
     pub example: &'static str,
+}
+
+impl Declaration {
+    /// Returns the schema of the body that the backend sends, which has the fields of the subject and of the request.
+    pub fn backend_schema(&self, components: &mut Components) -> Value {
+        let subject = components.expand(self.subject, Usage::Request);
+        let Some(subject_fields) = subject["properties"].as_object() else {
+            return components.schema_of(self.request, Usage::Request);
+        };
+        let mut schema = components.expand(self.request, Usage::Request);
+        for (name, field) in subject_fields {
+            schema["properties"][name] = field.clone();
+            if USER_FIELDS.contains(&name.as_str()) && !self.user_description.is_empty() {
+                schema["properties"][name]["description"] = doc_text(self.user_description).into();
+            }
+        }
+        let required = [&subject, &schema].into_iter().filter_map(|object| object["required"].as_array()).flatten();
+        let required = Vec::from_iter(required.cloned());
+        if !required.is_empty() {
+            schema["required"] = required.into();
+        }
+        self.name_request(components, schema)
+    }
+
+    /// Returns the schema of the body that a user sends.
+    pub fn user_schema(&self, components: &mut Components) -> Value {
+        let mut schema = components.expand(self.request, Usage::Request);
+        for &(name, max) in self.maxima {
+            let field = &mut schema["properties"][name];
+            let meaning = field["description"].as_str().unwrap_or_default();
+            field["description"] = format!("{meaning} The client API allows at most {max}.").into();
+            field["minimum"] = 0.into();
+            field["maximum"] = max.into();
+        }
+        self.name_request(components, schema)
+    }
+
+    /// Makes `schema` the component with the name of the operation's request, and returns a reference to it.
+    fn name_request(&self, components: &mut Components, schema: Value) -> Value {
+        let name = (self.request.name)();
+        let component = &mut components.named[&*name];
+        debug_assert!(component.is_null() || *component == schema, "{} needs its own request type", self.name);
+        *component = schema;
+        json!(Ref::from_schema_name(name))
+    }
 }
 
 /// An HTTP method.

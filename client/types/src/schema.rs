@@ -7,8 +7,6 @@
 //!   empty string or an empty list).
 
 use crate::input::FLATTEN_PREFIX;
-use crate::operation::{Declaration, doc_text};
-use crate::subject::USER_FIELDS;
 use crate::{Schemas, collect_schemas};
 use serde_json::{Map, Value, json};
 use std::borrow::Cow;
@@ -19,7 +17,7 @@ use utoipa::openapi::Ref;
 /// A type that has a schema. A function that takes this instead of a type parameter is compiled only once.
 #[derive(Clone, Copy)]
 pub struct TypeSchema {
-    name: fn() -> Cow<'static, str>,
+    pub(crate) name: fn() -> Cow<'static, str>,
     collect: fn(&mut Schemas),
 }
 
@@ -63,49 +61,6 @@ impl Components {
     pub fn expand(&mut self, ty: TypeSchema, usage: Usage) -> Value {
         self.add(ty.collect);
         self.convert(self.derived[&*(ty.name)()].clone(), usage)
-    }
-
-    /// Returns the schema of the body that the backend sends, which has the fields of the subject and of the request.
-    pub fn backend_request(&mut self, operation: &Declaration) -> Value {
-        let subject = self.expand(operation.subject, Usage::Request);
-        let Some(subject_fields) = subject["properties"].as_object() else {
-            return self.schema_of(operation.request, Usage::Request);
-        };
-        let mut schema = self.expand(operation.request, Usage::Request);
-        for (name, field) in subject_fields {
-            schema["properties"][name] = field.clone();
-            if USER_FIELDS.contains(&name.as_str()) && !operation.user_description.is_empty() {
-                schema["properties"][name]["description"] = doc_text(operation.user_description).into();
-            }
-        }
-        let required = [&subject, &schema].into_iter().filter_map(|object| object["required"].as_array()).flatten();
-        let required = Vec::from_iter(required.cloned());
-        if !required.is_empty() {
-            schema["required"] = required.into();
-        }
-        self.name_request(operation, schema)
-    }
-
-    /// Returns the schema of the body that a user sends.
-    pub fn user_request(&mut self, operation: &Declaration) -> Value {
-        let mut schema = self.expand(operation.request, Usage::Request);
-        for &(name, max) in operation.maxima {
-            let field = &mut schema["properties"][name];
-            let meaning = field["description"].as_str().unwrap_or_default();
-            field["description"] = format!("{meaning} The client API allows at most {max}.").into();
-            field["minimum"] = 0.into();
-            field["maximum"] = max.into();
-        }
-        self.name_request(operation, schema)
-    }
-
-    /// Makes `schema` the component with the name of the operation's request, and returns a reference to it.
-    fn name_request(&mut self, operation: &Declaration, schema: Value) -> Value {
-        let name = (operation.request.name)();
-        let component = &mut self.named[&*name];
-        debug_assert!(component.is_null() || *component == schema, "{} needs its own request type", operation.name);
-        *component = schema;
-        json!(Ref::from_schema_name(name))
     }
 
     fn add(&mut self, collect: fn(&mut Schemas)) {

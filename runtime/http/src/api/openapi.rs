@@ -74,13 +74,13 @@ impl Operation<'_> {
     pub fn set_declared_body(&mut self, declaration: &Declaration) {
         let mut example = serde_json::from_str(declaration.example).ok();
         let schema = match self.audience {
-            Audience::Backend => self.components.backend_request(declaration),
+            Audience::Backend => declaration.backend_schema(self.components),
             Audience::Users => {
                 if let Some(Value::Object(fields)) = &mut example {
                     let subject = declaration.subject.field_names();
                     fields.retain(|name, _| !subject.contains(name));
                 }
-                self.components.user_request(declaration)
+                declaration.user_schema(self.components)
             }
         };
         self.set_content(schema, example);
