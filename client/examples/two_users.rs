@@ -28,7 +28,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         tokio::select! {
             line = lines.next_line() => {
                 let Some(line) = line? else { return Ok(()) };
-                let (client, peer) = (client.clone(), peer.clone());
+                let client = client.clone();
+                let peer = peer.clone();
                 // Send in a separate task, so that incoming messages are shown while the send waits for the server.
                 tokio::spawn(async move {
                     match client.send_text(&peer, &line).await {

@@ -125,7 +125,8 @@ impl Connection {
         let mut connection = Connection { stream, wire, read_buffer, last_client_seq: 0, node: 0, encrypted: false };
         match connection.next().await {
             Ok(Event::Open { encrypted, node, .. }) => {
-                (connection.encrypted, connection.node) = (encrypted, node);
+                connection.encrypted = encrypted;
+                connection.node = node;
                 Ok(connection)
             }
             Ok(Event::Refused(reason) | Event::Disconnect { reason, .. }) => Err(ConnectError::Refused(reason)),

@@ -133,7 +133,8 @@ impl Keys {
     /// Returns the signature of a SEND as 32 hex digits (wire-protocol 7.3). The payload must already be encrypted.
     #[must_use]
     pub fn send_signature(&self, send: &Send) -> [u8; 32] {
-        let (seq, kind) = (send.client_seq.to_string(), send.channel_type.to_string());
+        let seq = send.client_seq.to_string();
+        let kind = send.channel_type.to_string();
         self.sign(&[
             seq.as_bytes(),
             send.client_msg_no.as_bytes(),
@@ -146,8 +147,10 @@ impl Keys {
     /// Returns the signature of a RECV as 32 hex digits (wire-protocol 7.3). The payload must still be encrypted.
     #[must_use]
     pub fn recv_signature(&self, recv: &Recv) -> [u8; 32] {
-        let (id, seq) = (recv.message_id.to_string(), recv.message_seq.to_string());
-        let (time, kind) = (recv.timestamp.to_string(), recv.channel_type.to_string());
+        let id = recv.message_id.to_string();
+        let seq = recv.message_seq.to_string();
+        let time = recv.timestamp.to_string();
+        let kind = recv.channel_type.to_string();
         self.sign(&[
             id.as_bytes(),
             seq.as_bytes(),

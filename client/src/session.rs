@@ -325,7 +325,8 @@ impl Session {
         channel_type: u8,
         out: &mut BytesMut,
     ) -> Result<(), EncodeError> {
-        let (sub_no, channel_id) = (sub_no.into(), channel_id.into());
+        let sub_no = sub_no.into();
+        let channel_id = channel_id.into();
         encode_sub(&Sub { sub_no, channel_id, channel_type, action: Sub::SUBSCRIBE, ..Sub::default() }, out)
     }
 
@@ -341,7 +342,8 @@ impl Session {
         channel_type: u8,
         out: &mut BytesMut,
     ) -> Result<(), EncodeError> {
-        let (sub_no, channel_id) = (sub_no.into(), channel_id.into());
+        let sub_no = sub_no.into();
+        let channel_id = channel_id.into();
         encode_sub(&Sub { sub_no, channel_id, channel_type, action: Sub::UNSUBSCRIBE, ..Sub::default() }, out)
     }
 

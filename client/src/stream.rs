@@ -63,7 +63,8 @@ impl OpenStreams {
     /// Applies an event with the type `kind` and the JSON `data`. Returns the lanes that the event has ended.
     pub fn on_event(&mut self, kind: &str, data: &[u8]) -> Vec<StreamedText> {
         let Ok(data) = serde_json::from_slice::<Value>(data) else { return Vec::new() };
-        let (kind, message_id) = (kind.trim().to_lowercase(), data["message_id"].as_i64().unwrap_or_default());
+        let kind = kind.trim().to_lowercase();
+        let message_id = data["message_id"].as_i64().unwrap_or_default();
         let server_lost_text = data["incomplete"] == true;
         if kind == "stream.finish" {
             let lanes = self.0.remove(&message_id).unwrap_or_default().lanes.into_values();
@@ -81,7 +82,8 @@ impl OpenStreams {
             text: String::new(),
             incomplete: !message.has_start,
         });
-        let (payload, is_end) = (&data["payload"], ["stream.close", "stream.error", "stream.cancel"].contains(&&*kind));
+        let payload = &data["payload"];
+        let is_end = ["stream.close", "stream.error", "stream.cancel"].contains(&&*kind);
         let (delta, whole) = match &*kind {
             "stream.delta" => (payload["delta"].as_str(), payload["text"].as_str()),
             "stream.snapshot" => (None, payload["text"].as_str()),
@@ -90,7 +92,10 @@ impl OpenStreams {
         match (delta, whole) {
             (Some(delta), _) if lane.text.len() + delta.len() > STREAM_BYTES_MAX => lane.incomplete = true,
             (Some(delta), _) => lane.text.push_str(delta),
-            (None, Some(whole)) => (lane.text, lane.incomplete) = (whole.to_owned(), false),
+            (None, Some(whole)) => {
+                lane.text = whole.to_owned();
+                lane.incomplete = false;
+            }
             (None, None) => {}
         }
         lane.incomplete |= server_lost_text;

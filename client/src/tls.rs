@@ -80,7 +80,8 @@ impl Verifier {
     /// # Errors
     /// Fails if there is no usable certificate. The message includes the remedy.
     pub fn system() -> Result<Self, NoTrustedCertificates> {
-        let (found, mut roots) = (rustls_native_certs::load_native_certs(), RootCertStore::empty());
+        let found = rustls_native_certs::load_native_certs();
+        let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(found.certs.iter().cloned());
         if roots.is_empty() {
             return Err(NoTrustedCertificates(found.errors.into_iter().next()));
@@ -195,8 +196,8 @@ pub fn certificate_problem(error: &Error, setting: &str) -> Option<String> {
                 .to_owned()
         }
         Problem::NotValidForNameContext { expected, .. } => {
-            let (kind, name) =
-                (if matches!(expected, ServerName::DnsName(_)) { "DNS" } else { "IP" }, expected.to_str());
+            let kind = if matches!(expected, ServerName::DnsName(_)) { "DNS" } else { "IP" };
+            let name = expected.to_str();
             format!(
                 "is not valid for {name}, the name that was dialed. Only subjectAltName counts, not CN. Create it with \
                  `openssl req -x509 ... -addext subjectAltName={kind}:{name}`"

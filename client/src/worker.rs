@@ -178,7 +178,8 @@ impl Worker {
                     }
                     connection.ping();
                     let now = Instant::now();
-                    (ping_at, pong_deadline) = (now + PING_INTERVAL, Some(now + PONG_TIMEOUT));
+                    ping_at = now + PING_INTERVAL;
+                    pong_deadline = Some(now + PONG_TIMEOUT);
                 }
             }
         }

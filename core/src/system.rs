@@ -117,7 +117,8 @@ impl SystemAccounts {
         let SystemLoad::Accounts = load;
         let Some(epoch) = self.epoch.filter(|_| self.epoch == self.read_epoch) else {
             // The read started under an earlier leadership.
-            (self.reading, self.needs_reread) = (false, false);
+            self.reading = false;
+            self.needs_reread = false;
             self.read(ctx);
             return None;
         };

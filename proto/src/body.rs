@@ -97,9 +97,11 @@ fn read_conn_ack(flags: Flags, version: u8, reader: &mut Reader<'_>) -> Result<C
 
 fn read_send(flags: Flags, version: u8, reader: &mut Reader<'_>) -> Result<Send, ReadError> {
     let setting = Setting(reader.u8()?);
-    let (client_seq, client_msg_no) = (reader.u32()?, reader.str16()?);
+    let client_seq = reader.u32()?;
+    let client_msg_no = reader.str16()?;
     let stream_no = read_if(has_send_stream(version, setting), || reader.str16())?;
-    let (channel_id, channel_type) = (reader.str16()?, reader.u8()?);
+    let channel_id = reader.str16()?;
+    let channel_type = reader.u8()?;
     let before_connack = has_expire(version) && starts_with_signature(reader.peek_rest());
     Ok(Send {
         flags,

@@ -101,7 +101,8 @@ impl Hello {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let split = |v: u128| ((v >> 64) as u64, v as u64);
-        let ((cluster_high, cluster_low), (store_high, store_low)) = (split(self.cluster), split(self.store));
+        let (cluster_high, cluster_low) = split(self.cluster);
+        let (store_high, store_low) = split(self.store);
         let message = wire::Hello {
             cluster_high,
             cluster_low,

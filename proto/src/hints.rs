@@ -189,7 +189,8 @@ impl Hint {
                 return None;
             }
         };
-        let (event, mut payload) = (self.to_event(channel_id, channel_type, 0), BytesMut::new());
+        let event = self.to_event(channel_id, channel_type, 0);
+        let mut payload = BytesMut::new();
         let param = core::str::from_utf8(&event.data).ok()?;
         object(&mut payload, |fields| {
             fields.number("type", COMMAND_CONTENT_TYPE);
@@ -211,7 +212,8 @@ impl Hint {
     /// Builds the EVENT for a recipient who knows the channel as `channel_id`. `timestamp` is in Unix milliseconds.
     #[must_use]
     pub fn to_event(&self, channel_id: &str, channel_type: u8, timestamp: i64) -> Event {
-        let (mut data, mut kind) = (BytesMut::new(), "");
+        let mut data = BytesMut::new();
+        let mut kind = "";
         object(&mut data, |fields| {
             fields.text("channel_id", channel_id);
             fields.number("channel_type", channel_type);

@@ -166,7 +166,8 @@ impl<F: AsFd> LossyWriter<F> {
         let timeout = if state.unreported_drops == 0 { self.timeout } else { NO_WAIT };
         if state.unreported_drops > 0 {
             let line_break = if state.is_mid_line { "\n" } else { "" };
-            let (count, message) = (state.unreported_drops, "lines were dropped because the output was not writable");
+            let count = state.unreported_drops;
+            let message = "lines were dropped because the output was not writable";
             let notice = if IS_JSON.load(Ordering::Relaxed) {
                 let event = serde_json::json!({"level": "WARN", "message": message, "count": count});
                 format!("{line_break}{event}\n")

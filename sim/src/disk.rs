@@ -70,8 +70,8 @@ impl Disk {
         for write in batch {
             match write {
                 Write::Put { family, key, value } => {
-                    let (key, row) =
-                        (Bytes::copy_from_slice(key), Row { value: Bytes::copy_from_slice(value), batch_no });
+                    let key = Bytes::copy_from_slice(key);
+                    let row = Row { value: Bytes::copy_from_slice(value), batch_no };
                     let old = self.column_families[family as usize].insert(key.clone(), row);
                     undo.push((family, key, old));
                 }
@@ -133,7 +133,8 @@ impl Disk {
     /// parallel storage round. Returns `true` if a lost batch is older than a remaining one.
     pub fn crash_by_shard(&mut self, keep_up_to: impl Fn(u8) -> u64) -> bool {
         self.snapshots.take();
-        let (mut last_kept, mut has_gap) = (None, false);
+        let mut last_kept = None;
+        let mut has_gap = false;
         while let Some(UnsyncedBatch { shard, undo }) = self.unsynced.pop_back() {
             let batch_no = self.synced + self.unsynced.len() as u64 + 1;
             if batch_no <= keep_up_to(shard) {
@@ -220,7 +221,8 @@ fn range<'a>(
     // instead, and filter out the row that they may match.
     let empty = from >= to;
     let (from, to) = if empty { (from, from) } else { (from, to) };
-    let (lo, hi) = (Bound::Included(from), if empty { Bound::Included(from) } else { Bound::Excluded(to) });
+    let lo = Bound::Included(from);
+    let hi = if empty { Bound::Included(from) } else { Bound::Excluded(to) };
     cf.range::<[u8], _>((lo, hi)).filter(move |_| !empty)
 }
 
@@ -257,7 +259,8 @@ impl Snapshot for Disk {
         reverse: bool,
         visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), StoreFault> {
-        let (rows, mut result) = (self.rows(family, from, to).map(|(key, row)| (&**key, &*row.value)), Ok(()));
+        let rows = self.rows(family, from, to).map(|(key, row)| (&**key, &*row.value));
+        let mut result = Ok(());
         visit_rows(rows, reverse, &mut |key, value| {
             result = self.verify(family, key);
             result.is_ok() && visit(key, value)

@@ -39,7 +39,8 @@ fn count_pending_acks(coverage: &mut Coverage, h: &History) {
             Event::SendIn { conn, intent } => {
                 let i = &h.intents[intent as usize];
                 let (count, bytes) = pending_by_conn.entry(conn).or_default();
-                (*count, *bytes) = (*count + 1, *bytes + i.bytes as usize);
+                *count += 1;
+                *bytes += i.bytes as usize;
                 coverage.pending_acks_full += u64::from(*count > PENDING_ACKS_MAX);
                 coverage.pending_ack_bytes_full += u64::from(*bytes > PENDING_ACK_BYTES_MAX);
                 if let Some(channel) = i.channel.filter(|_| unacked.insert(intent)) {
@@ -51,13 +52,18 @@ fn count_pending_acks(coverage: &mut Coverage, h: &History) {
             Event::AckOut { conn, intent, .. } => {
                 let bytes = h.intents[intent as usize].bytes as usize;
                 let (count, total_bytes) = pending_by_conn.entry(conn).or_default();
-                (*count, *total_bytes) = (count.saturating_sub(1), total_bytes.saturating_sub(bytes));
+                *count = count.saturating_sub(1);
+                *total_bytes = total_bytes.saturating_sub(bytes);
                 if let Some(channel) = h.intents[intent as usize].channel.filter(|_| unacked.remove(&intent)) {
                     let total_bytes = bytes_by_channel.entry(channel).or_default();
                     *total_bytes = total_bytes.saturating_sub(bytes);
                 }
             }
-            Event::Crash { .. } => (pending_by_conn, bytes_by_channel, unacked) = Default::default(),
+            Event::Crash { .. } => {
+                pending_by_conn.clear();
+                bytes_by_channel.clear();
+                unacked.clear();
+            }
             _ => {}
         }
     }

@@ -79,7 +79,8 @@ pub fn format_oracle_table<'a>(oracles: impl Iterator<Item = (&'a Oracle, Cases)
     let mut out = String::from("oracle                kind        checked   exempted  share  floors\n");
     for (oracle, cases) in oracles {
         let Oracle { name, checked_min, .. } = oracle;
-        let (Cases { checked, exempted }, percent) = (cases, cases.percent_checked());
+        let Cases { checked, exempted } = cases;
+        let percent = cases.percent_checked();
         let kind = if oracle.is_safety() { "safety" } else { "liveness" };
         let floors = format!("{checked_min}, {}%", oracle.percent_min(nodes));
         let _ = writeln!(out, "{name:<21} {kind:<8} {checked:>10} {exempted:>10} {percent:>5}%  {floors}");
@@ -142,7 +143,8 @@ pub fn format_coverage(coverage: &Coverage, all_counters: bool) -> String {
             let _ = writeln!(out, "  {name:<40} {count}");
         }
     }
-    let (required, rare) = (missing_required(coverage), missing(coverage, RARE));
+    let required = missing_required(coverage);
+    let rare = missing(coverage, RARE);
     if !required.is_empty() {
         let _ = writeln!(out, "never reached (required): {}", required.join(", "));
     }

@@ -76,7 +76,8 @@ pub fn finish<M: SimStateMachine>(world: &mut World<M>) -> Outcome {
     world.collect_coverage();
     world.check_all_indexes();
     let mut violations = std::mem::take(&mut world.violations);
-    let (mut checks, mut external) = (Vec::new(), ExternalView::default());
+    let mut checks = Vec::new();
+    let mut external = ExternalView::default();
     if world.options.oracles {
         let mut logs = Vec::with_capacity(world.history.channels.len());
         for channel in 0..world.history.channels.len() as u32 {

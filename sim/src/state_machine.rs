@@ -156,7 +156,8 @@ impl SimStateMachine for Shard {
     }
 
     fn status(&self) -> ShardStatus {
-        let (v, state) = (self.view(), wukong_core::state_machine::StateMachine::state(self));
+        let v = self.view();
+        let state = wukong_core::state_machine::StateMachine::state(self);
         ShardStatus {
             ready: state.ready && !state.health.withdrawn,
             stopped: state.stopped,

@@ -34,7 +34,9 @@ impl Api {
     /// Returns [`ApiError::Refused`] if the user is banned or disbanded (see [`ChannelFlags`]), or another [`ApiError`]
     /// if the request fails.
     pub async fn set_token(&self, token: &Token) -> Result<(), ApiError> {
-        let (uid, device_flag, device_level) = (token.uid.as_str().into(), token.device_flag, token.master.into());
+        let uid = token.uid.as_str().into();
+        let device_flag = token.device_flag;
+        let device_level = token.master.into();
         let body = SetTokenRequest { uid, token: token.token.as_str().into(), device_flag, device_level };
         self.call_ok::<op::SetToken>(&body).await
     }
@@ -80,7 +82,8 @@ impl Api {
     /// Returns an [`ApiError`] if the request fails.
     pub async fn set_flags(&self, channel: &Channel, flags: ChannelFlags) -> Result<(), ApiError> {
         let ChannelFlags { ban, disband, send_ban, allow_list_only: whitelist_only } = flags;
-        let (channel, send_ban) = (channel.into(), Some(send_ban));
+        let channel = channel.into();
+        let send_ban = Some(send_ban);
         let body = ChannelSettings { channel, ban, disband, send_ban, whitelist_only, ..Default::default() };
         self.call_ok::<op::UpdateChannel>(&body).await
     }

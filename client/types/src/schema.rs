@@ -113,7 +113,8 @@ impl Components {
     }
 
     fn convert_object(&mut self, mut schema: Value, usage: Usage) -> Value {
-        let (mut properties, mut required) = (Map::new(), Vec::new());
+        let mut properties = Map::new();
+        let mut required = Vec::new();
         let mut flattened = schema["allOf"].as_array().cloned().unwrap_or_default();
         for (name, mut field) in schema["properties"].as_object().cloned().unwrap_or_default() {
             if name.starts_with(FLATTEN_PREFIX) {
@@ -135,8 +136,9 @@ impl Components {
             properties.extend(part["properties"].as_object().cloned().unwrap_or_default());
             required.extend(part["required"].as_array().filter(|_| !is_optional).cloned().unwrap_or_default());
         }
-        (schema["type"], schema["properties"], schema["required"]) =
-            (json!("object"), properties.into(), required.into());
+        schema["type"] = json!("object");
+        schema["properties"] = properties.into();
+        schema["required"] = required.into();
         if let Value::Object(keywords) = &mut schema {
             keywords.retain(|key, value| key != "allOf" && *value != json!([]));
         }

@@ -101,7 +101,9 @@ impl NodeClock {
         if !self.is_set() {
             return AgeClock::ZERO;
         }
-        let (state, wall_ms, steady_ms) = (self.status.state, now.wall.0, self.steady.at(now.mono));
+        let state = self.status.state;
+        let wall_ms = now.wall.0;
+        let steady_ms = self.steady.at(now.mono);
         // `state` reflects a jump only after the next check on shard 0.
         let has_jumped = wall_ms > steady_ms.saturating_add(CLOCK_JUMP_MAX_MS);
         AgeClock {

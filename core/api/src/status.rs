@@ -211,7 +211,9 @@ impl ClusterReport {
     pub fn settings_warnings(&self) -> impl Iterator<Item = String> {
         self.topology.admitted_nodes().filter_map(|record| {
             let report = self.conditions.report(record.replica).filter(|report| !report.changed_settings.is_empty())?;
-            let (node, keys, revision) = (record.replica.node, report.changed_settings.join(", "), report.revision);
+            let node = record.replica.node;
+            let keys = report.changed_settings.join(", ");
+            let revision = report.revision;
             Some(format!(
                 "node {node} differs from the stored settings in {keys}. Restart the other nodes with its settings and \
                  revision {revision}, or undo the change."

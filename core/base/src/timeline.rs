@@ -254,7 +254,8 @@ impl Timeline {
             return None;
         }
         let current = Arc::new(Block { bytes: self.current.bytes[..self.current.used].to_vec(), ..self.current });
-        let (mut end, mut blocks) = (self.overwritten_bytes, Vec::new());
+        let mut end = self.overwritten_bytes;
+        let mut blocks = Vec::new();
         for block in self.full.iter().chain([&current]) {
             let skipped = from.saturating_sub(end);
             if skipped < block.used as u64 {

@@ -24,7 +24,8 @@ pub const fn text_len(len: usize) -> usize {
 pub fn encode(group: &[u8; GROUP_BYTES]) -> [u8; GROUP_CHARS] {
     let mut text = [0; GROUP_CHARS];
     for (&[a, b, c, d, e, f], word) in group.as_chunks().0.iter().zip(text.as_chunks_mut().0) {
-        let (high, low) = (u32::from_be_bytes([a, b, c, d]), u16::from_be_bytes([e, f]));
+        let high = u32::from_be_bytes([a, b, c, d]);
+        let low = u16::from_be_bytes([e, f]);
         *word = unpack_sextets(u64::from(high) << 16 | u64::from(low)).to_le_bytes();
     }
     text.iter_mut().for_each(|c| *c = encode_char(*c));
@@ -64,7 +65,8 @@ fn decode_group(text: &[u8; GROUP_CHARS], bytes: &mut [u8; GROUP_BYTES]) -> bool
     values.iter_mut().for_each(|c| *c = decode_char(*c));
     for (word, chunk) in values.as_chunks().0.iter().zip(bytes.as_chunks_mut().0) {
         let bits = pack_sextets(u64::from_le_bytes(*word));
-        let ([a, b, c, d], [e, f]) = (((bits >> 16) as u32).to_be_bytes(), (bits as u16).to_be_bytes());
+        let [a, b, c, d] = ((bits >> 16) as u32).to_be_bytes();
+        let [e, f] = (bits as u16).to_be_bytes();
         *chunk = [a, b, c, d, e, f];
     }
     // An invalid character decodes to 255, so the OR is below 64 only if all characters are valid.

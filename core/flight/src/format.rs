@@ -224,7 +224,8 @@ impl StoredHeader {
             return None;
         }
         let secrets: Secrets = postcard::from_bytes(secrets).ok()?;
-        (config.manager_token, config.accepted_manager_token) = (secrets.manager_token, secrets.accepted_manager_token);
+        config.manager_token = secrets.manager_token;
+        config.accepted_manager_token = secrets.accepted_manager_token;
         Some(Header { config, boot, seed: Seed { keys: secrets.keys, jitter }, started_at })
     }
 }

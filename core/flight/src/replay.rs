@@ -165,7 +165,8 @@ pub fn replay(
         if let Some(Ok(RecordingItem::Handled { input: RecordedInput::ShardMsg { from, ordinal }, .. })) =
             player.items.peek()
         {
-            let (from, ordinal) = (*from, *ordinal);
+            let from = *from;
+            let ordinal = *ordinal;
             return Err(ReplayError::MissingShardMsg { shard: *shard, item_index: player.item_index, from, ordinal });
         }
     }
@@ -269,7 +270,8 @@ fn drain(
     let replayed = hash.finish();
     if replayed != recorded {
         let outputs = outputs.iter().map(|o| format!("{o:?}")).collect();
-        let (now, item_index) = (player.now, player.item_index);
+        let now = player.now;
+        let item_index = player.item_index;
         return Err(ReplayError::OutputMismatch { shard: id, item_index, now, recorded, replayed, outputs });
     }
     let count = outputs.len() as u64;

@@ -146,7 +146,8 @@ impl SentRecords {
         for (id, summary) in self.records.drain(..run.count as usize) {
             let RecordSummary { kind, generation, epoch, end, hw, fetch_seq } = summary;
             let channel = ChannelKey { id, kind };
-            let (seq, config_version) = (fetch_seq.wrapping_add(run.seq_advance), run.config_version);
+            let seq = fetch_seq.wrapping_add(run.seq_advance);
+            let config_version = run.config_version;
             let fetch = summary.fetch(seq, config_version);
             checksum = ChannelFetch { channel: &channel, generation, epoch, fetch }.extend_checksum(checksum);
             items.push(if end.epoch == epoch {
@@ -204,7 +205,8 @@ impl ReceivedRecords {
     /// Appends an acknowledgment for the longest possible prefix of `queue`. Returns the length of that prefix, which
     /// may be 0.
     pub fn put_acks(&mut self, queue: &VecDeque<Item>, space: &mut FrameSpace, buf: &mut BytesMut) -> usize {
-        let (start, mut count) = (buf.len(), 0);
+        let start = buf.len();
+        let mut count = 0;
         let mut open_run: Option<AckRun> = None;
         for fetch in queue.iter().take(space.weight).map_while(ChannelFetch::of) {
             if buf.len() + HEADER_BYTES_MAX > space.len_max {

@@ -258,7 +258,8 @@ fn take_content(block: &Bytes, rest: &mut &[u8], header: &RecordHeader) -> Resul
         }
         return Ok((Content::Steady(batch), Position { epoch, index: leader_last_index }));
     }
-    let (mut items, mut end) = (Vec::with_capacity(item_count.min(rest.len())), prev);
+    let mut items = Vec::with_capacity(item_count.min(rest.len()));
+    let mut end = prev;
     for _ in 0..item_count {
         if let Some(len) = take_varints::<usize>(rest)?.checked_sub(1) {
             end.index = end.index.checked_add(1).ok_or(FrameError::Malformed)?;

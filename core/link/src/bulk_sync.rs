@@ -94,7 +94,8 @@ impl LogPart {
 
     /// Returns whether the markers and rows are in order and within the section.
     fn is_ordered(&self) -> bool {
-        let (first, last) = (self.prev.index, self.last_seq);
+        let first = self.prev.index;
+        let last = self.last_seq;
         let markers = core::iter::once((self.prev.epoch, first)).chain(self.markers.iter().copied());
         let seqs = core::iter::once(first).chain(self.rows.iter().map(|(seq, _)| *seq));
         last < u64::MAX

@@ -347,7 +347,8 @@ impl Links {
 
     /// Removes the Raft messages for slots that belong to another shard of this node. Checks only `items[from..]`.
     fn drop_misrouted(&mut self, from: usize, items: &mut Vec<Item>) {
-        let (shard, shards) = (self.local.shard, self.shards);
+        let shard = self.local.shard;
+        let shards = self.shards;
         let is_misrouted =
             |item: &Item| matches!(item, Item::Group { group: Group::Slot(s), .. } if shard_of(*s, shards) != shard);
         if items[from..].iter().any(is_misrouted) {

@@ -272,7 +272,8 @@ impl Packer {
     /// Returns the advance that a majority of the rows share (Boyer-Moore majority vote). Without a majority, the
     /// result is arbitrary, which only makes the pack larger.
     fn common_advance(&self) -> Advance {
-        let (mut advance, mut votes) = ((0, 0), 0_u32);
+        let mut advance = (0, 0);
+        let mut votes = 0_u32;
         for (_, row, base) in self.zip_with_base() {
             let Some(row_advance) = base.and_then(|b| row.advance_since(b)) else { continue };
             if votes == 0 {
@@ -297,7 +298,8 @@ impl Packer {
         self.offered.rows.extend(self.latest.iter().map(|(r, _)| *r));
         self.offered.compute_digest();
         self.latest.iter_mut().for_each(|(_, fresh)| *fresh = false);
-        (self.packs_since_offer, self.uncovered_bytes) = (0, 0);
+        self.packs_since_offer = 0;
+        self.uncovered_bytes = 0;
         let is_pending = |r: &Row| self.pending.binary_search_by_key(&r.slot, |d| d.slot).is_ok();
         let present = if self.pending.len() == self.offered.rows.len() {
             Bytes::new()

@@ -144,7 +144,8 @@ impl RaftLink {
         self.out = [Outgoing::new(), Outgoing::new(), Outgoing::new()];
         self.heartbeats = Packer::default();
         self.fetches = Packer::default();
-        (self.sent_records, self.received_records) = (SentRecords::default(), ReceivedRecords::default());
+        self.sent_records = SentRecords::default();
+        self.received_records = ReceivedRecords::default();
     }
 
     /// Returns the estimated bytes queued in the data class.
@@ -330,7 +331,8 @@ impl RaftLink {
     fn put_items(&mut self, class: LinkClass, buf: &mut BytesMut, counters: &mut LinkCounters) -> CreditCheck {
         let credit = self.out[class as usize].credit(class);
         let len_max = limits::LINK_FRAME_BYTES.min(credit as usize);
-        let (mut item_count, mut space) = (0, FrameSpace { len_max, weight: p::FRAME_ITEMS_MAX });
+        let mut item_count = 0;
+        let mut space = FrameSpace { len_max, weight: p::FRAME_ITEMS_MAX };
         let mut credit_check = CreditCheck::Sufficient;
         loop {
             item_count += u64::from(self.put_combined(class, &mut space, buf, counters));
@@ -403,7 +405,8 @@ impl RaftLink {
     fn mark_reported(&mut self, is_control: bool) {
         self.incoming.iter_mut().for_each(|i| i.reported = i.received);
         if is_control {
-            (self.heartbeats_in.missed_digest, self.fetches_in.missed_digest) = (0, 0);
+            self.heartbeats_in.missed_digest = 0;
+            self.fetches_in.missed_digest = 0;
             self.report_due = false;
         }
     }
@@ -445,7 +448,8 @@ impl RaftLink {
             self.peer_session = head.session;
             self.received_records = ReceivedRecords::default();
             self.incoming = [Incoming::default(); 3];
-            (self.heartbeats_in, self.fetches_in) = (Unpacker::default(), Unpacker::default());
+            self.heartbeats_in = Unpacker::default();
+            self.fetches_in = Unpacker::default();
         }
         let incoming = &mut self.incoming[class as usize];
         if head.session < self.peer_session || head.seq <= incoming.seq {
@@ -463,7 +467,8 @@ impl RaftLink {
             self.on_peer_report(&head);
         }
         counters.items_in += frame.items.len() as u64;
-        let (endpoints, mut weight) = (route.incoming_endpoints(), p::FRAME_ITEMS_MAX);
+        let endpoints = route.incoming_endpoints();
+        let mut weight = p::FRAME_ITEMS_MAX;
         for item in frame.items {
             match (&item.kind, class) {
                 (Some(p::ItemKind::Block(block)), LinkClass::Data) => read_block(block, &mut weight, |record| {

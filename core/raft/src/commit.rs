@@ -64,7 +64,9 @@ impl RaftGroup {
 
     /// Recounts the uncommitted bytes and schedules a commit index update for the followers.
     pub(super) fn after_commit(&mut self) {
-        let (hw, now, timing) = (self.hw, self.now, self.config.timing);
+        let hw = self.hw;
+        let now = self.now;
+        let timing = self.config.timing;
         let Some(lead) = self.leader_state.as_mut() else { return };
         if hw >= self.log.end().index {
             lead.uncommitted_bytes = 0;

@@ -47,8 +47,11 @@ impl RaftGroup {
         if self.config.mode != Mode::Elected || self.role != Role::Follower || !leader_lost {
             return;
         }
-        (self.leader, self.follower_state.last_contact, self.follower_state.campaign_order) = (None, None, Some(order));
-        self.follower_state.retry_at = Instant::NEVER;
+        self.leader = None;
+        let state = &mut self.follower_state;
+        state.last_contact = None;
+        state.campaign_order = Some(order);
+        state.retry_at = Instant::NEVER;
         self.emit_role();
         let earlier_voters =
             self.membership().voters.iter().filter(|r| **r != peer && order.is_before(**r, self.config.me));
@@ -66,7 +69,9 @@ impl RaftGroup {
     ///
     /// A replica uses its priority only once, so that a replica that cannot win does not block the other follower.
     pub(super) fn try_campaign_first(&mut self, other: Replica, pos: Position) -> bool {
-        let (me, end, can_campaign) = (self.config.me, self.log.end(), self.can_campaign());
+        let me = self.config.me;
+        let end = self.log.end();
+        let can_campaign = self.can_campaign();
         let has_priority =
             |order: &mut CampaignOrder| can_campaign && (end > pos || (end == pos && order.is_before(me, other)));
         self.follower_state.campaign_order.take_if(has_priority).is_some()

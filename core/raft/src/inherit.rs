@@ -125,7 +125,8 @@ impl RaftGroup {
     /// send its first items without waiting for a fetch. A peer with a different log responds with its real position.
     pub(super) fn become_inherited_leader(&mut self) {
         debug_assert!(!self.inherited.is_suspended, "a channel is led only in the durable epoch of its slot");
-        let (end, epoch) = (self.log.end(), self.epoch);
+        let end = self.log.end();
+        let epoch = self.epoch;
         // If nothing waits for a commit, the first message to the peers waits for the first proposal.
         let start_at = if self.hw == end.index { self.now + crate::limits::FIRST_PROPOSAL_WAIT } else { self.now };
         self.become_leader(start_at);

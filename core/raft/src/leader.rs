@@ -240,7 +240,8 @@ impl RaftGroup {
 
     /// Adds the epoch marker to the log in memory, and returns it. The caller must persist it.
     fn push_marker(&mut self) -> Item {
-        let (epoch, at) = (self.epoch, self.log.end().index);
+        let epoch = self.epoch;
+        let at = self.log.end().index;
         self.log.append_marker(epoch, at);
         self.leader_state_mut().marker_at = Instant::NEVER;
         Item::EpochMarker { epoch, at }
@@ -249,7 +250,9 @@ impl RaftGroup {
     /// Starts tracking the progress of new members. Does not stop tracking removed members, because they may not have
     /// learned of their removal yet.
     pub(super) fn refresh_peers(&mut self) {
-        let (now, retry, me) = (self.now, self.config.timing.retry, self.config.me);
+        let now = self.now;
+        let retry = self.config.timing.retry;
+        let me = self.config.me;
         let members = self.membership().members();
         let Some(lead) = self.leader_state.as_mut() else { return };
         let len_before = lead.peers.len();
@@ -297,7 +300,8 @@ impl RaftGroup {
     /// Returns `true` if this is the leader and a quorum has been in contact within the last election timeout.
     pub(super) fn is_quorum_active(&self) -> bool {
         let Some(lead) = self.leader_state.as_ref() else { return false };
-        let (me, election_timeout) = (self.config.me, self.config.timing.election_timeout);
+        let me = self.config.me;
+        let election_timeout = self.config.timing.election_timeout;
         let is_active =
             |r| lead.progress(r).and_then(|p| p.last_seen).is_some_and(|at| self.now.since(at) <= election_timeout);
         self.membership().has_quorum(|r| r == me || is_active(r))
@@ -371,7 +375,9 @@ impl RaftGroup {
 
     /// Sends `BeginEpoch` to every member whose retry timer has expired. The timer stops when the member fetches.
     fn send_begin_epoch(&mut self) {
-        let (now, hw, retry_max) = (self.now, self.hw, self.config.timing.retry_max);
+        let now = self.now;
+        let hw = self.hw;
+        let retry_max = self.config.timing.retry_max;
         let members = Arc::clone(self.membership());
         let Some(lead) = self.leader_state.as_mut() else { return };
         let marker_index = lead.marker_index;
@@ -448,7 +454,9 @@ impl RaftGroup {
     }
 
     fn send_heartbeat(&mut self) {
-        let (now, hw, interval) = (self.now, self.hw, self.config.timing.heartbeat_interval);
+        let now = self.now;
+        let hw = self.hw;
+        let interval = self.config.timing.heartbeat_interval;
         let Some(lead) = self.leader_state.as_mut() else { return };
         if !core::mem::take(&mut lead.heartbeat_pending) {
             return;
@@ -474,7 +482,8 @@ impl RaftGroup {
     pub(super) fn append(&mut self, bodies: impl ExactSizeIterator<Item = Body>) -> (u64, u64) {
         debug_assert!(self.role == Role::Leader && !self.inherited.is_suspended, "only a leader creates entries");
         let first = self.log.end().index + 1;
-        let (count, needs_marker) = (bodies.len(), self.log.end().epoch < self.epoch);
+        let count = bodies.len();
+        let needs_marker = self.log.end().epoch < self.epoch;
         let mut items = super::group::Items::with_capacity(count + usize::from(needs_marker));
         if needs_marker {
             items.push(self.push_marker());

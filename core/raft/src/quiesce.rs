@@ -40,7 +40,8 @@ impl RaftGroup {
     /// Most messages go to a channel that stays idle afterward. One `Quiesce` then replaces the announcement of the
     /// commit index and the application's periodic write of its watermarks.
     pub(super) fn schedule_early_quiesce(&mut self) {
-        let (now, timing) = (self.now, self.config.timing);
+        let now = self.now;
+        let timing = self.config.timing;
         let lead = self.leader_state_mut();
         if lead.appended_at.replace(now).is_none_or(|previous| now.since(previous) >= timing.quiesce_after) {
             lead.quiesce_at = lead.quiesce_at.min(now + timing.channel_idle_delay);
@@ -80,7 +81,8 @@ impl RaftGroup {
     /// or after `QUIESCE_ATTEMPTS_MAX` attempts.
     pub(super) fn tick_quiesce(&mut self) {
         let timing = self.config.timing;
-        let (now, end) = (self.now, self.log.end());
+        let now = self.now;
+        let end = self.log.end();
         if self.config.mode != Mode::Inherited || self.quiesced {
             return;
         }
@@ -127,7 +129,8 @@ impl RaftGroup {
     }
 
     fn finish_quiesce(&mut self) {
-        let (hw, end) = (self.hw, self.log.end());
+        let hw = self.hw;
+        let end = self.log.end();
         let Some(lead) = self.leader_state.as_mut() else { return };
         lead.hw_update_at = Instant::NEVER;
         for p in &mut lead.peers {
@@ -199,7 +202,8 @@ impl RaftGroup {
     /// Peers that were lagging when the group quiesced have received nothing since then. The leader schedules a
     /// `BeginEpoch` message for them, which makes them fetch.
     pub(super) fn unquiesce(&mut self) {
-        let (now, retry) = (self.now, self.config.timing.retry);
+        let now = self.now;
+        let retry = self.config.timing.retry;
         let was_quiesced = core::mem::take(&mut self.quiesced);
         let quiesce_at = now + self.config.timing.quiesce_after;
         let Some(lead) = self.leader_state.as_mut() else { return };
@@ -217,7 +221,8 @@ impl RaftGroup {
 
     /// Leaves the quiesced state and schedules `BeginEpoch` for `peer`, which makes the peer fetch.
     fn wake_peer(&mut self, peer: Replica) {
-        let (now, retry) = (self.now, self.config.timing.retry);
+        let now = self.now;
+        let retry = self.config.timing.retry;
         self.unquiesce();
         let Some(lead) = self.leader_state.as_mut() else { return };
         if let Some(p) = lead.progress_mut(peer) {

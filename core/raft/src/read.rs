@@ -78,7 +78,8 @@ impl RaftGroup {
     }
 
     fn start_read(&mut self, ctx: u64, from: Option<Replica>) {
-        let (index, deadline) = (self.hw, self.now + self.config.timing.election_timeout);
+        let index = self.hw;
+        let deadline = self.now + self.config.timing.election_timeout;
         let limit = self.config.bounds.pending_reads;
         let sole_voter = self.membership().has_quorum(|r| r == self.config.me);
         let lead = self.leader_state_mut();

@@ -64,7 +64,8 @@ impl RaftGroup {
     /// but cannot read its log would be chosen every time.
     pub(super) fn start_probing(&mut self) {
         let abandoned = self.recovery_source().map(|(voter, _)| voter);
-        let (responses, backoff) = (Vec::new(), self.config.timing.retry);
+        let responses = Vec::new();
+        let backoff = self.config.timing.retry;
         self.inherited.recovery = Some(Box::new(Recovery { responses, source: None, retry_at: self.now, backoff }));
         self.send_probes(abandoned);
         self.advance_recovery();
@@ -72,8 +73,9 @@ impl RaftGroup {
 
     /// Probes the voters that have not responded yet, except `skipped`.
     fn send_probes(&mut self, skipped: Option<Replica>) {
-        let (me, config_version, mut voters) =
-            (self.config.me, self.membership().version, self.membership().all_voters());
+        let me = self.config.me;
+        let config_version = self.membership().version;
+        let mut voters = self.membership().all_voters();
         let Some(recovery) = self.inherited.recovery.as_mut() else { return };
         recovery.retry_at = self.now + recovery.backoff;
         recovery.backoff = (recovery.backoff * 2).min(self.config.timing.retry_max);
@@ -123,7 +125,8 @@ impl RaftGroup {
     /// Once a quorum has responded, requests the next items from the source, or becomes the leader if no voter of the
     /// quorum has a higher log.
     fn advance_recovery(&mut self) {
-        let (me, end) = (self.config.me, self.log.end());
+        let me = self.config.me;
+        let end = self.log.end();
         let Some(recovery) = self.inherited.recovery.as_ref() else { return };
         let responses = &recovery.responses;
         let has_quorum = self.membership().has_quorum(|voter| voter == me || recovery.has_response(voter));
@@ -135,7 +138,8 @@ impl RaftGroup {
             return self.request_log(source);
         }
         let max_of = |value: fn(&LogSummary) -> u64| responses.iter().map(|(_, log)| value(log)).max().unwrap_or(0);
-        let (hw, distributed) = (max_of(|log| log.hw), max_of(|log| log.distributed));
+        let hw = max_of(|log| log.hw);
+        let distributed = max_of(|log| log.distributed);
         self.inherited.recovery = None;
         // These watermarks spare the new leader a commit before its first read, and a redelivery.
         self.advance_hw(hw.min(end.index));

@@ -37,7 +37,9 @@ impl RaftGroup {
             return self.offer_snapshot(from);
         }
         let diverged = !self.log.contains(f.pos);
-        let (now, end, retry) = (self.now, self.log.end(), self.config.timing.retry);
+        let now = self.now;
+        let end = self.log.end();
+        let retry = self.config.timing.retry;
         // The follower of a channel receives no heartbeats, and it stops its retries if it is unloaded. The leader
         // therefore repeats `BeginEpoch` until the follower has a matching, durable and repaired log.
         let needs_another_fetch = self.config.mode == Mode::Inherited && (diverged || f.durable != f.pos || f.corrupt);
@@ -83,7 +85,8 @@ impl RaftGroup {
             self.send(from, Message::Refuse { kind: RefuseKind::Removed, leader: self.leader });
             return true;
         }
-        let (now, retry) = (self.now, self.config.timing.retry);
+        let now = self.now;
+        let retry = self.config.timing.retry;
         let lead = self.leader_state_mut();
         if lead.progress_mut(from).is_none() {
             lead.peers.push(Progress::new(from, now, retry));
@@ -94,7 +97,10 @@ impl RaftGroup {
     /// Updates the sender's progress from a fetch. Returns `false` if the fetch is stale or reports entries that the
     /// leader does not have.
     fn update_progress(&mut self, from: Replica, incarnation: Incarnation, f: &Fetch) -> bool {
-        let (epoch, end, now, retry) = (self.epoch, self.log.end(), self.now, self.config.timing.retry);
+        let epoch = self.epoch;
+        let end = self.log.end();
+        let now = self.now;
+        let retry = self.config.timing.retry;
         let lead = self.leader_state_mut();
         if lead.progress_mut(from).is_none() {
             lead.peers.push(Progress::new(from, now, retry));
@@ -102,7 +108,9 @@ impl RaftGroup {
         let p = lead.progress_mut(from).expect("the progress entry was inserted above");
         let restarted = incarnation > p.incarnation;
         if restarted {
-            let (max_acked, catching_up, old_incarnation) = (p.max_acked, p.catching_up, p.incarnation);
+            let max_acked = p.max_acked;
+            let catching_up = p.catching_up;
+            let old_incarnation = p.incarnation;
             *p = Progress { incarnation, max_acked, catching_up, ..Progress::new(from, now, retry) };
             p.lost_acked_entries = max_acked.epoch == epoch && old_incarnation.0 > 0 && f.durable < max_acked;
         } else if f.seq <= p.fetch_seq {
@@ -154,9 +162,12 @@ impl RaftGroup {
             return self.replicate_items(i, pos);
         }
         if response_due {
-            let (peer, seq) = (p.peer, p.fetch_seq);
+            let peer = p.peer;
+            let seq = p.fetch_seq;
             p.hw_sent = self.hw;
-            let (hw, distributed, leader_last_index) = (self.hw, self.distributed, end.index);
+            let hw = self.hw;
+            let distributed = self.distributed;
+            let leader_last_index = end.index;
             self.send(
                 peer,
                 Message::Items { prev: pos, items: Vec::new(), hw, distributed, leader_last_index, fetch_seq: seq },
@@ -171,7 +182,8 @@ impl RaftGroup {
         }
         // Probe an unresponsive peer with a small message. The peer may be down for hours, and it would be wasteful to
         // read a full batch of entries for every retry.
-        let (timing, backoff) = (self.config.timing, self.leader_state_mut().peers[i].resend_backoff);
+        let timing = self.config.timing;
+        let backoff = self.leader_state_mut().peers[i].resend_backoff;
         let is_unresponsive = backoff > timing.retry && backoff >= timing.resend_backoff_max();
         let max_bytes = self.config.bounds.fetch_bytes.min(if is_unresponsive { PROBE_BYTES } else { usize::MAX });
         match self.entries_after(pos, max_bytes) {
@@ -202,7 +214,8 @@ impl RaftGroup {
         }
         let Some(lead) = self.leader_state.as_mut() else { return };
         let Some(i) = lead.peers.iter().position(|p| p.pending_log_read == Some(request)) else { return };
-        let (now, retry) = (self.now, self.config.timing.retry);
+        let now = self.now;
+        let retry = self.config.timing.retry;
         let p = &mut lead.peers[i];
         p.pending_log_read = None;
         match (entries, p.pos) {
@@ -218,7 +231,8 @@ impl RaftGroup {
             (None, Some(pos)) => {
                 // Treat a failed read like a lost message, and retry after the timeout.
                 p.in_flight = Some((pos, now + retry));
-                let (peer, leader) = (p.peer, self.leader);
+                let peer = p.peer;
+                let leader = self.leader;
                 self.send(peer, Message::Refuse { kind: RefuseKind::Busy, leader });
             }
         }
@@ -227,14 +241,17 @@ impl RaftGroup {
     /// Sends `entries` to `peers[i]`. `pos` is the position just before the first item.
     fn send_items(&mut self, i: usize, pos: Position, entries: Vec<Entry>) {
         let (items, last) = self.with_markers(pos, entries);
-        let (now, hw, leader_last_index) = (self.now, self.hw, self.log.end().index);
+        let now = self.now;
+        let hw = self.hw;
+        let leader_last_index = self.log.end().index;
         let distributed = self.distributed;
         let p = &mut self.leader_state_mut().peers[i];
         p.in_flight = Some((last, now + p.resend_backoff));
         p.hw_sent = hw;
         // The items make the peer fetch, and they are resent until it does.
         p.begin_epoch_at = Instant::NEVER;
-        let (peer, fetch_seq) = (p.peer, p.fetch_seq);
+        let peer = p.peer;
+        let fetch_seq = p.fetch_seq;
         self.send(peer, Message::Items { prev: pos, items, hw, distributed, leader_last_index, fetch_seq });
     }
 

@@ -60,7 +60,9 @@ impl RaftGroup {
     /// Compacts the log up to index `upto`, but retains up to `keep` of those entries for members that may still need
     /// them. Retains more for a member that is catching up after a snapshot.
     pub(super) fn on_compact(&mut self, upto: u64, keep: u64) {
-        let (me, epoch, default_min_base) = (self.config.me, self.epoch, upto.saturating_sub(keep));
+        let me = self.config.me;
+        let epoch = self.epoch;
+        let default_min_base = upto.saturating_sub(keep);
         let mut new_base = upto.min(self.hw);
         for member in self.membership().members().into_iter().filter(|r| *r != me) {
             let Some(p) = self.leader_state.as_mut().and_then(|lead| lead.progress_mut(member)) else {
@@ -95,7 +97,8 @@ impl RaftGroup {
     /// Offers the latest snapshot to a follower whose position is in the compacted prefix. Requests a snapshot from the
     /// application if no usable one exists.
     pub(super) fn offer_snapshot(&mut self, to: Replica) {
-        let (now, retry) = (self.now, self.config.timing.retry);
+        let now = self.now;
+        let retry = self.config.timing.retry;
         if let Some(p) = self.leader_state_mut().progress_mut(to) {
             p.pos = None;
             // The offer may be lost. `BeginEpoch` makes the follower fetch again, which causes a new offer, so resend

@@ -64,7 +64,8 @@ impl Append {
     #[must_use]
     pub fn to_envelope(&self) -> Envelope {
         let Self { header, hw, distributed, fetch_seq, .. } = *self;
-        let (prev, leader_last_index) = (Position { epoch: header.epoch, index: self.prev }, self.end().index);
+        let prev = Position { epoch: header.epoch, index: self.prev };
+        let leader_last_index = self.end().index;
         let items = entries(prev, &self.batch).map(Item::Entry).collect();
         header.envelope(Message::Items { prev, items, hw, distributed, leader_last_index, fetch_seq })
     }
@@ -196,7 +197,8 @@ impl RaftGroup {
     pub fn step_steady(&mut self, now: Instant, slot: &Self, input: SteadyInput<'_>) -> Option<Effects> {
         debug_assert!(self.config.mode == Mode::Inherited && slot.config.mode == Mode::Elected);
         self.now = self.now.max(now);
-        let (prev, hw) = (self.log.end(), self.hw);
+        let prev = self.log.end();
+        let hw = self.hw;
         let is_done = self.is_steady(slot)
             && match (input, self.role) {
                 (SteadyInput::Propose(ctx, batch), Role::Leader) => self.propose_steady(ctx, batch),
@@ -242,7 +244,9 @@ impl RaftGroup {
     }
 
     fn propose_steady(&mut self, ctx: u64, batch: &[Bytes]) -> bool {
-        let (prev, bytes, retry) = (self.log.end(), batch_size(batch), self.config.timing.retry);
+        let prev = self.log.end();
+        let bytes = batch_size(batch);
+        let retry = self.config.timing.retry;
         let needs_probe = |p: &Progress| p.pos.map_or(self.quiesced, |pos| pos == prev && p.resend_backoff != retry);
         let fits = (1..=self.config.bounds.fetch_bytes).contains(&bytes);
         if !fits || self.proposal_refusal().is_some() || self.peer_progress().iter().any(needs_probe) {
@@ -251,12 +255,16 @@ impl RaftGroup {
         self.extend_log(batch);
         self.unquiesce();
         self.schedule_early_quiesce();
-        let (end, hw, resend_at) = (self.log.end(), self.hw, self.now + retry);
+        let end = self.log.end();
+        let hw = self.hw;
+        let resend_at = self.now + retry;
         let lead = self.leader_state_mut();
         lead.uncommitted_bytes += bytes;
         lead.proposals.push_back(Proposal { ctx, first: prev.index + 1, last: end.index, epoch: end.epoch });
         for p in lead.peers.iter_mut().filter(|p| p.pos == Some(prev)) {
-            (p.in_flight, p.hw_sent, p.begin_epoch_at) = (Some((end, resend_at)), hw, Instant::NEVER);
+            p.in_flight = Some((end, resend_at));
+            p.hw_sent = hw;
+            p.begin_epoch_at = Instant::NEVER;
         }
         true
     }
@@ -272,9 +280,14 @@ impl RaftGroup {
         let state = &mut self.follower_state;
         let unsynced_bytes = if self.journal.is_idle() { 0 } else { state.unsynced_bytes };
         state.unsynced_bytes = unsynced_bytes + batch_size(&append.batch);
-        (state.last_contact, state.validated, state.leader_last_index) = (Some(self.now), Some(end), end.index);
-        (state.retry_at, state.retry_backoff) = (Instant::NEVER, core::time::Duration::ZERO);
-        (state.campaign_order, self.election_at, self.quiesced) = (None, Instant::NEVER, false);
+        state.last_contact = Some(self.now);
+        state.validated = Some(end);
+        state.leader_last_index = end.index;
+        state.retry_at = Instant::NEVER;
+        state.retry_backoff = core::time::Duration::ZERO;
+        state.campaign_order = None;
+        self.election_at = Instant::NEVER;
+        self.quiesced = false;
         self.extend_log(&append.batch);
         self.raise_hw(append.hw.min(end.index));
         self.advance_distributed(append.distributed);
@@ -282,7 +295,8 @@ impl RaftGroup {
     }
 
     fn acknowledge_steady(&mut self, token: WriteToken) -> bool {
-        let (end, state) = (self.log.end(), &self.follower_state);
+        let end = self.log.end();
+        let state = &self.follower_state;
         let is_last_write = token == self.journal.last_started();
         let is_caught_up = state.validated.is_some() && state.leader_last_index <= end.index;
         if !is_last_write || !is_caught_up || self.journal.durable() == end || self.hw == end.index {
@@ -295,7 +309,9 @@ impl RaftGroup {
     }
 
     fn count_steady(&mut self, ack: &Ack) -> bool {
-        let (now, end, retry) = (self.now, self.log.end(), self.config.timing.retry);
+        let now = self.now;
+        let end = self.log.end();
+        let retry = self.config.timing.retry;
         let is_whole_log = ack.index == end.index;
         let is_same_version = ack.config_version == self.membership().version;
         if !is_whole_log || !is_same_version || !self.is_current(&ack.header) {
@@ -307,9 +323,14 @@ impl RaftGroup {
         if !is_newer || p.lost_acked_entries || p.pos.is_none_or(|pos| pos >= end) {
             return false;
         }
-        (p.pos, p.durable, p.max_acked) = (Some(end), end, end);
-        (p.fetch_seq, p.last_seen) = (ack.seq, Some(now));
-        (p.in_flight, p.resend_backoff, p.begin_epoch_at) = (None, retry, Instant::NEVER);
+        p.pos = Some(end);
+        p.durable = end;
+        p.max_acked = end;
+        p.fetch_seq = ack.seq;
+        p.last_seen = Some(now);
+        p.in_flight = None;
+        p.resend_backoff = retry;
+        p.begin_epoch_at = Instant::NEVER;
         self.commit_steady();
         self.drop_replicated_entries();
         true
@@ -349,7 +370,8 @@ impl RaftGroup {
     #[must_use]
     pub fn steady_ack(&self, input: SteadyInput<'_>) -> Option<Ack> {
         let (SteadyInput::Persisted(_), Role::Follower) = (input, self.role) else { return None };
-        let (seq, config_version) = (self.follower_state.fetch_seq, self.membership().version);
+        let seq = self.follower_state.fetch_seq;
+        let config_version = self.membership().version;
         Some(Ack { header: self.header(self.leader?), index: self.log.end().index, hw: self.hw, seq, config_version })
     }
 
@@ -365,7 +387,8 @@ impl RaftGroup {
         input: SteadyInput<'_>,
         effects: Effects,
     ) -> VecDeque<Output> {
-        let (mut out, mut expected) = (VecDeque::new(), Vec::new());
+        let mut out = VecDeque::new();
+        let mut expected = Vec::new();
         copy.step_inherited(self.now, slot, input.to_input(), &mut out);
         assert!(*self == copy, "L5: a steady step has another state than the general step: {self:?} != {copy:?}");
         if let Some(token) = effects.write {

@@ -40,7 +40,8 @@ impl RaftGroup {
     }
 
     fn check_transition(&self, start: &StepStart) {
-        let (end, is_same_epoch) = (self.log.end(), self.epoch == start.epoch);
+        let end = self.log.end();
+        let is_same_epoch = self.epoch == start.epoch;
         assert!(self.epoch >= start.epoch, "the epoch decreased");
         let keeps_vote = !is_same_epoch || start.voted_for.is_none() || self.voted_for == start.voted_for;
         assert!(keeps_vote, "the vote changed within an epoch");

@@ -43,7 +43,8 @@ const fn removal_change(id: DeadLetterId, retry: bool) -> HookChange {
 
 fn load_page(env: &mut CallEnv<'_>, slot: SlotId, table: u8, after: Option<Bytes>) -> Result<Pending<Page>, Refusal> {
     check_leader(env, slot)?;
-    let (rows_max, bytes_max) = (env.ctx.config.page_sizes.hook_rows, env.ctx.config.page_sizes.hook_rows_bytes);
+    let rows_max = env.ctx.config.page_sizes.hook_rows;
+    let bytes_max = env.ctx.config.page_sizes.hook_rows_bytes;
     Ok(env.load(Scan { range: keys::table_range(slot, table), rows_max, bytes_max }.after(after)))
 }
 
@@ -138,7 +139,8 @@ impl Execute for ReplayChannel {
             // The receiver does not subscribe to this channel, so there is nothing to replay.
             return respond(());
         }
-        let (feed, slot) = (config.feed, env.slot_of(&channel.id));
+        let feed = config.feed;
+        let slot = env.slot_of(&channel.id);
         check_leader(env, slot)?;
         env.load(table::generation_row::get(slot, &channel)).then(move |env, row| {
             let Some(GenerationRow { generation, .. }) = row else { return respond(()) };

@@ -40,7 +40,8 @@ impl Execute for Import {
                 "command messages cannot be imported, because all users would receive them again",
             ));
         }
-        let (count, bytes) = (messages.len(), messages.iter().map(|r| r.payload.len()).sum::<usize>());
+        let count = messages.len();
+        let bytes = messages.iter().map(|r| r.payload.len()).sum::<usize>();
         if !(1..=limits::IMPORT_MESSAGES_MAX).contains(&count) || bytes > limits::IMPORT_BYTES_MAX {
             return Err(Refusal::invalid(
                 "messages must contain 1 to 500 entries, with at most 4 MiB of payload in total",
@@ -93,7 +94,8 @@ fn validation_error(ctx: &Ctx, channel: &ChannelKey, record: &Record) -> Option<
 fn to_send_event(env: &mut CallEnv<'_>, channel: &ChannelKey, record: Record) -> Result<SendEvent, Refusal> {
     let subscribers = record.audience().to_vec();
     let Record { seq, timestamp_ms, flags, setting, expire, client_msg_no, topic, payload, .. } = record;
-    let (channel_id, channel_type) = (channel.id.clone(), channel.kind);
+    let channel_id = channel.id.clone();
+    let channel_type = channel.kind;
     let send = SendRequest {
         channel_id,
         channel_type,

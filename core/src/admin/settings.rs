@@ -27,8 +27,10 @@ impl Execute for ReadSettings {
             }
             env.led_slot(slot)?;
             let key = |name: &[u8]| keys::setting(slot, &self.group, name);
-            let (prefix_len, after) = (key(&[]).len(), self.after.as_ref().map(|name| key(name.as_bytes())));
-            let (rows_max, bytes_max) = (env.ctx.config.page_sizes.rows, settings::VALUE_BYTES_MAX as u32);
+            let prefix_len = key(&[]).len();
+            let after = self.after.as_ref().map(|name| key(name.as_bytes()));
+            let rows_max = env.ctx.config.page_sizes.rows;
+            let bytes_max = settings::VALUE_BYTES_MAX as u32;
             // No UTF-8 text starts with 0xff.
             let scan = Scan { range: (key(&[]), key(&[0xff])), rows_max, bytes_max }.after(after);
             env.load((scan, table::setting_version::get(slot, &self.group))).then(move |_, (page, row)| {

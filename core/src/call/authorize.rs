@@ -100,9 +100,10 @@ impl CallEnv<'_> {
     }
 
     fn send_contact_check(&mut self, recipient: &str, sender: &Text, is_ban_check: bool, invitations: u8) {
-        let (leader, reply_to) =
-            (self.ctx.leader_for_key(recipient), self.ctx.local_address(CheckRequester::Call(self.call)));
-        let (recipient, sender) = (recipient.into(), sender.clone());
+        let leader = self.ctx.leader_for_key(recipient);
+        let reply_to = self.ctx.local_address(CheckRequester::Call(self.call));
+        let recipient = recipient.into();
+        let sender = sender.clone();
         let request = ContactCheckRequest { reply_to, recipient, sender, cache_version: 0, is_ban_check, invitations };
         self.ctx.send_to_leader(leader, ShardRequest::ContactCheck(Box::new(request)));
     }

@@ -153,7 +153,8 @@ impl CallEnv<'_> {
 
     /// Proposes `command` to a slot that another shard may lead.
     pub(crate) fn propose_at_leader(&mut self, slot: SlotId, command: Command) -> Pending<Outcome> {
-        let (leader, reply_to) = (self.ctx.slot_leader(slot), self.ctx.local_address(self.call));
+        let leader = self.ctx.slot_leader(slot);
+        let reply_to = self.ctx.local_address(self.call);
         self.ctx.send_to_leader(leader, ShardRequest::Propose { reply_to, slot, command: Box::new(command) });
         wait::APPLIED
     }

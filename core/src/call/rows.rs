@@ -38,7 +38,8 @@ impl CallEnv<'_> {
     }
 
     fn start_load(&mut self, queries: &mut dyn Iterator<Item = Query>) {
-        let (call, mut queries) = (self.call, queries.peekable());
+        let call = self.call;
+        let mut queries = queries.peekable();
         // A call can outlast this node's replica of its slot. All rows would then seem to be missing.
         let lacks_rows = queries.peek().and_then(Query::slot).is_some_and(|slot| self.slots.lacks_rows(slot));
         self.ctx.load(if lacks_rows { CallLoad::NoReplica { call } } else { CallLoad::Rows { call } }, queries);

@@ -24,7 +24,8 @@ impl ListGenerations {
 
     /// Returns the queries for the record of the channel `key` and for the entries of `uids`.
     pub(super) fn queries(self, ctx: &Ctx, key: &ChannelKey, uids: &[Text]) -> Vec<Query> {
-        let (slot, base) = (slot_of(&key.id, ctx.config.slots), &channel::base_key(key));
+        let slot = slot_of(&key.id, ctx.config.slots);
+        let base = &channel::base_key(key);
         let lists = ListKind::ALL.into_iter().zip(self.0).filter(|(_, generation)| *generation != 0);
         let entries = uids.iter().flat_map(|uid| {
             lists.clone().map(move |(list, generation)| keys::list_entry(slot, base, list, generation, uid))

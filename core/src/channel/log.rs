@@ -58,7 +58,8 @@ impl SeqRange {
 
     /// Removes and returns up to `count` seqs from the start of the scan order.
     pub fn take(&mut self, count: u64) -> Self {
-        let (original, count) = (*self, count.min(self.len()));
+        let original = *self;
+        let count = count.min(self.len());
         if self.reverse {
             self.hi -= count;
             Self { lo: self.hi + 1, ..original }
@@ -88,7 +89,8 @@ impl LogId {
 
     /// Returns the query for the first page of the rows of `seqs`.
     pub fn scan(self, seqs: SeqRange, rows_max: u32, bytes_max: usize) -> Query {
-        let (from, to) = (self.key(seqs.lo), self.key(seqs.hi.saturating_add(1)));
+        let from = self.key(seqs.lo);
+        let to = self.key(seqs.hi.saturating_add(1));
         Query::Range { family: Family::Log, from, to, rows_max, bytes_max: bytes_max as u32, reverse: seqs.reverse }
     }
 }
@@ -106,10 +108,8 @@ pub(super) fn decode_point(seq: u64, result: Option<QueryResult>) -> Result<Opti
 
 /// Returns the query for the first page of the edits and recalls of `seqs`, in the log with this slot and generation.
 pub(super) fn update_scan((slot, generation): (SlotId, u64), seqs: SeqRange, rows_max: u32, bytes_max: usize) -> Query {
-    let (from, to) = (
-        keys::message_update(slot, generation, seqs.lo),
-        keys::message_update(slot, generation, seqs.hi.saturating_add(1)),
-    );
+    let from = keys::message_update(slot, generation, seqs.lo);
+    let to = keys::message_update(slot, generation, seqs.hi.saturating_add(1));
     Query::Range { family: Family::Meta, from, to, rows_max, bytes_max: bytes_max as u32, reverse: seqs.reverse }
 }
 
@@ -165,7 +165,8 @@ impl Channel {
     /// Returns the queries that load the first messages of `seqs` for a push: a page of the log, and the deleted seqs
     /// and the updates if there may be any.
     pub(super) fn push_queries(&self, ctx: &Ctx, seqs: Range<u64>) -> Vec<Query> {
-        let (head, seqs) = (self.replica.head(), SeqRange::ascending(seqs.start, seqs.end - 1));
+        let head = self.replica.head();
+        let seqs = SeqRange::ascending(seqs.start, seqs.end - 1);
         let page = self.log_id().scan(seqs, ctx.config.page_sizes.push, limits::APPEND_BYTES_MAX);
         if !head.has_deletions() {
             return alloc::vec![page];

@@ -75,7 +75,8 @@ fn charge_and_create(
     let now_ms = env.ctx.steady_ms();
     let charge = FileCommand::Charge { uid: uploader.clone(), bytes: size, bytes_max: daily_quota, now_ms };
     env.propose_at_leader(env.slot_of(&uploader), Command::Files(charge)).then(move |env, _| {
-        let (id, timestamp_ms) = (file_id(slot, random), env.ctx.now.wall.0);
+        let id = file_id(slot, random);
+        let timestamp_ms = env.ctx.now.wall.0;
         let created = FileTime { timestamp_ms, drift_ms: env.ctx.steady_ms().wrapping_sub(timestamp_ms).cast_signed() };
         let info = FileInfo { channel, uploader, is_avatar, content_type, name, generation, scanned_to, message: None };
         let create = FileCommand::Create { id: id.clone(), row: Box::new(FileRow { created, info: Some(info) }) };
@@ -116,7 +117,8 @@ struct CheckCall {
 
 impl Execute for CheckFile {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
-        let (slot, clock) = (led_slot_of_file(env, &self.id)?, env.ctx.age_clock());
+        let slot = led_slot_of_file(env, &self.id)?;
+        let clock = env.ctx.age_clock();
         CheckCall { id: self.id, slot, sweep: self.sweep, clock }.load(env, Search::NotStarted)
     }
 }
@@ -175,8 +177,8 @@ impl CheckCall {
             }
             let start = if generation == info.generation { info.scanned_to.saturating_add(1) } else { 1 };
             env.load(table::file_scan::get(slot, generation)).while_leading(slot).then(move |env, known| {
-                let (scanned, wanted) =
-                    ((start, known.unwrap_or_default().first_outside(start)), Some(self.id.clone()));
+                let scanned = (start, known.unwrap_or_default().first_outside(start));
+                let wanted = Some(self.id.clone());
                 let found =
                     FoundLinks { channel: info.channel.clone(), generation, links: Vec::new(), wanted, scanned };
                 self.search_page(env, info, found)
@@ -217,7 +219,8 @@ impl CheckCall {
         if links.is_empty() {
             return record_links(env, found, move |env, ()| self.load(env, search));
         }
-        let (slot, count) = (self.slot, links.len().min(IDS_PER_LOAD));
+        let slot = self.slot;
+        let count = links.len().min(IDS_PER_LOAD);
         let batch = Vec::from_iter(links.drain(..count));
         let queries = Vec::from_iter(batch.iter().map(|link| table::file::get(slot, &link.id)));
         env.load(queries).while_leading(slot).then(move |env, rows| {
@@ -243,10 +246,12 @@ fn is_new_link(found: &FoundLinks, link: &FileLink, info: &FileInfo) -> bool {
 
 impl Execute for ScanFiles {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
-        let (slot, rows_max) = (env.led_slot(self.slot)?, env.ctx.config.page_sizes.delete.min(FILES_PER_SCAN));
+        let slot = env.led_slot(self.slot)?;
+        let rows_max = env.ctx.config.page_sizes.delete.min(FILES_PER_SCAN);
         let after = self.after.map(|id| keys::file(slot, &id));
         env.load(Scan::new(keys::table_range(slot, table::FILE), rows_max).after(after)).then(move |env, page| {
-            let (mut ids, mut undecided) = (Vec::new(), Vec::new());
+            let mut ids = Vec::new();
+            let mut undecided = Vec::new();
             for (id, (_, row)) in page.keys(table::file::parse)?.into_iter().zip(&page.rows) {
                 // A corrupt row fails only the check of its own file.
                 match FileRow::decode(row).ok().and_then(|row| row.info) {

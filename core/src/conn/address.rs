@@ -131,7 +131,8 @@ impl AddressLimiter {
     /// Records a failed login and returns how long to delay the response.
     pub fn on_failed_login(&mut self, now: Instant, network: Network) -> Duration {
         let Some(state) = self.states.get_mut(&network) else { return Duration::ZERO };
-        let (burst_window, delay_max) = (limits::FAILED_LOGIN_BURST_WINDOW, limits::FAILED_LOGIN_DELAY_MAX);
+        let burst_window = limits::FAILED_LOGIN_BURST_WINDOW;
+        let delay_max = limits::FAILED_LOGIN_DELAY_MAX;
         let refill_at = state.failed_logins_refill_at.max(now);
         // Cap the refill time, so that an address whose logins have failed for hours recovers as quickly as any other.
         state.failed_logins_refill_at = (refill_at + self.failed_login_interval).min(now + burst_window + delay_max);

@@ -59,10 +59,12 @@ impl DeletedIds {
 /// Sends `ids` to remote shards. All shards of a node learn the same ids, so each of them informs only a share of
 /// `targets`.
 fn send_ids(ctx: &mut Router, targets: impl IntoIterator<Item = ShardAddr>, ids: &[i64]) {
-    let (shard, shards) = (ctx.config.shard.0, ctx.config.shards);
+    let shard = ctx.config.shard.0;
+    let shards = ctx.config.shards;
     for to in targets.into_iter().filter(|to| !ids.is_empty() && to.id().0 % shards == shard) {
         // The call ID 0 means that no API call waits for the acknowledgment.
-        let (reply_to, invalidation) = (ctx.local_address(0), Invalidation::Messages(ids.to_vec()));
+        let reply_to = ctx.local_address(0);
+        let invalidation = Invalidation::Messages(ids.to_vec());
         ctx.send_request(to, ShardRequest::Invalidate { reply_to, invalidation });
     }
 }

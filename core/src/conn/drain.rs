@@ -87,7 +87,8 @@ impl Conns {
         let start = ctx.now.mono + delay;
         self.drain.schedule = Some(Schedule { start, duration_max: time.saturating_sub(delay), has_ended: false });
         ctx.arm(ConnTimer::Drain, &mut self.drain.timer, start);
-        let (me, sessions) = (ctx.me(), self.session_count() as u32);
+        let me = ctx.me();
+        let sessions = self.session_count() as u32;
         self.on_drain_started(me.id(), sessions);
         for to in ctx.local_shards().filter(|to| *to != me) {
             ctx.notify(to, Notification::DrainStarted { sessions });
@@ -99,7 +100,8 @@ impl Conns {
     pub(super) fn run_drain_step(&mut self, ctx: &mut Router) {
         self.drain.timer.mark_fired();
         let (Some(schedule), Some(reason)) = (self.drain.schedule, self.login_rejection(ctx)) else { return };
-        let (now, duration) = (ctx.now.mono, self.drain.duration(schedule));
+        let now = ctx.now.mono;
+        let duration = self.drain.duration(schedule);
         let end = schedule.start + duration;
         let initial = self.drain.initial_sessions.get(&ctx.config.shard).copied().unwrap_or(0);
         let scheduled = (u128::from(initial) * end.since(now).as_nanos()).div_ceil(duration.as_nanos().max(1));

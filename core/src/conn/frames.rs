@@ -151,7 +151,8 @@ impl Conns {
             let bytes = buffered.saturating_sub(conn.decoder.buffered());
             match next {
                 DecodeResult::Incomplete => {
-                    (conn.before_connack, conn.fully_decoded) = (false, true);
+                    conn.before_connack = false;
+                    conn.fully_decoded = true;
                     return;
                 }
                 DecodeResult::Frame(frame, request_id) => {
@@ -327,7 +328,8 @@ impl Conns {
         self.ids.on_reserved();
         for id in core::mem::take(&mut self.id_waiters) {
             if let Some(conn) = self.map.get_mut(&id) {
-                (conn.waits_for_id, conn.id_wait_timed_out) = (false, false);
+                conn.waits_for_id = false;
+                conn.id_wait_timed_out = false;
                 ctx.run_queue.push_back(ConnRun::Input(id));
             }
         }
@@ -406,7 +408,8 @@ impl Conns {
             self.renew_pause(ctx, id);
             return self.on_send_ack(ctx, id, message_id, message_id, 0, ReasonCode::RATE_LIMIT);
         }
-        let (ban, paused) = (conn.send_ban, conn.pause.is_some());
+        let ban = conn.send_ban;
+        let paused = conn.pause.is_some();
         let device = || SendingDevice {
             conn: ctx.local_address(id),
             id: conn.device_id.clone(),

@@ -33,7 +33,8 @@ impl Conns {
     /// A lagging connection gets the hint too. Hints are small, and the client could otherwise keep outdated content.
     pub(super) fn write_hint(&mut self, ctx: &mut Router, id: ConnId, channel: &ChannelKey, content: &HintContent) {
         let Some(conn) = self.map.get_mut(&id) else { return };
-        let (hint, format) = (&content.hint, conn.wire_format());
+        let hint = &content.hint;
+        let format = conn.wire_format();
         // Each of two users knows their channel by the uid of the other one.
         let name =
             if kind::is_two_party(channel.kind) { peer(base_id(&channel.id), &conn.uid) } else { Some(&*channel.id) };

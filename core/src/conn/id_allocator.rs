@@ -45,7 +45,8 @@ const RESERVE_AHEAD_MS: u64 = ID_BLOCK_MS / 2;
 /// Returns the first unit at or above `from` whose time is in `times_ms` and whose counter is in `counters`.
 fn first_unit(from: u64, times_ms: Range<u64>, counters: Range<u64>) -> Option<u64> {
     let from = from.max(times_ms.start.saturating_mul(IDS_PER_MS));
-    let (ms, counter) = (from / IDS_PER_MS, from % IDS_PER_MS);
+    let ms = from / IDS_PER_MS;
+    let counter = from % IDS_PER_MS;
     let (ms, counter) =
         if counter < counters.end { (ms, counter.max(counters.start)) } else { (ms + 1, counters.start) };
     (ms < times_ms.end).then(|| ms * IDS_PER_MS + counter)
@@ -162,7 +163,8 @@ impl MessageIdAllocator {
     /// Returns the lowest unused unit that is reserved and not before `clock_ms`. If there is none, returns an earlier
     /// unit from the end of the block.
     fn find_unit(&self, clock_ms: u64, lease: Option<IdLease>) -> Option<u64> {
-        let (from, block_ms) = (self.next.max(clock_ms * IDS_PER_MS), self.block_start_ms?..self.block_end_ms);
+        let from = self.next.max(clock_ms * IDS_PER_MS);
+        let block_ms = self.block_start_ms?..self.block_end_ms;
         let in_block = first_unit(from, block_ms.clone(), 0..BLOCK_COUNTERS);
         if in_block == Some(from) {
             return in_block;

@@ -110,7 +110,9 @@ impl LagState {
         }
         ctx.counters.conn.recvs_missed += 1;
         self.count += 1;
-        let (seq, message_id, redelivered) = (record.seq, record.message_id, delivery.redelivered);
+        let seq = record.seq;
+        let message_id = record.message_id;
+        let redelivered = delivery.redelivered;
         let missed = self.missed.entry(delivery.channel.clone()).or_default();
         missed.push_back(MissedMessage { seq, message_id, bytes: record.payload.len() as u32, redelivered });
         DeliveryDecision::Withhold
@@ -256,10 +258,12 @@ impl Conns {
             // The failure is probably temporary: the channel is loading, its leader is changing, or the disk had a
             // transient error.
             let retry_at = ctx.now.mono + limits::READ_RETRY_INTERVAL;
-            (lag.page_len, lag.retry_at) = (0, Some(retry_at));
+            lag.page_len = 0;
+            lag.retry_at = Some(retry_at);
             return self.retries.schedule(ctx, id, retry_at);
         }
-        (lag.failed_reads, lag.retry_at) = (0, None);
+        lag.failed_reads = 0;
+        lag.retry_at = None;
         lag.shorten_page(&response, ctx.config.outbound_lagging / 4);
         // A user who has left the channel must not get content that was written later.
         let floor = response.recipient_floors.first().copied().unwrap_or(0);

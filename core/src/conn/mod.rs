@@ -407,7 +407,8 @@ impl Conns {
             let oldest = oldest.ok_or(CloseReason::TooMany)?;
             self.close(ctx, oldest, CloseReason::TooMany);
         }
-        let (now, network) = (ctx.now.mono, Network::from_ip(peer));
+        let now = ctx.now.mono;
+        let network = Network::from_ip(peer);
         if self.address_limiter.is_full(network)
             && let Some(oldest) = self.unauthenticated.oldest_in_network(network)
         {
@@ -485,7 +486,8 @@ impl Conns {
             ctx.on_conn_closed_with_sends(id);
         }
         conn.pending_acks.clear();
-        (conn.pending_ack_count, conn.pending_ack_bytes) = (0, 0);
+        conn.pending_ack_count = 0;
+        conn.pending_ack_bytes = 0;
         // The runtime writes or drops the remaining output within seconds, so stop counting it toward the shard's
         // output buffer limit.
         let before = core::mem::take(&mut conn.output_bytes);
@@ -619,7 +621,10 @@ impl Conns {
             let secret: [u8; 32] = core::array::from_fn(|i| random[i]);
             let salt = crypto::make_salt(core::array::from_fn(|i| random[32 + i]));
             match crypto::exchange_keys(client_key, secret, salt) {
-                Ok((keys, public_key)) => (conn.keys, server_key) = (Some(keys), public_key),
+                Ok((keys, public_key)) => {
+                    conn.keys = Some(keys);
+                    server_key = public_key;
+                }
                 Err(_) => return self.refuse(ctx, id, LoginError::InvalidClientKey),
             }
         }
@@ -726,7 +731,8 @@ impl Conns {
         let Ok(at) = c.pending_acks.binary_search_by_key(&ack_id, |pending| pending.message_id) else {
             return;
         };
-        let (version, format) = (c.version, c.wire_format());
+        let version = c.version;
+        let format = c.wire_format();
         let pending = &mut c.pending_acks[at];
         if core::mem::replace(&mut pending.acked, true) {
             return;

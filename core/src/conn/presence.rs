@@ -110,7 +110,8 @@ impl OwnerPresence {
     ///
     /// Content that does not pass through the user authority must wait while this is the case.
     pub fn may_have_missed_kick(&self, ctx: &mut Router, slot: SlotId, id: ConnId) -> bool {
-        let (slot_conns, route) = (&self.by_slot[usize::from(slot.0)], ctx.routes().get(slot));
+        let slot_conns = &self.by_slot[usize::from(slot.0)];
+        let route = ctx.routes().get(slot);
         let is_only_node = ctx.members.admitted().iter().all(|store| *store == ctx.replica());
         let is_resynced = slot_conns.resync_acked && slot_conns.resync_target == route;
         let is_informed = is_only_node || !has_revocable_tokens(ctx) || (is_resynced && ctx.check_lease(route.leader));
@@ -217,7 +218,8 @@ impl Conns {
             {
                 slot_conns.pending_logins.remove(&id);
                 slot_conns.sessions.insert(id);
-                (conn.login_seq, conn.applied_index) = (login_seq, applied_index);
+                conn.login_seq = login_seq;
+                conn.applied_index = applied_index;
             }
             ConnectVerdict::Accepted { .. } => return false,
             // The CONNECT may already have been resent to the next leader, so unregister the connection there.
@@ -286,11 +288,14 @@ impl Conns {
     pub fn resync_presence(&mut self, ctx: &mut Router) {
         let now = ctx.now.mono;
         for slot in (0..ctx.config.slots).map(SlotId) {
-            let (route, slot_conns) = (ctx.routes().get(slot), &mut self.presence.by_slot[usize::from(slot.0)]);
+            let route = ctx.routes().get(slot);
+            let slot_conns = &mut self.presence.by_slot[usize::from(slot.0)];
             if slot_conns.resync_target == route {
                 continue;
             }
-            (slot_conns.resync_target, slot_conns.resync_next, slot_conns.resync_acked) = (route, None, false);
+            slot_conns.resync_target = route;
+            slot_conns.resync_next = None;
+            slot_conns.resync_acked = false;
             if route.leader == ShardAddr::NONE {
                 slot_conns.close_at.get_or_insert(now + limits::PARTITION_TIMEOUT);
             } else {
@@ -303,7 +308,8 @@ impl Conns {
         if has_quorum
             && self.presence.by_slot.iter().any(|slot_conns| slot_conns.resync_target.leader != ShardAddr::NONE)
         {
-            (self.presence.no_quorum_since, self.presence.partitioned) = (None, false);
+            self.presence.no_quorum_since = None;
+            self.presence.partitioned = false;
         } else {
             self.presence.no_quorum_since.get_or_insert(now);
         }
@@ -316,7 +322,9 @@ impl Conns {
     /// either left out, or is removed by the close notification that follows its page.
     fn send_resync_page(&mut self, ctx: &mut Router, slot: SlotId, first: ConnId) {
         let slot_conns = &mut self.presence.by_slot[usize::from(slot.0)];
-        let (mut conns, mut bytes, mut next) = (Vec::new(), 0, None);
+        let mut conns = Vec::new();
+        let mut bytes = 0;
+        let mut next = None;
         for id in slot_conns.sessions.range(first..) {
             if conns.len() >= ctx.config.page_sizes.presence as usize || bytes >= limits::PRESENCE_RESYNC_PAGE_BYTES {
                 next = Some(*id);
@@ -363,7 +371,8 @@ impl Conns {
         };
         let Some(slot_conns) = self.presence.by_slot.get_mut(usize::from(slot.0)).filter(is_current) else { return };
         slot_conns.resync_acked = true;
-        let (leader, mut logins) = (slot_conns.resync_target.leader, Vec::new());
+        let leader = slot_conns.resync_target.leader;
+        let mut logins = Vec::new();
         for (event, sent) in slot_conns.pending_logins.values_mut() {
             ctx.counters.conn.connects_retried += u64::from(core::mem::replace(sent, true));
             slot_conns.credentials.remove(&event.conn.id);
@@ -382,12 +391,14 @@ impl Conns {
     /// for that long, closes all sessions and pending logins. Sessions are closed gradually, so that their clients do
     /// not all reconnect at once.
     pub fn close_partitioned(&mut self, ctx: &mut Router) {
-        let (now, presence) = (ctx.now.mono, &mut self.presence);
+        let now = ctx.now.mono;
+        let presence = &mut self.presence;
         let partition_deadline =
             presence.no_quorum_since.map_or(Instant::NEVER, |since| since + limits::PARTITION_TIMEOUT);
         presence.partitioned = partition_deadline <= now;
         let mut next = if presence.partitioned { Instant::NEVER } else { partition_deadline };
-        let (mut sessions, mut logins) = (Vec::new(), Vec::<ConnId>::new());
+        let mut sessions = Vec::new();
+        let mut logins = Vec::<ConnId>::new();
         for slot_conns in &mut presence.by_slot {
             if slot_conns.close_at.take_if(|at| *at <= now).is_some() || presence.partitioned {
                 sessions.extend(slot_conns.sessions.iter());

@@ -78,7 +78,8 @@ impl UnreportedUsage {
     }
 
     fn report(&mut self, ctx: &mut Router, conn: ConnRef, uid: &Text) {
-        let (messages, bytes) = (core::mem::take(&mut self.messages), core::mem::take(&mut self.bytes));
+        let messages = core::mem::take(&mut self.messages);
+        let bytes = core::mem::take(&mut self.bytes);
         let authority = ctx.leader_for_key(uid).shard;
         ctx.notify(authority, Notification::UsageReport { conn, uid: uid.clone(), messages, bytes });
         // The authority's throttle can be late or lost, so this shard also adds up the user's local connections.
@@ -98,7 +99,8 @@ pub(super) struct PingCounts {
 /// Returns whether the payload of `send` is too large for the user `uid`, without decrypting it.
 pub(super) fn is_oversized(ctx: &Router, uid: &str, send: &Send, has_keys: bool) -> bool {
     // Encryption adds up to 16 bytes of padding, and then encodes groups of three bytes as four.
-    let (length, is_encrypted) = (send.payload.len(), has_keys && !send.setting.no_encrypt());
+    let length = send.payload.len();
+    let is_encrypted = has_keys && !send.setting.no_encrypt();
     let bytes = if is_encrypted { (length / 4 * 3).saturating_sub(16 + 2) } else { length };
     ctx.config.user_limits.rejects_payload(bytes) && !ctx.is_system_uid(uid)
 }
@@ -149,7 +151,8 @@ impl Conns {
         let count = self.pings.by_conn.entry(id).or_default();
         *count += 1;
         if *count > limits::PINGS_PER_SECOND {
-            let (conn, until) = (ctx.local_address(id), self.pings.window_end);
+            let conn = ctx.local_address(id);
+            let until = self.pings.window_end;
             self.on_throttle(ctx, conn, until);
         }
     }

@@ -227,7 +227,9 @@ impl Conns {
     /// Resends the due RECVs of one connection and returns the sum of their [`delivery_events`]. Each call resends a
     /// limited number of bytes, so that the retries alone do not make the connection lag.
     fn resend_due(&mut self, ctx: &mut Router, id: ConnId) -> usize {
-        let (now, mut count, mut bytes) = (ctx.now.mono, 0, 0);
+        let now = ctx.now.mono;
+        let mut count = 0;
+        let mut bytes = 0;
         while let Some(conn) = self.map.get_mut(&id) {
             // One large RECV can make a connection lag briefly although its client is reading. Postpone the retries by
             // a full interval only if the client has stopped reading.

@@ -95,7 +95,8 @@ impl Conns {
         let Some((send, request_id)) = conn.blocked_send.take().map(|p| *p) else { return };
         if conn.waits_for_id {
             cover!(ctx, "SEND timed out without a message ID");
-            (conn.waits_for_id, conn.id_wait_timed_out) = (false, true);
+            conn.waits_for_id = false;
+            conn.id_wait_timed_out = true;
             ctx.run_queue.push_back(ConnRun::Input(id));
         }
         self.reject_send_without_message_id(ctx, id, send, request_id);

@@ -207,12 +207,14 @@ impl Ctx {
             self.push_output(Output::Start { op, effect: Effect::Persist { batch, class } });
         }
         while !self.io.load_waiters.is_empty() && self.io.loads_in_flight < self.config.page_sizes.loads as usize {
-            let (mut waiter_count, mut query_count) = (0, 0);
+            let mut waiter_count = 0;
+            let mut query_count = 0;
             // Deduplication lookups get separate loads. They usually read only index rows, and such a load need not
             // wait for the writes in flight (see `Load::needs_only_durable`).
             let is_lookup = |w: &LoadWaiter| matches!(w, LoadWaiter::Channel(load) if load.is_dedup_lookup());
             let held = |w: &LoadWaiter| if let LoadWaiter::Slot(load) = w { load.snapshot_access() } else { None };
-            let (lookups, snapshot) = (is_lookup(&self.io.load_waiters[0].0), held(&self.io.load_waiters[0].0));
+            let lookups = is_lookup(&self.io.load_waiters[0].0);
+            let snapshot = held(&self.io.load_waiters[0].0);
             for (waiter, n) in &self.io.load_waiters {
                 if waiter_count > 0
                     && (query_count + n > self.config.page_sizes.load_keys as usize

@@ -32,7 +32,8 @@ impl Ctx {
     /// that was already sent).
     #[inline]
     pub fn record_delivery_step<'a>(&mut self, delivery: &'a Delivery, step: impl FnOnce() -> TimelineStep<'a>) {
-        let (now, timeout) = (self.now.mono, self.config.timeouts.send);
+        let now = self.now.mono;
+        let timeout = self.config.timeouts.send;
         if let Some(record) = delivery.record() {
             let since_send_us = || delivery.deadline.map(|deadline| since_send(now, deadline, timeout));
             self.record_step(|| TimelineStep { since_send_us: since_send_us(), ..with_message(record, step()) });

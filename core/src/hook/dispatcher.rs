@@ -212,7 +212,8 @@ impl HookDispatcher {
     /// Handles timeouts, and starts the scans, reads and calls that can start now. Returns the time at which `run` must
     /// be called again, or `NEVER`.
     pub fn run(&mut self, ctx: &mut Router, slots: &Slots, updates: &mut TaskUpdates, shutting_down: bool) -> Instant {
-        let (now, feed) = (ctx.now.mono, self.config.feed);
+        let now = ctx.now.mono;
+        let feed = self.config.feed;
         while let Some(id) = self.calls.keys().next().copied().filter(|_| self.call_deadline() <= now) {
             self.on_result(ctx, updates, id, &super::TIMED_OUT);
         }
@@ -367,7 +368,8 @@ impl HookDispatcher {
         let Some(state) = self.tasks.by_id.get_mut(&task_id) else { return 0 };
         state.stale = false;
         self.monitor.get_or_create(&ctx.instruments).into_iter().for_each(|monitor| monitor.on_read(task_id));
-        let (is_probe, pending_to) = (state.poison_failures.is_some(), state.pending_to());
+        let is_probe = state.poison_failures.is_some();
+        let pending_to = state.pending_to();
         let items = match &state.source {
             TaskSource::Stored { task, .. } => {
                 // After a read has found corrupt data, read one message at a time to identify the corrupt message.
@@ -376,7 +378,8 @@ impl HookDispatcher {
                 } else {
                     self.config.batch_size.max(ctx.config.page_sizes.push)
                 };
-                let (from, to) = (state.delivered_to + 1, pending_to.min(state.delivered_to + u64::from(count_max)));
+                let from = state.delivered_to + 1;
+                let to = pending_to.min(state.delivered_to + u64::from(count_max));
                 let reader = Reader::Feed { feed: self.config.feed, read_id: self.last_read_id + 1 };
                 if let Some(job) = task_read(task, from, to, ctx.local_address(reader)) {
                     let item_count = (to - state.delivered_to) as usize;
@@ -404,7 +407,8 @@ impl HookDispatcher {
         if is_final(&response) {
             // If all messages are deleted, the read returns none. In that case, skip the whole requested range. The
             // position of a stream end is not a seq.
-            let (last, is_stream) = (response.records.last(), task.feed.kind == FeedKind::Stream);
+            let last = response.records.last();
+            let is_stream = task.feed.kind == FeedKind::Stream;
             let read_to = last.filter(|_| !is_stream).map_or(state.delivered_to + requested as u64, |r| r.seq);
             state.expiring_message = last.filter(|r| is_stream && r.expire > 0).cloned().map(Box::new);
             let items = task_items(ctx, &self.config, task, response);
@@ -436,7 +440,10 @@ impl HookDispatcher {
     ) {
         let Some(state) = self.tasks.by_id.get_mut(&task_id) else { return };
         while items.pop_front_if(|(position, _)| *position <= state.delivered_to).is_some() {}
-        (state.items, state.read_to, state.corrupt_reads, state.corrupt_since) = (items, read_to, 0, Instant::NEVER);
+        state.items = items;
+        state.read_to = read_to;
+        state.corrupt_reads = 0;
+        state.corrupt_since = Instant::NEVER;
         // Positions before the first item have nothing to deliver, so mark them as delivered.
         let up_to = state.remove_first(0);
         state.advance(ctx, updates, up_to);
@@ -449,8 +456,9 @@ impl HookDispatcher {
     /// Starts one call with items from the ready queue.
     fn send_ready_batch(&mut self, ctx: &mut Router, updates: &mut TaskUpdates) {
         let batch_size = self.throttle.batch_size(&self.config);
-        let (mut parts, mut items, mut bytes) =
-            (Vec::new(), Vec::with_capacity(batch_size.min(self.tasks.ready.items)), 0);
+        let mut parts = Vec::new();
+        let mut items = Vec::with_capacity(batch_size.min(self.tasks.ready.items));
+        let mut bytes = 0;
         while items.len() < batch_size
             && bytes <= limits::HOOK_CALL_BYTES
             && let Some(task_id) = self.tasks.ready.pop(self.throttle.newest_first)
@@ -514,7 +522,8 @@ impl HookDispatcher {
     pub fn state(&self) -> FeedState {
         let pending =
             self.tasks.by_id.values().map(|state| state.pending_to().saturating_sub(state.delivered_to)).sum();
-        let (more, counts) = (!self.task_scan.is_done(), self.tasks.counts);
+        let more = !self.task_scan.is_done();
+        let counts = self.tasks.counts;
         FeedState { feed: self.config.feed, pending, more, counts, error: self.error.clone() }
     }
 

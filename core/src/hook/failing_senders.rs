@@ -81,7 +81,8 @@ impl FailingSenders {
         let Some((uid, sender)) = sender_of(item).and_then(|uid| Some((uid, self.by_uid.get_mut(uid)?))) else {
             return VecDeque::new();
         };
-        (sender.failures, sender.rejections) = (sender.failures.saturating_sub(1), 0);
+        sender.failures = sender.failures.saturating_sub(1);
+        sender.rejections = 0;
         let released = core::mem::take(&mut sender.held);
         if sender.failures == 0 {
             self.by_uid.remove(uid);

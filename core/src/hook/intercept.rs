@@ -151,11 +151,13 @@ impl CircuitBreaker {
     /// Records the result of a call. `verdict` is `Ok(true)` if allowed, `Ok(false)` if denied, or the error text if
     /// the call failed.
     fn on_call_end(&mut self, ctx: &mut Ctx, call: &InterceptorCall, verdict: Result<bool, Text>) {
-        let (now, state) = (ctx.now.mono, &mut self.state);
+        let now = ctx.now.mono;
+        let state = &mut self.state;
         match verdict {
             Ok(allowed) => {
                 *(if allowed { &mut state.allowed } else { &mut state.denied }) += 1;
-                (self.failures, self.responded_at) = (0, now);
+                self.failures = 0;
+                self.responded_at = now;
             }
             Err(_) => {
                 // Do not count the failure if the interceptor has responded to another call since this call started. In
@@ -216,7 +218,8 @@ impl Interceptors {
     /// Queues a message for interception, or rejects it with `RateLimit` if the shard's or the sender's limit is
     /// reached.
     pub fn on_send(&mut self, ctx: &mut Router, job: Box<InterceptJob>) {
-        let (uid, bytes) = (job.message.from_uid.clone(), job.message.payload.len());
+        let uid = job.message.from_uid.clone();
+        let bytes = job.message.payload.len();
         let is_full = |message_count: usize, bytes: usize| {
             message_count >= limits::INTERCEPT_QUEUE_MAX || bytes >= limits::INTERCEPT_QUEUE_BYTES_MAX
         };
@@ -229,8 +232,9 @@ impl Interceptors {
             return respond(ctx, &job, Err(ReasonCode::RATE_LIMIT), true);
         }
         let sender = self.senders.entry(uid.clone()).or_default();
-        (self.message_count, self.bytes, sender.bytes) =
-            (self.message_count + 1, self.bytes + bytes, sender.bytes + bytes);
+        self.message_count += 1;
+        self.bytes += bytes;
+        sender.bytes += bytes;
         sender.waiting.push_back(job);
         self.start_queued(ctx, &uid);
     }
@@ -245,7 +249,8 @@ impl Interceptors {
         {
             sender.has_turn = false;
             if let Some(job) = sender.waiting.pop_front() {
-                (sender.in_flight, self.active) = (sender.in_flight + 1, self.active + 1);
+                sender.in_flight += 1;
+                self.active += 1;
                 self.start_interception(ctx, job);
             }
             self.update_sender(&uid, sender_max);
@@ -269,7 +274,8 @@ impl Interceptors {
         let matching =
             interceptors.filter(|interceptor| interceptor.applies_to(job.message.channel_type, job.is_trusted));
         let remaining = matching.rev().map(|interceptor| interceptor.receiver).collect();
-        let (bytes, deadline) = (job.message.payload.len(), ctx.now.mono + limits::INTERCEPT_TIMEOUT);
+        let bytes = job.message.payload.len();
+        let deadline = ctx.now.mono + limits::INTERCEPT_TIMEOUT;
         let interception = Interception { job, bytes, remaining, fail_open: false, deadline };
         // The SEND has expired, so its client already has a response. Skip the interceptors.
         if interception.job.deadline <= ctx.now.mono {
@@ -297,7 +303,8 @@ impl Interceptors {
                     return true;
                 }
                 let bytes = job.message.payload.len();
-                (self.message_count, self.bytes) = (self.message_count - 1, self.bytes - bytes);
+                self.message_count -= 1;
+                self.bytes -= bytes;
                 sender.bytes -= bytes;
                 ctx.counters.overload.queue_refusals += 1;
                 send_verdict(ctx, job, Err(ReasonCode::RATE_LIMIT));
@@ -312,8 +319,10 @@ impl Interceptors {
     fn finish(&mut self, ctx: &mut Router, interception: &Interception, payload: Result<Bytes, ReasonCode>) {
         let sender =
             self.senders.get_mut(&interception.job.message.from_uid).expect("sender queue must exist while in flight");
-        (sender.in_flight, sender.bytes) = (sender.in_flight - 1, sender.bytes - interception.bytes);
-        (self.message_count, self.bytes) = (self.message_count - 1, self.bytes - interception.bytes);
+        sender.in_flight -= 1;
+        sender.bytes -= interception.bytes;
+        self.message_count -= 1;
+        self.bytes -= interception.bytes;
         self.active -= 1;
         send_verdict(ctx, &interception.job, payload);
     }
@@ -342,7 +351,8 @@ impl Interceptors {
     /// Starts a token check. Responds with `Unavailable` instead if the circuit breaker is open or no token check is
     /// configured.
     pub fn on_token(&mut self, ctx: &mut Router, reply_to: Address<u64>, check: Box<TokenCheck>) {
-        let (to, timeout) = (Receiver::TOKEN_CHECK, ctx.config.hooks.token_check.unwrap_or_default());
+        let to = Receiver::TOKEN_CHECK;
+        let timeout = ctx.config.hooks.token_check.unwrap_or_default();
         if self.breaker(to).try_admit(ctx, timeout, None) {
             return self.start_call(
                 ctx,
@@ -361,7 +371,9 @@ impl Interceptors {
     }
 
     fn start_call(&mut self, ctx: &mut Ctx, call: HookCall, subject: CallSubject) {
-        let (to, started_at, timeout) = (call.to, ctx.now.mono, call.timeout);
+        let to = call.to;
+        let started_at = ctx.now.mono;
+        let timeout = call.timeout;
         let id = ctx.call_hook(call);
         self.calls.insert(id, InterceptorCall { to, subject, started_at, timeout });
         self.deadlines.insert((started_at + timeout, id));
@@ -465,6 +477,8 @@ fn send_verdict(ctx: &mut Router, job: &InterceptJob, payload: Result<Bytes, Rea
 }
 
 fn respond(ctx: &mut Router, job: &InterceptJob, payload: Result<Bytes, ReasonCode>, retry_later: bool) {
-    let (requester, message_id, payload) = (job.reply_to.id, job.message.message_id, Box::new(payload));
+    let requester = job.reply_to.id;
+    let message_id = job.message.message_id;
+    let payload = Box::new(payload);
     ctx.respond(job.reply_to.shard, ShardResponse::Intercepted { requester, message_id, payload, retry_later });
 }

@@ -94,7 +94,8 @@ impl Feeds {
                     .for_each(|slot| dispatcher.on_leadership_won(ctx, &mut self.updates, users, slot));
                 dispatcher
             });
-            (dispatcher.config, dispatcher.enabled) = (config.clone(), true);
+            dispatcher.config = config.clone();
+            dispatcher.enabled = true;
         }
         self.on_topology(ctx);
     }

@@ -37,7 +37,9 @@ impl ObsoleteTasks {
     pub fn update(&mut self, ctx: &Ctx, led_slots: &[SlotId]) {
         let receivers = obsolete_receivers(ctx);
         if receivers != self.receivers {
-            (self.receivers, self.scans, self.current) = (receivers, BTreeMap::new(), None);
+            self.receivers = receivers;
+            self.scans = BTreeMap::new();
+            self.current = None;
             led_slots.iter().for_each(|slot| self.on_leadership_won(ctx, *slot));
         }
     }
@@ -72,11 +74,14 @@ impl ObsoleteTasks {
         if updates.in_flight() >= limits::HOOK_ROWS {
             return ctx.now.mono + limits::HOOK_OBSOLETE_PAGE_INTERVAL;
         }
-        let (from, to) = (from.clone(), keys::hook::receiver_tasks(*slot, *receiver).1);
-        let (rows_max, bytes_max) = (ctx.config.page_sizes.hook_rows, ctx.config.page_sizes.hook_rows_bytes);
+        let from = from.clone();
+        let to = keys::hook::receiver_tasks(*slot, *receiver).1;
+        let rows_max = ctx.config.page_sizes.hook_rows;
+        let bytes_max = ctx.config.page_sizes.hook_rows_bytes;
         let query = Query::page(Family::Meta, (from, to), rows_max, bytes_max);
         ctx.load(HookLoad::ObsoleteTasks, [query]);
-        (self.is_loading, self.current) = (true, Some((*slot, *receiver)));
+        self.is_loading = true;
+        self.current = Some((*slot, *receiver));
         Instant::NEVER
     }
 

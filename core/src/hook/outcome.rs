@@ -53,7 +53,8 @@ impl HookDispatcher {
         for (task_id, count) in call.parts.iter().copied() {
             self.tasks.counts.accepted += count as u64;
             let Some(state) = self.tasks.by_id.get_mut(&task_id) else { continue };
-            (state.in_call, state.poison_failures) = (false, None);
+            state.in_call = false;
+            state.poison_failures = None;
             let released: Vec<u64> =
                 first_items(state, count).flat_map(|item| self.tasks.failing_senders.on_accepted(item)).collect();
             let up_to = state.remove_first(count);
@@ -61,7 +62,8 @@ impl HookDispatcher {
             self.tasks.requeue(task_id);
             released.into_iter().for_each(|task_id| self.tasks.release(task_id, false));
         }
-        let (at, me) = (ctx.now.mono, ctx.me());
+        let at = ctx.now.mono;
+        let me = ctx.me();
         self.throttle.on_accepted(&self.config, at);
         // Report the success to the other shards of this node. Otherwise a shard whose only item is a poison candidate
         // could not tell a bad item from an unhealthy receiver.
@@ -76,7 +78,8 @@ impl HookDispatcher {
     /// Handles a failed call. `may_be_poison` is `true` if the call's items may have caused the failure, and `false` if
     /// the receiver was unavailable.
     fn on_failed(&mut self, ctx: &mut Router, updates: &mut TaskUpdates, call: &NotifyCall, may_be_poison: bool) {
-        let (now, dead_lettered_before) = (ctx.now.mono, self.tasks.counts.dead_lettered);
+        let now = ctx.now.mono;
+        let dead_lettered_before = self.tasks.counts.dead_lettered;
         let item_count: usize = call.parts.iter().map(|(_, count)| count).sum();
         self.tasks.counts.failed_calls += 1;
         // If the receiver is unavailable, stop sending the newest items first. Otherwise every retry during the outage
@@ -111,7 +114,8 @@ impl HookDispatcher {
     /// Schedules a retry for a task whose call failed, or abandons its first items if they are too old or have failed
     /// too often.
     fn retry_or_abandon(&mut self, ctx: &mut Router, updates: &mut TaskUpdates, task_id: u64) {
-        let (now, max_retry_age) = (ctx.now.mono, self.config.max_retry_age);
+        let now = ctx.now.mono;
+        let max_retry_age = self.config.max_retry_age;
         let Some(state) = self.tasks.by_id.get_mut(&task_id) else { return };
         let in_startup_grace = now.since(self.started_at) < max_retry_age.min(limits::HOOK_STARTUP_GRACE);
         let (count, cause) = match (
@@ -156,7 +160,8 @@ impl HookDispatcher {
     ) {
         let Some(state) = self.tasks.by_id.get_mut(&task_id) else { return };
         ctx.record_hook_steps(self.config.feed, HookOutcome::Abandoned, &self.error, first_items(state, count));
-        let (last_position, done_to) = (state.items[count - 1].0, state.remove_first(count));
+        let last_position = state.items[count - 1].0;
+        let done_to = state.remove_first(count);
         self.abandon(ctx, updates, task_id, last_position, cause);
         if let Some(state) = self.tasks.by_id.get_mut(&task_id) {
             state.advance(ctx, updates, done_to);
@@ -176,7 +181,9 @@ impl HookDispatcher {
     ) {
         let Some(state) = self.tasks.by_id.get_mut(&task_id) else { return };
         let item_count = up_to.saturating_sub(state.delivered_to);
-        (state.delivered_to, state.poison_failures, state.corrupt_reads) = (state.delivered_to + item_count, None, 0);
+        state.delivered_to += item_count;
+        state.poison_failures = None;
+        state.corrupt_reads = 0;
         if matches!(state.source, TaskSource::Transient { .. }) {
             self.tasks.counts.lost += item_count;
             return;

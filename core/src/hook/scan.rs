@@ -74,10 +74,12 @@ impl TableScanner {
         }
         let (range_start, to) = keys::hook::range(scan.slot, table, feed);
         let from = scan.from.clone().unwrap_or(range_start);
-        let (rows_max, bytes_max) = (ctx.config.page_sizes.hook_rows, ctx.config.page_sizes.hook_rows_bytes);
+        let rows_max = ctx.config.page_sizes.hook_rows;
+        let bytes_max = ctx.config.page_sizes.hook_rows_bytes;
         let query = Query::page(Family::Meta, (from, to), rows_max, bytes_max);
         ctx.load(HookLoad::FeedRows { feed, table }, [query]);
-        (self.loading, self.current) = (true, self.queue.pop_front());
+        self.loading = true;
+        self.current = self.queue.pop_front();
         Instant::NEVER
     }
 

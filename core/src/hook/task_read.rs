@@ -27,7 +27,8 @@ pub fn task_read(task: &HookTask, from: u64, to: u64, reply_to: Address<Reader>)
             Some(ReadJob { access, ..ReadJob::new(reply_to, channel.clone(), kind) })
         }
         TaskSubject::Stream(stream) => {
-            let (client_msg_no, from_uid) = (stream.client_msg_no.clone(), stream.from_uid.clone());
+            let client_msg_no = stream.client_msg_no.clone();
+            let from_uid = stream.from_uid.clone();
             let query = MessageQuery { client_msg_no, from_uid, message_id: stream.message_id, is_exact: false };
             let kind = ReadKind::Message(Box::new(query));
             Some(ReadJob { events: true, ..ReadJob::new(reply_to, stream.channel.clone(), kind) })

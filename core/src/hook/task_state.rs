@@ -157,14 +157,16 @@ impl TaskState {
         debug_assert!(!self.items.is_empty(), "items must stay in memory during their call");
         let position = self.items.front().map_or(0, |(position, _)| *position);
         let previous = self.poison_failures.filter(|_| self.poison_position == position).unwrap_or(0);
-        (self.poison_position, self.poison_failures) = (position, Some(previous + u8::from(is_counted)));
+        self.poison_position = position;
+        self.poison_failures = Some(previous + u8::from(is_counted));
     }
 
     /// Marks the positions up to and including `up_to` as delivered.
     pub fn advance(&mut self, ctx: &Router, updates: &mut TaskUpdates, up_to: u64) {
         if up_to > self.delivered_to {
             self.record_change(ctx, updates, |name| HookChange::MarkDelivered { name, up_to });
-            (self.delivered_to, self.poison_failures) = (up_to, None);
+            self.delivered_to = up_to;
+            self.poison_failures = None;
         }
     }
 
@@ -195,13 +197,15 @@ pub(super) struct ReadyQueue {
 impl ReadyQueue {
     pub fn push(&mut self, task_id: u64, state: &TaskState, to_front: bool) {
         let entry = (task_id, state.items.len(), state.items.iter().map(|(_, item)| item_bytes(item)).sum::<usize>());
-        (self.items, self.bytes) = (self.items + entry.1, self.bytes + entry.2);
+        self.items += entry.1;
+        self.bytes += entry.2;
         if to_front { self.queue.push_front(entry) } else { self.queue.push_back(entry) }
     }
 
     pub fn pop(&mut self, from_back: bool) -> Option<u64> {
         let (task_id, items, bytes) = if from_back { self.queue.pop_back() } else { self.queue.pop_front() }?;
-        (self.items, self.bytes) = (self.items - items, self.bytes - bytes);
+        self.items -= items;
+        self.bytes -= bytes;
         Some(task_id)
     }
 }
@@ -421,7 +425,8 @@ impl TaskTable {
     /// Requeues a held task. If `as_candidate` is `true`, its first item becomes a poison candidate.
     pub fn release(&mut self, task_id: u64, as_candidate: bool) {
         if let Some(state) = self.by_id.get_mut(&task_id) {
-            (state.held, state.poison_failures) = (false, as_candidate.then_some(0));
+            state.held = false;
+            state.poison_failures = as_candidate.then_some(0);
             self.requeue(task_id);
         }
     }

@@ -181,7 +181,8 @@ impl RaftMonitor {
             let has_won = is_quorum(slot.membership(), |voter| self.has_shown(voter, epoch, |peer| peer.has_voted));
             assert!(has_won, "a replica leads without the votes of a quorum");
             instruments.claim("leads", id, || DiskFact::Vote(epoch, self.me));
-            (self.heartbeat_seq, self.confirmed_at) = (0, now);
+            self.heartbeat_seq = 0;
+            self.confirmed_at = now;
             self.heartbeats.clear();
         }
     }
@@ -205,7 +206,9 @@ impl RaftMonitor {
         (key, generation, group): (&ChannelKey, u64, &RaftGroup),
         out: &VecDeque<Output>,
     ) {
-        let (epoch, end, config) = (group.epoch(), group.log().end(), slot.membership());
+        let epoch = group.epoch();
+        let end = group.log().end();
+        let config = slot.membership();
         if group.is_leader() || end != self.before.end || out.iter().any(|output| matches!(output, Output::Send(_))) {
             assert_eq!(epoch, slot.epoch(), "R1: a channel acts outside the epoch of its slot");
             assert!(slot.role() != Role::Corrupt, "R5: a channel acts before its slot has caught up");
@@ -259,7 +262,8 @@ impl RaftMonitor {
         out: &VecDeque<Output>,
         reaches: &dyn Fn(Position) -> DiskFact,
     ) {
-        let (epoch, config) = (group.epoch(), slot.membership());
+        let epoch = group.epoch();
+        let config = slot.membership();
         if self.has_committed(group) {
             let committed = Position { epoch, index: group.hw() };
             let is_acked = is_quorum(config, |voter| self.has_shown(voter, epoch, |peer| peer.acked >= committed));
@@ -292,7 +296,8 @@ impl RaftMonitor {
 
     /// Checks the entries and watermarks that the replica has adopted from its peers in this step.
     fn check_learned_state(&self, group: &RaftGroup) {
-        let (before, epoch) = (&self.before, group.epoch());
+        let before = &self.before;
+        let epoch = group.epoch();
         assert!(group.hw() <= before.hw.max(self.announced.0), "a replica commits what no peer has committed");
         let distributed_max = before.distributed.max(self.announced.1);
         assert!(group.distributed() <= distributed_max, "a replica skips entries that no leader has distributed");

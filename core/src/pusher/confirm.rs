@@ -195,7 +195,8 @@ impl Pusher {
 
     /// Sends all acks that are ready.
     pub(super) fn send_acks(&mut self, ctx: &mut Router, slots: &Slots, users: &Users) {
-        let (mut unacked, mut cache) = (core::mem::take(&mut self.unacked), alloc::vec![None; self.by_slot.len()]);
+        let mut unacked = core::mem::take(&mut self.unacked);
+        let mut cache = alloc::vec![None; self.by_slot.len()];
         unacked.retain_mut(|push| !self.try_ack(ctx, slots, users, &mut cache, push));
         self.unacked = unacked;
     }
@@ -210,7 +211,8 @@ impl Pusher {
         cache: &mut [Option<SlotConfirmation>],
         push: &mut UnackedPush,
     ) -> bool {
-        let (mut lost, mut is_confirmed) = (PushSlots::new(), true);
+        let mut lost = PushSlots::new();
+        let mut is_confirmed = true;
         for &(slot, epoch) in &push.slots {
             let state = cache[usize::from(slot.0)].get_or_insert_with(|| self.confirmation(ctx, slots, users, slot));
             if state.epoch == Some(epoch) {

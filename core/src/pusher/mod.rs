@@ -368,7 +368,8 @@ fn find_conns(
     queues: &BTreeMap<ShardAddr, OwnerQueue>,
     push: &Push,
 ) -> SmallVec<[(ShardAddr, RecipientConns); 2]> {
-    let (mut by_owner, mut online) = (SmallVec::<[(ShardAddr, RecipientConns); 2]>::new(), 0);
+    let mut by_owner = SmallVec::<[(ShardAddr, RecipientConns); 2]>::new();
+    let mut online = 0;
     for entry in &push.recipients {
         let shared = entry.uids.id().map(|id| (push.id.reply_to.shard, id));
         let (unindexed, positions): (&[Text], &[u32]) = match shared {

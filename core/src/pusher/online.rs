@@ -40,7 +40,8 @@ impl OnlineIndex {
         if self.bytes > ctx.config.member_lists_bytes() / 4 {
             *self = Self::default();
         }
-        let (online, uids) = (self.lists.entry(key).or_default(), &*entry.uids);
+        let online = self.lists.entry(key).or_default();
+        let uids = &*entry.uids;
         self.bytes -= online.bytes();
         let is_online = |position: &u32| uids.get(*position as usize).is_some_and(|uid| users.is_online(uid));
         let check_all = || (0..uids.len() as u32).filter(is_online);

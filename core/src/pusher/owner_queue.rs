@@ -202,7 +202,8 @@ impl OwnerQueue {
                 .filter(|(conn_id, _, epoch)| has_stored && self.kicked.insert((*conn_id, *epoch)))
             {
                 ctx.counters.pusher.lagging_owner_queue_full += 1;
-                let (conn, reason) = (ConnRef { shard: owner, id: conn_id }, CloseReason::Lagging);
+                let conn = ConnRef { shard: owner, id: conn_id };
+                let reason = CloseReason::Lagging;
                 ctx.notify(owner, Notification::Kick { conn, disconnect: None, after: Duration::ZERO, reason });
             }
             batch.deliveries = Deliveries::new();
@@ -265,7 +266,8 @@ impl OwnerQueue {
     pub fn run(&mut self, ctx: &mut Router, owner: ShardAddr, mut on_sent: impl FnMut(&mut Router, u64)) -> usize {
         let mut handled = 0;
         while let Some(batch) = self.batches.front() {
-            let (message_count, conn_count) = (batch.deliveries.len(), batch.conns.len());
+            let message_count = batch.deliveries.len();
+            let conn_count = batch.conns.len();
             // The link to a remote shard groups shard messages into link batches, and encodes a repeated chat message
             // only once per link batch. A large push spans several link batches. So send its first message to all
             // connections, then its second message, and so on. Otherwise each message would cross the link once per
@@ -299,7 +301,8 @@ impl OwnerQueue {
                 self.overtaken_events = 0;
                 self.delivered += 1;
             }
-            (self.sent_seq, self.delivered) = (batch.push_seq, 0);
+            self.sent_seq = batch.push_seq;
+            self.delivered = 0;
             self.bytes -= batch.bytes();
             self.events -= batch.events();
             self.channels.remove(batch);

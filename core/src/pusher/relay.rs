@@ -37,7 +37,8 @@ impl Relay {
     /// Takes the next part of the oldest push, with the local shard that it is for. Returns `None` if the queue is
     /// empty or must wait for credit.
     fn next_part(&mut self, ctx: &mut Router) -> Option<(ShardAddr, Push)> {
-        let (me, shards) = (ctx.me(), ctx.config.shards);
+        let me = ctx.me();
+        let shards = ctx.config.shards;
         let leader_shard = |entry: &SlotRecipients| me.with_shard(shard_of(entry.slot, shards));
         let (.., push) = self.queue.front_mut()?;
         let to = push.recipients.first().map_or(me, leader_shard);

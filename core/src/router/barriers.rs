@@ -58,9 +58,11 @@ impl Barriers {
         self.sweep(ctx.now.mono);
         let expires_at = ctx.now.mono.min(event.deadline) + ctx.config.timeouts.send;
         if let Some(barrier) = self.by_key.get_mut(&key).filter(|barrier| barrier.covers(event)) {
-            (barrier.expires_at, barrier.reason) = (barrier.expires_at.max(expires_at), reason);
+            barrier.expires_at = barrier.expires_at.max(expires_at);
+            barrier.reason = reason;
         } else if self.by_key.len() < limits::SEND_BARRIERS_MAX {
-            let (message_id, client_msg_no) = (event.message_id, event.client_msg_no.detached());
+            let message_id = event.message_id;
+            let client_msg_no = event.client_msg_no.detached();
             self.by_key.insert(key, Barrier { message_id, client_msg_no, expires_at, reason });
         }
     }

@@ -85,7 +85,8 @@ impl Router {
                 self.wake_lease_waiters();
             }
         }
-        let (from, lease_scope) = (self.ctx.me(), self.ctx.members.lease_scope(self.ctx.now.mono));
+        let from = self.ctx.me();
+        let lease_scope = self.ctx.members.lease_scope(self.ctx.now.mono);
         self.respond(reply_to.shard, ShardResponse::Invalidated { call: reply_to.id, from, lease_scope });
     }
 }

@@ -187,7 +187,8 @@ impl Forwards {
         let window_id = *self.by_key.entry(key).or_insert(self.last_number);
         let mut window = self.windows.remove(&window_id).unwrap_or_else(|| self.open_window(key));
         window.waiting += 1;
-        let (message_id, state) = (Some(event.message_id), SendState::Waiting);
+        let message_id = Some(event.message_id);
+        let state = SendState::Waiting;
         window.sends.push_back(BufferedSend {
             event: SendEvent::clone(&event),
             unsent: Some(event),
@@ -221,8 +222,10 @@ impl Forwards {
 impl SendWindow {
     /// Creates a window that stores its SENDs in the empty queue `sends`.
     fn new(key: WindowKey, sends: VecDeque<BufferedSend>) -> Self {
-        let (route, grace_deadline) = (Route::default(), Instant::NEVER);
-        let (retry_at, rate_limited_up_to) = (None, 0);
+        let route = Route::default();
+        let grace_deadline = Instant::NEVER;
+        let retry_at = None;
+        let rate_limited_up_to = 0;
         Self {
             key,
             sends,
@@ -349,7 +352,8 @@ impl SendWindow {
 
     /// Marks the SEND at `index` for a paced retry, or rejects it if it may not wait.
     fn on_queue_full(&mut self, ctx: &mut Router, index: usize) {
-        let (now, send) = (ctx.now.mono, &self.sends[index]);
+        let now = ctx.now.mono;
+        let send = &self.sends[index];
         if send.may_wait(ctx) {
             ctx.forwards.congestion.on_queue_full(now, &send.event);
             self.is_paced = true;
@@ -423,7 +427,8 @@ impl SendWindow {
     /// Starts a new attempt on the slot's current route if the previous attempt has ended, none of its SENDs is in
     /// flight, and any backoff has passed. Returns whether SENDs may be sent now.
     fn update_route(&mut self, ctx: &mut Router) -> bool {
-        let (now, route) = (ctx.now.mono, ctx.routes.get(self.slot()));
+        let now = ctx.now.mono;
+        let route = ctx.routes.get(self.slot());
         if route == self.route && self.retry_at.is_none() {
             return route.leader != ShardAddr::NONE;
         }
@@ -437,7 +442,10 @@ impl SendWindow {
             return false;
         }
         self.attempt = self.attempt.wrapping_add(1);
-        (self.route, self.next_position, self.retry_at, self.grace_deadline) = (route, 0, None, Instant::NEVER);
+        self.route = route;
+        self.next_position = 0;
+        self.retry_at = None;
+        self.grace_deadline = Instant::NEVER;
         self.rate_limit_deadline = Instant::NEVER;
         route.leader != ShardAddr::NONE
     }

@@ -233,8 +233,9 @@ impl Router {
         mut leader_request: Box<LeaderRequest>,
         unconfirmed: bool,
     ) -> Option<u64> {
-        let (inbound, id, deadline) =
-            (&mut self.inbound_requests, leader_request.id, self.ctx.now.mono + limits::LEADER_REQUEST_TIMEOUT);
+        let inbound = &mut self.inbound_requests;
+        let id = leader_request.id;
+        let deadline = self.ctx.now.mono + limits::LEADER_REQUEST_TIMEOUT;
         let Some(reply_to) =
             leader_request.request.reply_to_mut().filter(|_| inbound.accepted.len() < limits::LEADER_REQUESTS_MAX)
         else {

@@ -59,7 +59,8 @@ impl Router {
 
     #[inline]
     fn use_lease(&mut self, leader: ShardAddr) -> bool {
-        let (now, node) = (self.ctx.now.mono, leader.node());
+        let now = self.ctx.now.mono;
+        let node = leader.node();
         let existing = self.leases.held.iter().position(|lease| lease.node == node);
         let Some(index) = existing.or_else(|| self.create_lease(node)) else { return false };
         if now >= self.leases.held[index].renew_at {

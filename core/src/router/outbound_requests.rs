@@ -154,7 +154,8 @@ impl Router {
             RetryPolicy::AnyOrder => RequestClass::Unordered,
             RetryPolicy::InOrder | RetryPolicy::Never => RequestClass::Ordered,
         };
-        let (queue_key, deadline) = ((leader.slot, class), self.ctx.now.mono + limits::LEADER_REQUEST_TIMEOUT);
+        let queue_key = (leader.slot, class);
+        let deadline = self.ctx.now.mono + limits::LEADER_REQUEST_TIMEOUT;
         outbound.last_number += 1;
         outbound.call_count += usize::from(request.is_call());
         outbound.pending.insert(
@@ -207,7 +208,8 @@ impl Router {
     /// Switches the queue to the slot's newest route once no request is in flight on the old route.
     fn update_queue_route(&mut self, key: QueueKey) {
         let Some(queue) = self.outbound_requests.queues.get(&key) else { return };
-        let (known_route, redirect_hint) = (self.routes.get(key.0), queue.redirect_hint);
+        let known_route = self.routes.get(key.0);
+        let redirect_hint = queue.redirect_hint;
         let route = if redirect_hint.epoch > known_route.epoch && self.is_reachable(redirect_hint.leader) {
             redirect_hint
         } else {
@@ -229,7 +231,9 @@ impl Router {
         }
         let Some(queue) = self.outbound_requests.queues.get_mut(&key) else { return };
         if queue.sent.is_empty() {
-            (queue.route, queue.rejected, queue.grace_deadline) = (route, false, None);
+            queue.route = route;
+            queue.rejected = false;
+            queue.grace_deadline = None;
             queue.waiting.append(&mut queue.parked);
         } else {
             let grace_deadline = *queue.grace_deadline.get_or_insert(self.ctx.now.mono + limits::LEADER_REQUEST_GRACE);
@@ -245,7 +249,8 @@ impl Router {
         self.ctx.counters.router.leader_requests_forwarded += u64::from(is_remote);
         self.ctx.counters.router.calls_forwarded += u64::from(is_remote && pending.request.is_call());
         pending.attempt += 1;
-        let (id, request) = (RequestId { number, attempt: pending.attempt }, pending.request.clone());
+        let id = RequestId { number, attempt: pending.attempt };
+        let request = pending.request.clone();
         let leader_request =
             LeaderRequest { id, slot: pending.queue_key.0, epoch: route.epoch, deadline: pending.deadline, request };
         self.send_msg(route.leader, ShardMsg::LeaderRequest(Box::new(leader_request)));
@@ -351,7 +356,8 @@ impl Router {
 
     /// Fails the requests that no longer wait for their slot to get a leader.
     fn expire_leaderless_requests(&mut self) {
-        let (now, OutboundRequests { pending, queues, .. }) = (self.ctx.now.mono, &self.outbound_requests);
+        let now = self.ctx.now.mono;
+        let OutboundRequests { pending, queues, .. } = &self.outbound_requests;
         let leaderless = queues.values().filter(|queue| queue.rejected || queue.route.leader == ShardAddr::NONE);
         let is_due = |number: &u64| pending.get(number).is_some_and(|request| request.give_up_at <= now);
         let due = Vec::from_iter(leaderless.flat_map(|queue| &queue.waiting).copied().filter(is_due));
@@ -368,7 +374,8 @@ impl Router {
         match reason {
             RejectReason::Moved(redirect_hint) => {
                 self.ctx.counters.router.leader_requests_moved += 1;
-                (queue.rejected, queue.redirect_hint) = (true, redirect_hint);
+                queue.rejected = true;
+                queue.redirect_hint = redirect_hint;
                 pending.redirects += 1;
                 if pending.redirects > limits::LEADER_REDIRECTS_MAX {
                     self.abandon_request(number);

@@ -147,7 +147,8 @@ impl Shard {
             MsgRun::Deliveries { bodies, targets } => {
                 ctx.finish_work_with_cost(from, WorkClass::Deliver, cost);
                 for DeliveryTarget { conn, body, slot, epoch } in targets {
-                    let (conn, delivery) = (ctx.local_address(conn), &bodies[body]);
+                    let conn = ctx.local_address(conn);
+                    let delivery = &bodies[body];
                     if !pusher::is_outdated(ctx, delivery, slot, epoch) {
                         conns.deliver(ctx, conn, delivery);
                     }

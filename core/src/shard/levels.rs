@@ -61,7 +61,8 @@ impl Shard {
 
     /// Activates the highest level of a standalone node, and responds when that level is durable.
     pub(super) fn upgrade_standalone(&mut self, call: CallId, dry_run: bool) {
-        let (upgrade, to) = (UpgradePersist { call, from: self.ctx.feature_level() }, self.ctx.config.levels.supported);
+        let upgrade = UpgradePersist { call, from: self.ctx.feature_level() };
+        let to = self.ctx.config.levels.supported;
         if dry_run {
             upgrade.respond(&mut self.ctx);
         } else if self.ctx.is_write_queue_full() {

@@ -70,7 +70,8 @@ impl Shard {
                 link.held_bytes += frame.len();
                 link.held.push(frame);
                 if link.held_bytes > limits::LINK_HELD_BYTES_MAX {
-                    (link.held, link.held_bytes) = (Vec::new(), 0);
+                    link.held = Vec::new();
+                    link.held_bytes = 0;
                     self.ctx.push_output(Output::PeerReset { to: node, incarnation });
                 }
             }
@@ -109,12 +110,15 @@ impl Shard {
     }
 
     fn open_link_if_passed(&mut self, node: NodeId) {
-        let (LinkGate { links, passed }, members) = (&mut self.link_gate, &self.ctx.members);
+        let LinkGate { links, passed } = &mut self.link_gate;
+        let members = &self.ctx.members;
         let may_open = |peer: &PeerProcess| passed.get(&node) == Some(peer) && members.admits_link(peer);
         let Some(link) = links.get_mut(&node).filter(|link| !link.is_open && may_open(&link.peer)) else { return };
         passed.remove(&node);
-        (link.is_open, link.held_bytes) = (true, 0);
-        let (peer, held) = (link.peer, core::mem::take(&mut link.held));
+        link.is_open = true;
+        link.held_bytes = 0;
+        let peer = link.peer;
+        let held = core::mem::take(&mut link.held);
         self.on_peer_up(peer);
         for frame in held {
             self.on_peer_frame(node, peer.incarnation, &frame);

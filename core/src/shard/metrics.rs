@@ -40,7 +40,8 @@ impl ShardView<'_> {
     #[must_use]
     pub fn metrics(&self) -> MetricsSnapshot {
         let ctx = &self.shard.ctx;
-        let (counters, links) = (self.counters(), ctx.links().counters());
+        let counters = self.counters();
+        let links = ctx.links().counters();
         let led_slots = (0..ctx.config.slots).map(SlotId).filter(|slot| self.shard.slots.leads(*slot));
         let is_under_replicated = |slot: &SlotId| {
             let voters = self.shard.slots.membership(*slot).map(|config| config.all_voters()).unwrap_or_default();

@@ -98,7 +98,8 @@ impl Shard {
     /// If there is none, the move continues. The leader then resigns without a transfer when its removal is committed.
     /// The cluster slot always does so, because it has nothing to drain.
     fn successor_before(&self, slot: SlotId, change: &ConfChange) -> Option<Replica> {
-        let (me, config) = (self.ctx.replica(), self.slots.membership(slot).filter(|_| self.slots.leads(slot))?);
+        let me = self.ctx.replica();
+        let config = self.slots.membership(slot).filter(|_| self.slots.leads(slot))?;
         match change {
             ConfChange::ReplaceVoters(voters) if !voters.contains(&me) => {
                 self.choose_successor(slot, |voter| voters.contains(&voter) && self.can_take_over(slot, voter))

@@ -115,7 +115,8 @@ impl Shard {
 
     /// Returns the shard of the cluster slot on the linked `node`.
     fn controller_addr(&self, node: NodeId) -> Option<ShardAddr> {
-        let (slot, peer) = (self.ctx.config.cluster_slot()?, self.ctx.peer(node)?);
+        let slot = self.ctx.config.cluster_slot()?;
+        let peer = self.ctx.peer(node)?;
         Some(ShardAddr::new(node, peer.incarnation, shard_of(slot, peer.shards)))
     }
 
@@ -158,7 +159,8 @@ impl Shard {
         self.topology_timers.report.mark_fired();
         let config = &self.ctx.config;
         let (Some(slot), Some(topology)) = (config.cluster_slot(), &config.topology) else { return };
-        let (report, is_unfinished) = (Box::new(self.build_report(topology)), topology.has_unfinished_work());
+        let report = Box::new(self.build_report(topology));
+        let is_unfinished = topology.has_unfinished_work();
         let remote = topology.admitted_nodes().filter_map(|record| self.controller_addr(record.replica.node));
         let controllers: Vec<ShardAddr> =
             remote.chain([self.ctx.me().with_shard(shard_of(slot, config.shards))]).collect();
@@ -172,7 +174,8 @@ impl Shard {
     }
 
     fn build_report(&self, topology: &Topology) -> ShardReport {
-        let (config, me) = (&self.ctx.config, self.ctx.replica());
+        let config = &self.ctx.config;
+        let me = self.ctx.replica();
         let owned = || topology.placements().filter(|(slot, _)| config.owns(*slot));
         let led = owned().filter_map(|(slot, placement)| Some((slot, self.slot_condition(topology, slot, placement)?)));
         let deleted = owned().filter(|(slot, p)| p.obsolete.contains(&me) && self.slots.is_deleted(*slot));

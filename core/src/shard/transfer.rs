@@ -399,7 +399,8 @@ impl Shard {
     /// Transfers slots back to their preferred nodes once their waiting time (`rebalance_at`) has passed. Returns
     /// `true` if any slot is still to be moved.
     fn rebalance(&mut self, led_slots: &[SlotId]) -> bool {
-        let (now, mut has_pending) = (self.ctx.now.mono, false);
+        let now = self.ctx.now.mono;
+        let mut has_pending = false;
         let previous = core::mem::take(&mut self.transfers.rebalance_at);
         for slot in led_slots.iter().copied() {
             let Some((to, delay)) = self.rebalance_target(slot) else { continue };
@@ -468,7 +469,8 @@ impl Shard {
 
     /// Advances a transfer through its phases.
     fn advance_transfer(&mut self, slot: SlotId, mut transfer: Transfer) {
-        let (now, route) = (self.ctx.now.mono, self.ctx.routes().get(slot));
+        let now = self.ctx.now.mono;
+        let route = self.ctx.routes().get(slot);
         let target_unavailable = self.health.target_fitness(&self.ctx, transfer.to.node).is_none();
         let has_stepped_down = self.slots.leader_epoch(slot) != Some(transfer.epoch);
         if target_unavailable || transfer.phase == TransferPhase::Election || has_stepped_down {

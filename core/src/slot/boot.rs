@@ -45,7 +45,8 @@ impl Slot {
         };
         let (from, to) = StoredReplica::key_range(self.id);
         // The limit includes the replica row.
-        let (rows_max, bytes_max) = (limits::SLOT_CONFIGS_MAX + 1, limits::SLOT_STATE_BYTES_MAX);
+        let rows_max = limits::SLOT_CONFIGS_MAX + 1;
+        let bytes_max = limits::SLOT_STATE_BYTES_MAX;
         ctx.load(
             SlotLoad::Boot(self.id),
             [
@@ -70,7 +71,8 @@ impl Slot {
         let StoredReplica { row, configs } =
             StoredReplica::from_rows(all_rows(results.next())?, ctx.replica(), &initial)?;
         if row.state == ReplicaState::Absent {
-            (self.row, self.phase) = (Some(row), SlotPhase::Absent);
+            self.row = Some(row);
+            self.phase = SlotPhase::Absent;
             return Ok(());
         }
         let hard_state: HardState = decode_or_default(results.next())?;
@@ -119,7 +121,8 @@ impl Slot {
     }
 
     fn create_group(&mut self, ctx: &mut Ctx, stored: StoredState) {
-        let (config, is_new) = (GroupConfig { seed: ctx.jitter(), ..ctx.group_config(Mode::Elected) }, stored.corrupt);
+        let config = GroupConfig { seed: ctx.jitter(), ..ctx.group_config(Mode::Elected) };
+        let is_new = stored.corrupt;
         let mut group = RaftGroup::new(config, stored, ctx.now.mono);
         if is_new {
             // The numbers of the fetches must continue above those of a replica that this process has deleted. A

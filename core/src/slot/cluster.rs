@@ -59,7 +59,8 @@ pub struct ClusterSlot {
 impl ClusterSlot {
     /// Starts to load the stored cluster state. Returns `None` if this shard does not host a cluster slot.
     pub fn boot(ctx: &mut Ctx) -> Option<Self> {
-        let (id, local) = (ctx.config.cluster_slot().filter(|id| ctx.config.owns(*id))?, ctx.config.state.clone()?);
+        let id = ctx.config.cluster_slot().filter(|id| ctx.config.owns(*id))?;
+        let local = ctx.config.state.clone()?;
         let mut slot = Self {
             id,
             local: ClusterState { level: ctx.config.levels.supported, ..local },

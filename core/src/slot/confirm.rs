@@ -66,7 +66,8 @@ impl Slot {
     /// Resolves the waiters of completed rounds, or fails all waiters if the slot is not serving. Returns `true` if a
     /// new round should start.
     pub(super) fn finish_confirm_rounds(&mut self, outcomes: &mut WaiterOutcomes) -> bool {
-        let (confirmations, applied) = (&mut self.confirmations, self.applied);
+        let confirmations = &mut self.confirmations;
+        let applied = self.applied;
         if self.phase != SlotPhase::Serving {
             confirmations.rounds.drain(..).for_each(|round| resolve_waiters(outcomes, round.waiters, &Outcome::Stale));
             resolve_waiters(outcomes, core::mem::take(&mut confirmations.waiting), &Outcome::Stale);

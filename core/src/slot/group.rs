@@ -185,13 +185,11 @@ impl Slot {
             Op::Truncate(keep) => {
                 self.truncate_queue(keep.index, outcomes);
                 self.truncate_configs(ctx, keep.index);
-                let (from, to) =
-                    (keys::slot_entry(self.id, keep.index + 1), keys::table_end(self.id, keys::table::ENTRY));
+                let from = keys::slot_entry(self.id, keep.index + 1);
+                let to = keys::table_end(self.id, keys::table::ENTRY);
                 ctx.batch().delete_range(Family::Raft, &from, &to);
-                let (from, to) = (
-                    keys::slot_epoch_marker(self.id, Epoch(keep.epoch.0 + 1)),
-                    keys::table_end(self.id, keys::table::EPOCH_MARKER),
-                );
+                let from = keys::slot_epoch_marker(self.id, Epoch(keep.epoch.0 + 1));
+                let to = keys::table_end(self.id, keys::table::EPOCH_MARKER);
                 ctx.batch().delete_range(Family::Raft, &from, &to);
             }
             Op::Compact { base, .. } => self.compact(ctx, base),
@@ -252,9 +250,11 @@ impl Slot {
 
     /// Deletes the log entries up to and including `up_to`, and the epoch markers of all epochs before `up_to.epoch`.
     pub(super) fn delete_log_up_to(&self, ctx: &mut Ctx, up_to: Position) {
-        let (from, to) = (keys::slot_entry(self.id, 0), keys::slot_entry(self.id, up_to.index + 1));
+        let from = keys::slot_entry(self.id, 0);
+        let to = keys::slot_entry(self.id, up_to.index + 1);
         ctx.batch().delete_range(Family::Raft, &from, &to);
-        let (from, to) = (keys::slot_epoch_marker(self.id, Epoch(0)), keys::slot_epoch_marker(self.id, up_to.epoch));
+        let from = keys::slot_epoch_marker(self.id, Epoch(0));
+        let to = keys::slot_epoch_marker(self.id, up_to.epoch);
         ctx.batch().delete_range(Family::Raft, &from, &to);
     }
 

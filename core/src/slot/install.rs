@@ -134,7 +134,8 @@ impl Slot {
             let restore = self.restoring.as_mut().expect("restoring was checked above");
             restore.phase = RestorePhase::Writing;
             // Delete all `meta` rows of the slot, including the applied index.
-            let (from, to) = (keys::singleton(self.id, keys::table::APPLIED), keys::applied_rows_range(self.id).1);
+            let from = keys::singleton(self.id, keys::table::APPLIED);
+            let to = keys::applied_rows_range(self.id).1;
             ctx.batch().delete_range(Family::Meta, &from, &to);
             self.load_staged(ctx);
         }

@@ -75,7 +75,8 @@ impl Slots {
         // The topology with which a process starts may be older than the one that created or deleted the replica.
         let Some(row) = slot.row.filter(|row| row.topology_version < topology.version) else { return };
         let row = ReplicaRow { topology_version: topology.version, ..row };
-        let (is_holder, is_obsolete) = (placement.holders.contains(&me), placement.obsolete.contains(&me));
+        let is_holder = placement.holders.contains(&me);
+        let is_obsolete = placement.obsolete.contains(&me);
         match slot.phase {
             SlotPhase::Absent if is_holder => slot.create(ctx, row),
             // The store may have missed versions in which it was a holder. Once it has reported the deletion, none of
@@ -99,7 +100,9 @@ impl Slots {
         slot.snapshot_tasks.clear();
         slot.snapshot_followers.clear();
         slot.restoring = None;
-        (slot.applied, slot.has_staged_rows, slot.redirects_sends) = (0, false, false);
+        slot.applied = 0;
+        slot.has_staged_rows = false;
+        slot.redirects_sends = false;
         // Loads start in the order in which they are queued. When this one completes, all earlier ones have started.
         let query = Query::Get { family: Family::Raft, key: keys::singleton(id, keys::table::REPLICA) };
         ctx.load(SlotLoad::Closed(id), [query]);
@@ -182,7 +185,8 @@ impl Slot {
     /// Creates an empty replica. The load of its state sees the new row.
     fn create(&mut self, ctx: &mut Ctx, row: ReplicaRow) {
         self.write_row(ctx, ReplicaRow { state: ReplicaState::New, ..row }, PersistWaiter::SyncOnly);
-        (self.phase, self.persisted_applied) = (SlotPhase::Loading, 0);
+        self.phase = SlotPhase::Loading;
+        self.persisted_applied = 0;
         self.start_boot(ctx);
         ctx.counters.slot.replicas_created += 1;
         ctx.observe(Observation::ReplicaCreated { slot: self.id });

@@ -101,7 +101,8 @@ impl Slot {
 
     /// Makes the configuration of a received snapshot the oldest one. With `keep_log`, the later ones are kept.
     pub(super) fn reset_configs_to_snapshot(&mut self, ctx: &mut Ctx, snapshot: &Snapshot, keep_log: bool) {
-        let (index, config) = (snapshot.config_index.min(snapshot.base.index), Arc::clone(&snapshot.config));
+        let index = snapshot.config_index.min(snapshot.base.index);
+        let config = Arc::clone(&snapshot.config);
         let delete_to = if keep_log { keys::after(&keys::slot_config(self.id, index)) } else { self.configs_end() };
         ctx.batch().delete_range(Family::Raft, &keys::slot_config(self.id, 0), &delete_to);
         self.put_config(ctx, index, &config);

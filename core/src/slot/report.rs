@@ -24,8 +24,10 @@ impl Slots {
         out_of_sync: Vec<SyncProgress>,
         replica_move: Option<MoveProgress>,
     ) -> Option<SlotReport> {
-        let (epoch, group) = (self.leader_epoch(slot)?, self.group(slot)?);
-        let (me, config) = (ctx.replica(), group.membership());
+        let epoch = self.leader_epoch(slot)?;
+        let group = self.group(slot)?;
+        let me = ctx.replica();
+        let config = group.membership();
         let nodes = |members: &[Replica]| members.iter().map(|member| member.node).collect();
         let behind = config.voters.iter().filter(|r| **r != me && !self.is_caught_up(ctx, slot, **r));
         Some(SlotReport {

@@ -49,7 +49,8 @@ pub(super) struct SlotMonitor {
 impl SlotMonitor {
     /// Checks the step of `group` that has produced `out`.
     pub fn after_step(&mut self, ctx: &mut Ctx, id: SlotId, group: &RaftGroup, out: &VecDeque<Output>) {
-        let (now, round) = (ctx.now.mono, (group.epoch(), group.membership().version));
+        let now = ctx.now.mono;
+        let round = (group.epoch(), group.membership().version);
         self.raft.check_slot_step(&mut ctx.instruments, now, (id, group), out);
         for open in &mut self.confirmations {
             open.heartbeat_seq.take_if(|seq| self.raft.is_heartbeat_acked(group, *seq));
@@ -115,7 +116,8 @@ impl Slots {
     pub(crate) fn check_barrier(&self, id: SlotId, me: Replica) {
         let Some((monitor, group)) = self.slots.get(&id.0).and_then(Slot::monitored) else { return };
         let scans = monitor.scans.as_ref().expect("R4: a slot leaves a joint configuration that is not committed");
-        let (config, times) = (group.membership(), |voter| scans.by_member.get(&voter));
+        let config = group.membership();
+        let times = |voter| scans.by_member.get(&voter);
         let separates_stages = |at: Instant| {
             is_majority(&config.voters_out, |voter| voter == me || times(voter).is_some_and(|(end, _)| *end <= at))
                 && is_majority(&config.voters, |voter| {

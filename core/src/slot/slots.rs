@@ -770,7 +770,8 @@ impl Slot {
         // entries can be removed. Do not compact while sending a snapshot, because the follower needs the entries that
         // follow the snapshot.
         let base = self.group.as_ref().map_or(0, |g| g.log().base.index);
-        let (suffix, keep) = (ctx.config.slot_log_suffix, ctx.config.slot_log_max);
+        let suffix = ctx.config.slot_log_suffix;
+        let keep = ctx.config.slot_log_max;
         if let Some(upto) = applied.checked_sub(suffix)
             && upto >= base + suffix
             && self.outgoing_snapshot.is_none()

@@ -244,7 +244,8 @@ impl Slot {
         results: Option<Vec<QueryResult>>,
     ) {
         let Some(sending) = self.outgoing_snapshot.as_mut() else { return };
-        (sending.is_taken, sending.idle_deadline) = (true, ctx.now.mono + limits::SNAPSHOT_IDLE_TIMEOUT);
+        sending.is_taken = true;
+        sending.idle_deadline = ctx.now.mono + limits::SNAPSHOT_IDLE_TIMEOUT;
         let OutgoingSnapshot { id, to, epoch, .. } = *sending;
         let group = self.group.as_ref().filter(|_| self.leading_epoch() == Some(epoch));
         let row = QueryResult::decode_row::<AppliedIndex>(results.and_then(|mut results| results.pop()));
@@ -334,7 +335,8 @@ impl Slot {
         let bytes = encode_chunk(&rows.into_iter().collect());
         let index = sending.chunk.index + 1;
         sending.next = next_key.map(|key| ChunkStart { index, offset: offset + bytes.len() as u64, key });
-        let (to, chunk) = (sending.to, Some((bytes, !more)));
+        let to = sending.to;
+        let chunk = Some((bytes, !more));
         self.step(ctx, outcomes, Input::SnapshotRead { to, id, offset, chunk });
     }
 }

@@ -65,7 +65,8 @@ impl Job for SweepJob {
     /// Loads a page of the slot's table of obsolete lists, starting at generation `from`. This table is the reclaimer's
     /// job list.
     fn read_list(ctx: &mut Ctx, slot: SlotId, from: u64) {
-        let (from, to) = (keys::obsolete_list(slot, from), keys::table_end(slot, keys::table::OBSOLETE_LIST));
+        let from = keys::obsolete_list(slot, from);
+        let to = keys::table_end(slot, keys::table::OBSOLETE_LIST);
         ctx.load(SlotLoad::ObsoleteLists(slot), [page_query(ctx, from, to)]);
     }
 

@@ -74,7 +74,8 @@ impl Users {
     /// the user's slot, so that the token is not checked against stale rows.
     pub fn on_connect(&mut self, ctx: &mut Router, slots: &mut Slots, from: ShardAddr, event: Box<ConnectEvent>) {
         ctx.finish_work(from, WorkClass::Admit);
-        let (slot, conn) = (ctx.leader_for_key(&event.uid).slot, event.conn);
+        let slot = ctx.leader_for_key(&event.uid).slot;
+        let conn = event.conn;
         // An owner forwards logins only after its presence resync, in which it sends its open connections to the slot's
         // leader. If the owner has not resynced with this leader, the CONNECT was sent in an earlier epoch. Dropping it
         // is safe, because the owner resends it after learning of the new leader.
@@ -119,7 +120,8 @@ impl Users {
 
     /// Starts the login, or rejects it if that needs no load.
     fn log_in(&mut self, ctx: &mut Router, slots: &mut Slots, event: Box<ConnectEvent>, jwt: JwtState) {
-        let (conn, call) = (event.conn, ctx.start_handler(Handler::LoginPrecheck));
+        let conn = event.conn;
+        let call = ctx.start_handler(Handler::LoginPrecheck);
         if let Err(verdict) = self.precheck(ctx, slots, event, jwt) {
             ctx.count_error(Handler::LoginPrecheck);
             send_verdict(ctx, conn, jwt.refine(verdict));
@@ -220,7 +222,9 @@ impl Users {
     /// loaded next to check for a ban.
     pub fn on_token_checked(&mut self, ctx: &mut Router, login_id: u64, level: Result<u8, ConnectVerdict>) {
         let Some(login) = self.logins.get_mut(&login_id) else { return };
-        let (index, conn, uid) = (login.user_index, login.event.conn, &login.event.uid);
+        let index = login.user_index;
+        let conn = login.event.conn;
+        let uid = &login.event.uid;
         match level {
             Ok(level) => {
                 login.level = if kind::is_visitor(uid) { 0 } else { level };

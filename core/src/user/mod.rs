@@ -120,7 +120,8 @@ impl Users {
         let uid = uid.detached();
         let slot = slot_of(&uid, self.by_slot.len() as u16);
         let slot_users = &mut self.by_slot[usize::from(slot.0)];
-        let (limiter, slot_position) = (self.limiter_cache.restore(&uid), slot_users.len() as u32);
+        let limiter = self.limiter_cache.restore(&uid);
+        let slot_position = slot_users.len() as u32;
         let user = User { uid: uid.clone(), conns: SmallVec::new(), limiter, slot, slot_position };
         let index = self.slab.insert(user) as u32;
         slot_users.push(index);

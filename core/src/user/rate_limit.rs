@@ -84,7 +84,8 @@ impl Users {
 
     /// Charges a user for adding `count` members to a group, and returns whether that is within the limit.
     pub fn try_charge_invitations(&mut self, ctx: &Router, uid: &Text, count: u8) -> bool {
-        let (index, quota) = (self.get_or_insert(uid), self.limiter_cache.quota);
+        let index = self.get_or_insert(uid);
+        let quota = self.limiter_cache.quota;
         self.limiter_cache.last_charge_at = ctx.now.mono;
         let is_allowed = self.slab[index as usize].limiter.try_add_new_chats(ctx.now.mono, quota, count);
         self.remove_if_unused(index);

@@ -167,7 +167,8 @@ impl Users {
         results: Option<Vec<QueryResult>>,
     ) {
         let Some(presence) = self.presence_by_slot.get_mut(&slot).filter(|p| p.epoch() == epoch) else { return };
-        let (mut checks, mut results) = (core::mem::take(&mut presence.checks), results.into_iter().flatten());
+        let mut checks = core::mem::take(&mut presence.checks);
+        let mut results = results.into_iter().flatten();
         let pending_before = checks.pending.len();
         for ((uid, conn), login) in core::mem::take(&mut checks.loading) {
             match login.missed_kicks(ctx, &uid, &mut results) {

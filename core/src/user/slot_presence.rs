@@ -111,7 +111,9 @@ impl SlotPresence {
                 return deadline;
             }
             ctx.counters.user.presence_resyncs_timed_out += u64::from(now >= deadline);
-            (self.live_owners, self.resync_deadline, self.propose_at) = (complete, None, Some(now));
+            self.live_owners = complete;
+            self.resync_deadline = None;
+            self.propose_at = Some(now);
         }
         if self.proposing || slots.authority_epoch(slot).is_none() {
             return Instant::NEVER;
@@ -365,7 +367,8 @@ impl Users {
             ctx.run_queue.push_back(UserRun::SlotPresence);
         }
         for (shard, credential, ResyncEntry { conn, uid, device_id, device_flag, level, .. }) in entries {
-            let (index, conn) = (self.get_or_insert(&uid), ConnRef { shard, id: conn });
+            let index = self.get_or_insert(&uid);
+            let conn = ConnRef { shard, id: conn };
             self.add_conn(ctx, index, PresenceEntry { conn, device_flag, device_id, level, credential, kicked: false });
         }
     }

@@ -321,14 +321,16 @@ impl Bootstrap {
     }
 
     fn become_member(&mut self, identity: ClusterIdentity, topology: Topology) {
-        (self.info.state, self.info.topology) = (BootstrapState::Bootstrapped(identity), Some(topology));
+        self.info.state = BootstrapState::Bootstrapped(identity);
+        self.info.topology = Some(topology);
         self.copy_check.peers = PeerContact::Responded;
         self.info.discovered.clear();
     }
 
     /// Ends this node's part in any bootstrap, because its cluster already exists.
     fn abandon_plan(&mut self) {
-        (self.has_found_cluster, self.info.plan) = (true, BootstrapPlan::Join);
+        self.has_found_cluster = true;
+        self.info.plan = BootstrapPlan::Join;
         self.info.discovered.clear();
     }
 
@@ -447,7 +449,8 @@ impl Bootstrap {
         if !has_promised && other.state != BootstrapState::Free {
             return Err(ClusterJoinError::PromisedElsewhere(other.member.node));
         }
-        let (member, supported_level) = (other.member.clone(), other.supported_level);
+        let member = other.member.clone();
+        let supported_level = other.supported_level;
         self.joining_nodes.insert(member.node, JoiningNode { member, has_promised, supported_level, last_seen: now });
         Ok(self.tick(now))
     }

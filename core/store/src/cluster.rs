@@ -44,7 +44,9 @@ impl ClusterState {
 
     /// Compares the cluster ids and the members. Addresses are ignored, because a node's address may change.
     fn has_same_identity(&self, other: &Self) -> bool {
-        let (own, other, node_and_store) = (&self.identity, &other.identity, |m: &Member| (m.node, m.store));
+        let own = &self.identity;
+        let other = &other.identity;
+        let node_and_store = |m: &Member| (m.node, m.store);
         own.cluster == other.cluster
             && own.members.iter().map(node_and_store).eq(other.members.iter().map(node_and_store))
     }

@@ -66,7 +66,8 @@ impl MemoryStore {
     /// # Errors
     /// Fails if `store` could not be read.
     pub fn copy_meta_rows(store: &impl Snapshot, slot: SlotId) -> Result<Self, StoreFault> {
-        let (mut copy, (from, to)) = (Self::default(), keys::slot_range(slot));
+        let mut copy = Self::default();
+        let (from, to) = keys::slot_range(slot);
         store.scan(Family::Meta, &from, &to, false, &mut |key, row| {
             copy.0.insert((Family::Meta, key.to_vec()), row.to_vec());
             true

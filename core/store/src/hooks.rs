@@ -280,7 +280,8 @@ impl HookTask {
     /// Returns the part of the task in the positions `after + 1..=up_to`, or `None` if that part is empty.
     #[must_use]
     pub fn slice(mut self, after: u64, up_to: u64) -> Option<Self> {
-        let (delivered_to, pending_to) = (after.max(self.delivered_to), up_to.min(self.pending_to));
+        let delivered_to = after.max(self.delivered_to);
+        let pending_to = up_to.min(self.pending_to);
         if delivered_to >= pending_to {
             return None;
         }

@@ -45,7 +45,8 @@ pub const fn marker_level(key: &[u8]) -> u16 {
 ///
 /// Fails if the markers cannot be read.
 pub fn stored_level(store: &dyn Snapshot) -> Result<u16, StoreFault> {
-    let ((from, to), mut level) = (marker_range(), FIRST_LEVEL);
+    let (from, to) = marker_range();
+    let mut level = FIRST_LEVEL;
     store.scan(Family::Raft, &from, &to, false, &mut |key, _| {
         level = level.max(marker_level(key));
         true

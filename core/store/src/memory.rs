@@ -47,7 +47,8 @@ impl MemoryStore {
         from: &[u8],
         to: &[u8],
     ) -> impl DoubleEndedIterator<Item = (&'a (Family, Vec<u8>), &'a Vec<u8>)> + use<'a> {
-        let (from, to) = ((family, from.to_vec()), (family, to.to_vec()));
+        let from = (family, from.to_vec());
+        let to = (family, to.to_vec());
         // Callers may pass `to < from`, on which `BTreeMap::range` would panic. Treat such a range as empty.
         let to = if to < from { from.clone() } else { to };
         self.0.range((Bound::Included(from), Bound::Excluded(to)))

@@ -321,7 +321,8 @@ fn execute_query<S: Snapshot + ?Sized>(snapshot: &S, query: &Query) -> Result<Qu
         Query::Get { family, key } => snapshot.get(*family, key).map(QueryResult::Point),
         Query::Range { family, from, to, rows_max, bytes_max, reverse } => {
             let mut rows = Vec::new();
-            let (mut size, mut more) = (0usize, false);
+            let mut size = 0usize;
+            let mut more = false;
             scan_rows(snapshot, *family, (from, to), *reverse, &mut |k, v| {
                 size += k.len() + v.len();
                 if rows.len() >= *rows_max as usize || (!rows.is_empty() && size > *bytes_max as usize) {

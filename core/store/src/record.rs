@@ -334,7 +334,9 @@ impl Record {
     }
 
     fn read(seq: u64, mut r: rows::RowReader) -> Result<Self, CorruptRow> {
-        let (flags, setting, field_mask) = (r.u8()?, Setting(r.u8()?), r.u8()?);
+        let flags = r.u8()?;
+        let setting = Setting(r.u8()?);
+        let field_mask = r.u8()?;
         let record = Self {
             seq,
             flags: Flags(flags & !(BY_BACKEND | SILENT)),

@@ -47,15 +47,14 @@ impl Deletions {
     /// Creates the row for a channel that has no deleted messages.
     #[must_use]
     pub fn empty(channel: &ChannelKey) -> Self {
-        let (seqs, unswept, recalled, unlisted_recalls_to) = Default::default();
         Self {
             channel: channel.clone(),
-            seqs,
+            seqs: SeqSet::default(),
             non_expiring_to: 0,
             has_reactions: false,
-            unswept,
-            recalled,
-            unlisted_recalls_to,
+            unswept: SeqSet::default(),
+            recalled: SeqSet::default(),
+            unlisted_recalls_to: 0,
         }
     }
 }

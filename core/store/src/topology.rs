@@ -364,7 +364,8 @@ impl Topology {
 /// Slot `s` is placed on the members `s`, `s + 1` and so on, modulo their number. The voters of the cluster slot are
 /// the first 1, 3 or 5 members, and the other members are its learners.
 fn ring_target(members: &[Replica], slot: SlotId, cluster_slot: SlotId, replication_factor: u8) -> SlotTarget {
-    let (mut voters, odd_count) = (members.to_vec(), round_down_to_odd(members.len()));
+    let mut voters = members.to_vec();
+    let odd_count = round_down_to_odd(members.len());
     if slot == cluster_slot {
         let learners = voters.split_off(odd_count.min(limits::VOTERS_MAX).min(members.len()));
         return SlotTarget { version: 0, voters, learners };

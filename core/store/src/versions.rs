@@ -91,7 +91,8 @@ impl StoreVersions {
     /// Makes this store pass the checks of all nodes, whatever it has lost. `now_ms` is the Unix time in milliseconds.
     /// It exceeds every version that was reported, because a counter advances only a few times per second.
     pub fn accept_rollback(&mut self, now_ms: u64) {
-        (self.own_min, self.is_rolled_back) = (self.own_min.max(now_ms), false);
+        self.own_min = self.own_min.max(now_ms);
+        self.is_rolled_back = false;
     }
 }
 

@@ -58,7 +58,8 @@ impl<'a, const N: usize> Visitor<'a> for FieldsVisitor<N> {
     }
 
     fn visit_map<M: MapAccess<'a>>(self, mut map: M) -> Result<Self::Value, M::Error> {
-        let (mut camel, mut snake) = ([None; N], [None; N]);
+        let mut camel = [None; N];
+        let mut snake = [None; N];
         while let Some(name_match) = map.next_key_seed(NameVisitor(self.0))? {
             let value = match name_match {
                 Some(NameMatch::Camel(index)) => camel.get_mut(index),
@@ -269,7 +270,8 @@ fn unescape(json: &str) -> Result<String, InvalidValue> {
 
 /// Removes the whitespace between the tokens of valid JSON.
 fn compact(json: &str) -> Bytes {
-    let (mut quoted, mut escaped) = (false, false);
+    let mut quoted = false;
+    let mut escaped = false;
     let keep = |byte: &u8| {
         let blank = !quoted && matches!(byte, b' ' | b'\t' | b'\r' | b'\n');
         quoted ^= *byte == b'"' && !escaped;

@@ -118,11 +118,14 @@ fn read_result(result: RawField<'_>) -> Result<ReplyBody, ErrorKind> {
     let read = || {
         let reason = ReasonCode(reason.number()?);
         if id.json.is_some() {
-            let (flags, message_id, message_seq) = (header.header()?, id.message_id()?, seq.number()?);
+            let flags = header.header()?;
+            let message_id = id.message_id()?;
+            let message_seq = seq.number()?;
             return Ok(ReplyBody::SendAck(SendAck { flags, message_id, message_seq, reason, ..SendAck::default() }));
         }
         let server_version = Some(version.number()?).filter(|version| *version != 0);
-        let (time_diff, node_id) = (time_diff.number()?, node.number()?);
+        let time_diff = time_diff.number()?;
+        let node_id = node.number()?;
         Ok(ReplyBody::ConnAck(ConnAck { server_version, time_diff, reason, node_id, ..ConnAck::default() }))
     };
     read().map_err(|InvalidValue| ErrorKind::Param("result"))

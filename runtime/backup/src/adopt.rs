@@ -48,7 +48,8 @@ pub fn adopt<E: std::error::Error + Send + Sync + 'static>(
     topology: Option<&Topology>,
     adopt_plugins: impl FnOnce(&Path, bool) -> std::result::Result<(), E>,
 ) -> Result<RestoreInfo> {
-    let (path, identity) = (dir.path(), dir.identity());
+    let path = dir.path();
+    let identity = dir.identity();
     let mut info = RestoreInfo::read(path)?;
     let Some(backup) = restored_from(path)? else { return Ok(info) };
     let own = Replica { node: identity.node, store: identity.store };
@@ -99,7 +100,8 @@ fn record_slot_indexes(db: &BulkDb, dir: &Path, info: &mut RestoreInfo) -> Resul
 /// Makes each channel in `slot` skip the seqs that `info` specifies.
 fn adopt_channels(db: &BulkDb, slot: SlotId, info: &RestoreInfo) -> Result<()> {
     let write = |rows: &[Row]| db.write(rows.iter().map(|row| (row.family, &row.key[..], &row.value[..])));
-    let (mut rows, mut result) = (Vec::new(), Ok(()));
+    let mut rows = Vec::new();
+    let mut result = Ok(());
     let (from, to) = keys::table_range(slot, table::GENERATION);
     db.snapshot().scan(Family::Meta, (&from, &to), false, |key, value| {
         let row = Row { family: Family::Meta, key: Bytes::copy_from_slice(key), value: Bytes::copy_from_slice(value) };

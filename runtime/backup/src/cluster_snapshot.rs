@@ -107,7 +107,8 @@ impl SnapshotInfo {
 /// Fails if the `PLUGINS` file is unreadable, or if the nodes do not all open their snapshots within the write pause of
 /// one second.
 pub async fn begin_snapshot(snapshots: &BackupSnapshots, cluster: Option<&Arc<Cluster>>) -> Result<SnapshotInfo> {
-    let (snapshot, dir) = (random_name()?, snapshots.storage.dir());
+    let snapshot = random_name()?;
+    let dir = snapshots.storage.dir();
     let plugins = file::read_checksummed(&dir.path().join(PLUGINS_FILE))?;
     let restore_history = RestoreInfo::read(dir.path())?.history();
     // Find the reachable nodes before any node pauses writes. The `Close` request that `end_snapshot` sends serves as
@@ -121,7 +122,8 @@ pub async fn begin_snapshot(snapshots: &BackupSnapshots, cluster: Option<&Arc<Cl
         }
     };
     tracing::info!("backup started");
-    let (cluster, node_id) = (dir.identity().cluster.to_string(), dir.identity().node);
+    let cluster = dir.identity().cluster.to_string();
+    let node_id = dir.identity().node;
     let info = SnapshotInfo {
         snapshot,
         version: snapshot_version(),

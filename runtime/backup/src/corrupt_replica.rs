@@ -113,7 +113,8 @@ impl SlotReplica {
 
     /// Returns the origins of the replica's tables, newest first. It must run before [`Source::skip_corrupt_rows`].
     pub fn table_origins(&self, source: &Source<'_>) -> Result<Vec<RowOrigin>> {
-        let (slot, store) = (self.slot, self.store);
+        let slot = self.slot;
+        let store = self.store;
         if !self.is_staged {
             return Ok(vec![RowOrigin::whole(store)]);
         }

@@ -75,7 +75,8 @@ fn open_with_quorums<'a>(server: &'a ServerClient<'a>) -> Result<(Source<'a>, Ve
 /// Writes the rows and messages of a slot to the repository. Returns the catalog that lists them, and the highest seq
 /// of any channel in the slot.
 fn build_catalog(source: &Source<'_>, writer: &BackupWriter<'_>, replicas: &ReplicaSet) -> Result<(Catalog, u64)> {
-    let (slot, mut chunker) = (replicas.slot, TableChunker::new(writer));
+    let slot = replicas.slot;
+    let mut chunker = TableChunker::new(writer);
     let (end, channels) = scan_slot(source, replicas, &[], |row| chunker.add(&row))?;
     let catalog = Catalog {
         epoch: end.epoch,
@@ -138,7 +139,8 @@ fn read_level(source: &Source<'_>) -> Result<u16> {
 /// Returns the downtime of the nodes in `source`, up to the time of the backup. If no node has a readable stored time,
 /// the result is the longest possible downtime.
 fn read_downtime(source: &Source<'_>) -> Result<Downtime> {
-    let (mut downtime, mut stored_ms) = (Downtime::NONE, 0);
+    let mut downtime = Downtime::NONE;
+    let mut stored_ms = 0;
     for &store in &source.layout.stores {
         let row = source.read([(store, KeyRange::table(Family::Raft, NODE_SLOT, table::CLOCK))]).last_row();
         let clock = match row.and_then(|row| row.map(|row| row.decode::<ClockRow>()).transpose()) {

@@ -36,7 +36,8 @@ pub fn expand_slot(repository: &Repository, manifest: &Manifest, slot: SlotId, s
     // A channel's log can be from a later epoch than the slot's log, for example on a node that had lost its quorum.
     // The slot's first election must lead to an epoch above those of all its channels, which inherit its epoch.
     let mut epoch = catalog.epoch;
-    let (mut with_updates, mut with_replacements) = (BTreeSet::<u64>::new(), BTreeSet::<u64>::new());
+    let mut with_updates = BTreeSet::<u64>::new();
+    let mut with_replacements = BTreeSet::<u64>::new();
     for object in &catalog.tables {
         let mut rows = repository.get(object)?;
         while !rows.is_empty() {
@@ -70,7 +71,8 @@ pub fn expand_slot(repository: &Repository, manifest: &Manifest, slot: SlotId, s
         let mut rows = repository.get(&pack.messages)?;
         for MessageRun { generation, seqs, .. } in repository.get_value::<Vec<MessageRun>>(&pack.runs)? {
             for seq in seqs {
-                let (row, channel_no) = (Row::split_from(&mut rows)?, ChannelNo(generation));
+                let row = Row::split_from(&mut rows)?;
+                let channel_no = ChannelNo(generation);
                 let record =
                     Record::decode(seq, &row.value).ok().filter(|_| row.key == keys::log(slot, channel_no, seq)[..]);
                 emit_index_rows(slot, channel_no, &record.ok_or_else(|| row.corruption_error())?, sink)?;

@@ -18,8 +18,10 @@ pub const UNKNOWN_GENERATIONS: RangeFrom<u64> = 1 << 63..;
 /// Adds the rows for the newest log of each channel in `logs` to [`SlotReplica::repaired_rows`], unless the channel has
 /// a higher generation. Returns the highest generation.
 pub fn repair_generations(source: &Source<'_>, best: &mut SlotReplica, logs: &mut ChannelReplicas) -> Result<u64> {
-    let (slot, mut rows, mut owners, mut with_deletions) =
-        (best.slot, BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
+    let slot = best.slot;
+    let mut rows = BTreeMap::new();
+    let mut owners = BTreeMap::new();
+    let mut with_deletions = BTreeSet::new();
     let range = |table| keys::table_range(slot, table);
     best.scan_tables(source, range(table::GENERATION), &[], |row| {
         let channel = keys::parse_channel(&row.key).ok_or_else(|| row.corruption_error())?;
@@ -48,7 +50,8 @@ pub fn repair_generations(source: &Source<'_>, best: &mut SlotReplica, logs: &mu
         // An entry that was never committed can have given the generation to another channel.
         if UNKNOWN_GENERATIONS.contains(&generation) || owners.get(&generation).is_some_and(|owner| *owner != key) {
             highest += 1;
-            (generation, log.head.generation) = (highest, highest);
+            generation = highest;
+            log.head.generation = highest;
         }
         // Only a log that was created after a restore starts with skipped seqs.
         let start = log.read_markers(source, slot)?.first().map_or(log.last_seq, |(_, at)| *at);

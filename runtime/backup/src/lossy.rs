@@ -72,7 +72,8 @@ impl LossySlot {
         store: Replica,
         range: &KeyRange,
     ) -> Result<Option<Bytes>> {
-        let (family, last_only) = (Family::ALL[usize::from(range.family)], matches!(range.mode, ReadMode::LastRow));
+        let family = Family::ALL[usize::from(range.family)];
+        let last_only = matches!(range.mode, ReadMode::LastRow);
         let mut origins = vec![RowOrigin::whole(store)];
         match (family, range.from.get(2).copied()) {
             (Family::Meta, _) => {
@@ -116,7 +117,9 @@ impl LossySlot {
         }
         let mut next = from.to_vec();
         while next.as_slice() < to {
-            let (start, mut is_corrupt, mut wants_more) = (next.clone(), false, true);
+            let start = next.clone();
+            let mut is_corrupt = false;
+            let mut wants_more = true;
             let is_readable = origin.scan(dir, family, (&start, to), &mut |key, value| {
                 is_corrupt = !value.is_empty() && !has_valid_checksum(value);
                 next = if is_corrupt { key.to_vec() } else { [key, &[0]].concat() };

@@ -27,7 +27,8 @@ pub fn rebuild_markers(
     store: Replica,
     head: &ChannelHead,
 ) -> Result<Vec<(Epoch, u64)>> {
-    let (mut markers, mut last_seq) = (BTreeMap::<Epoch, u64>::new(), 0);
+    let mut markers = BTreeMap::<Epoch, u64>::new();
+    let mut last_seq = 0;
     source.scan_readable(store, &channel_range(Family::EpochMarkers, slot, head.channel_no), |row| {
         if let (Ok(epoch), Ok(marker)) = (row.key_suffix(), row.decode::<EpochMarkerRow>()) {
             markers.insert(Epoch(epoch), marker.at);

@@ -30,7 +30,8 @@ pub struct ReplicaSet {
 impl ReplicaSet {
     /// Returns all replicas of `slot` in `source` whose Raft state is readable.
     pub fn load(source: &Source<'_>, slot: SlotId) -> Result<Self> {
-        let (mut replicas, mut corruption) = (Vec::<SlotReplica>::new(), None);
+        let mut replicas = Vec::<SlotReplica>::new();
+        let mut corruption = None;
         for &store in &source.layout.stores {
             match SlotReplica::load(source, slot, store) {
                 Err(Error::Corrupt(error)) => {

@@ -94,7 +94,8 @@ impl SlotReplica {
 
     /// Returns the command of log entry `index`, or `None` if it is unreadable.
     fn readable_command(&self, source: &Source<'_>, index: u64) -> Result<Option<Command>> {
-        let (key, mut command) = (keys::slot_entry(self.slot, index), None);
+        let key = keys::slot_entry(self.slot, index);
+        let mut command = None;
         source.scan_readable(self.store, &KeyRange::new(Family::Raft, &key, &keys::after(&key)), |row| {
             command = Command::from_entry(&row.value).ok().map(|entry| entry.1);
             false
@@ -146,15 +147,18 @@ impl SlotReplica {
     ///
     /// The server writes the tables to disk with a delay, so an acknowledged change may exist only in the log.
     fn replay(&self, source: &Source<'_>, appended: &[Command]) -> Result<BTreeMap<Bytes, Option<Bytes>>> {
-        let (slot, node) = (self.slot, self.store.node);
+        let slot = self.slot;
+        let node = self.store.node;
         let corruption_error = |index| {
             Error::Corrupt(format!(
                 "entry {index} of slot {slot} is corrupt on node {node}. Run `wukongim check-data` on that node"
             ))
         };
-        let (from, to) = (keys::slot_entry(slot, self.applied + 1), keys::table_end(slot, table::ENTRY));
+        let from = keys::slot_entry(slot, self.applied + 1);
+        let to = keys::table_end(slot, table::ENTRY);
         let mut entries = source.read([(self.store, KeyRange::new(Family::Raft, &from, &to))]);
-        let (mut rows, last) = (self.repaired_rows.clone(), self.end.index + appended.len() as u64);
+        let mut rows = self.repaired_rows.clone();
+        let last = self.end.index + appended.len() as u64;
         for first in (self.applied + 1..=last).step_by(limits::REPLAY_BATCH_ENTRIES) {
             let mut commands = Vec::new();
             for index in (first..=last).take(limits::REPLAY_BATCH_ENTRIES) {
@@ -274,7 +278,8 @@ impl ChannelReplica {
         if let Some(markers) = &self.rebuilt_markers {
             return Ok(markers.clone());
         }
-        let (mut reader, mut markers) = (source.read([self.epoch_markers_range(slot)]), Vec::new());
+        let mut reader = source.read([self.epoch_markers_range(slot)]);
+        let mut markers = Vec::new();
         while let Some(row) = reader.next_row()? {
             markers.push((Epoch(row.key_suffix()?), row.decode::<EpochMarkerRow>()?.at));
         }
@@ -284,13 +289,14 @@ impl ChannelReplica {
     fn load(source: &Source<'_>, slot: SlotId, store: Replica) -> Result<Vec<Self>> {
         let mut reader =
             source.read([table::DIRTY, table::HEAD].map(|t| (store, KeyRange::table(Family::Raft, slot, t))));
-        let (mut dirty, mut channels) = (Vec::new(), Vec::new());
+        let mut dirty = Vec::new();
+        let mut channels = Vec::new();
         while let Some(row) = reader.next_row()? {
             dirty.push(row.key);
         }
         while let Some(row) = reader.next_row()? {
-            let (key, head) =
-                (keys::parse_channel(&row.key).ok_or_else(|| row.corruption_error())?, row.decode::<ChannelHead>()?);
+            let key = keys::parse_channel(&row.key).ok_or_else(|| row.corruption_error())?;
+            let head = row.decode::<ChannelHead>()?;
             let dirty = dirty.binary_search(&keys::dirty(slot, &key)).is_ok();
             channels.push(Self { dirty, ..Self::new(key, store, head) });
         }

@@ -33,7 +33,8 @@ impl Retry {
 
     /// Calls `attempt` until it succeeds, fails permanently or reaches the timeout. Reports the retries on stderr.
     pub fn run<T>(&self, mut attempt: impl FnMut() -> std::result::Result<T, Failure>) -> Result<T> {
-        let (mut first_failure, mut backoff) = (None, limits::RETRY_BACKOFF);
+        let mut first_failure = None;
+        let mut backoff = limits::RETRY_BACKOFF;
         loop {
             let reason = match attempt() {
                 Ok(value) => return Ok(value),

@@ -28,7 +28,8 @@ impl Row {
     pub fn split_from(bytes: &mut Bytes) -> Result<Self> {
         let mut parse = || {
             let family = *Family::ALL.get(usize::from(bytes.try_get_u8().ok()?))?;
-            let (key_len, value_len) = (bytes.try_get_u32().ok()? as usize, bytes.try_get_u32().ok()? as usize);
+            let key_len = bytes.try_get_u32().ok()? as usize;
+            let value_len = bytes.try_get_u32().ok()? as usize;
             (key_len + value_len <= bytes.len()).then(|| Self {
                 family,
                 key: bytes.split_to(key_len),

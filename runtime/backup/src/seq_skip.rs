@@ -27,7 +27,8 @@ pub fn skip_rows(
     (slot, channel, generation): (SlotId, &ChannelKey, u64),
     info: &RestoreInfo,
 ) -> Result<Vec<Row>> {
-    let (head_key, deletions_key) = (keys::head(slot, channel), keys::deletions(slot, generation));
+    let head_key = keys::head(slot, channel);
+    let deletions_key = keys::deletions(slot, generation);
     let mut rows = Vec::new();
     let stored_head = read_row::<ChannelHead>(db, Family::Raft, head_key.clone())?;
     let estimate = info.estimate.filter(|_| stored_head.is_some());
@@ -54,7 +55,8 @@ pub fn skip_rows(
         let deleted = deletions.seqs.runs().iter().map(|run| run.end - run.start).sum::<u64>();
         count = count.max(info.seq_skip.min(count.saturating_add(deleted)));
     }
-    let (last_seq, end) = (head.end.index, head.end.index.saturating_add(count));
+    let last_seq = head.end.index;
+    let end = head.end.index.saturating_add(count);
     let skipped = SeqSet::from_iter(std::iter::once(last_seq + 1..end.saturating_add(1)));
     if head.distributed < last_seq {
         // The first leader redelivers the remaining messages, which records their hook events. It must then advance
@@ -67,7 +69,8 @@ pub fn skip_rows(
         head.distributed = end;
         rows.push(Row { family: Family::Raft, key: keys::pruned(slot, generation), value: skipped.to_bytes() });
     }
-    (head.end, head.hw) = (Position { index: end, ..head.end }, end);
+    head.end = Position { index: end, ..head.end };
+    head.hw = end;
     rows.push(Row { family: Family::Raft, key: head_key, value: head.to_bytes() });
     let identity_key = Bytes::copy_from_slice(&keys::log_identity(slot, head.channel_no));
     rows.push(Row { family: Family::Index, key: identity_key, value: head.identity(channel).to_bytes() });
@@ -96,8 +99,10 @@ fn nth_newest_ms(db: &BulkDb, slot: SlotId, head: &ChannelHead, deleted: &SeqSet
 /// raises. All replicas restore the same entries, so the entries count as committed.
 fn commit_tail(db: &BulkDb, slot: SlotId, head: &mut ChannelHead, rows: &mut Vec<Row>) -> Result<()> {
     let channel_no = head.channel_no;
-    let (from, to) = (keys::log(slot, channel_no, head.hw + 1), keys::log(slot, channel_no, u64::MAX));
-    let (mut senders, mut result) = (BTreeMap::new(), Ok(()));
+    let from = keys::log(slot, channel_no, head.hw + 1);
+    let to = keys::log(slot, channel_no, u64::MAX);
+    let mut senders = BTreeMap::new();
+    let mut result = Ok(());
     db.snapshot().scan(Family::Log, (&from, &to), false, |key, value| {
         let row = Row { family: Family::Log, key: Bytes::copy_from_slice(key), value: Bytes::copy_from_slice(value) };
         let Some(record) = keys::parse_log_seq(key).and_then(|seq| Record::decode(seq, &row.value).ok()) else {

@@ -126,13 +126,15 @@ impl BackupSnapshots {
 
     /// Spawns the thread for a new snapshot. The returned receiver completes when the snapshot is open.
     fn open(&self, snapshot: String) -> Result<oneshot::Receiver<Result<()>>> {
-        let (mut active, mut threads) = (lock(&self.active), lock(&self.threads));
+        let mut active = lock(&self.active);
+        let mut threads = lock(&self.threads);
         threads.retain(|thread| !thread.is_finished());
         // The limit is above `SNAPSHOTS_MAX`, because the thread of a closed snapshot may not have exited yet.
         if threads.len() >= 2 * limits::SNAPSHOTS_MAX {
             return Err(Error::Unavailable("too many backups are starting at the same time".to_owned()));
         }
-        let ((jobs, jobs_rx), (opened_tx, opened_rx)) = (sync_channel(limits::QUEUED_READS_MAX), oneshot::channel());
+        let (jobs, jobs_rx) = sync_channel(limits::QUEUED_READS_MAX);
+        let (opened_tx, opened_rx) = oneshot::channel();
         let storage = self.storage.clone();
         let thread =
             thread::Builder::new().name("backup".to_owned()).spawn(move || serve(&storage, opened_tx, &jobs_rx));
@@ -204,7 +206,8 @@ fn check_store(storage: &Storage) -> Result<()> {
 /// Reads `ranges` in order until the response is full. Each completed range is followed by `END_OF_RANGE`. Bytes that
 /// are hashed for a digest count toward the size limit too.
 pub fn read_page(snapshot: &DbSnapshot<'_>, ranges: &[KeyRange]) -> Result<Vec<u8>> {
-    let (mut out, mut digested_bytes) = (Vec::new(), 0);
+    let mut out = Vec::new();
+    let mut digested_bytes = 0;
     if let Some(first) = ranges.first().filter(|range| range.family == Family::Log as u8) {
         snapshot.warm_cache(&first.from);
     }
@@ -213,7 +216,8 @@ pub fn read_page(snapshot: &DbSnapshot<'_>, ranges: &[KeyRange]) -> Result<Vec<u
             .get(usize::from(*family))
             .ok_or_else(|| Error::Rejected("unknown column family".to_owned()))?;
         if let ReadMode::Digest = mode {
-            let (mut digest, bytes_max) = (Sha256::new(), digested_bytes + limits::DIGEST_BYTES_MAX);
+            let mut digest = Sha256::new();
+            let bytes_max = digested_bytes + limits::DIGEST_BYTES_MAX;
             snapshot.scan(family, (from, to), false, |_, value| {
                 rows::digest_value(&mut digest, value);
                 digested_bytes += value.len();

@@ -54,7 +54,8 @@ struct ServerSnapshot<'a> {
 
 impl ServerSnapshot<'_> {
     fn read_page(&self, store: Replica, ranges: &[KeyRange]) -> Result<Bytes> {
-        let (node_id, ranges) = (store.node, postcard::to_allocvec(ranges)?);
+        let node_id = store.node;
+        let ranges = postcard::to_allocvec(ranges)?;
         let request = ReadRequest { snapshot: self.name.clone(), node_id, ranges: Base64Bytes::encode(&ranges) };
         let page = self.server.post("/backup/read", &request, |page| rows::strip_page_checksum(&ranges, page))?;
         match page.strip_prefix(&[UNREADABLE]) {

@@ -69,7 +69,8 @@ fn merge_problems(files: FileCheck, rows: Result<()>) -> Vec<String> {
 /// # Errors
 /// Fails if the repository cannot be read.
 pub fn diagnose(repository: &Repository) -> Result<String> {
-    let (mut intact, mut affected) = (Vec::new(), Vec::new());
+    let mut intact = Vec::new();
+    let mut affected = Vec::new();
     for name in repository.backup_names()? {
         let list = if is_restorable(repository, &name)? { &mut intact } else { &mut affected };
         list.push(name);
@@ -174,7 +175,9 @@ fn compare_slot(
             true
         })?;
         if actual != expected {
-            let (name, actual, expected) = (family.name(), actual.rows, expected.rows);
+            let name = family.name();
+            let actual = actual.rows;
+            let expected = expected.rows;
             return Err(Error::Corrupt(format!(
                 "the directory's {actual} rows in column family `{name}` differ from the backup's {expected}"
             )));

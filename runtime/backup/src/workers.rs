@@ -20,7 +20,9 @@ pub fn for_each_slot<T: Send>(operation: &'static str, work: impl Fn(SlotId) -> 
     let bar = ProgressBar::new(SLOTS.into()).with_style(style.expect("the template is valid")).with_message(operation);
     let bar = PROGRESS.add(bar);
     bar.tick();
-    let (next, results, last_report) = (AtomicU16::new(0), Mutex::new(Vec::new()), Mutex::new(Instant::now()));
+    let next = AtomicU16::new(0);
+    let results = Mutex::new(Vec::new());
+    let last_report = Mutex::new(Instant::now());
     let worker = || {
         // After an error, `next` is set to `SLOTS`, which stops all workers.
         while let slot @ ..SLOTS = next.fetch_add(1, Ordering::Relaxed) {

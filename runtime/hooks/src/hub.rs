@@ -89,7 +89,8 @@ impl Hub {
         let stop = watch::Sender::new(false);
         let (runtime, hooks_thread) = spawn_event_loop("hooks", 0, stop.subscribe())?;
         let (webhook_runtime, webhooks_thread) = spawn_event_loop("webhooks", WEBHOOK_THREAD_NICE, stop.subscribe())?;
-        let (callers, configs) = (Mutex::default(), Mutex::default());
+        let callers = Mutex::default();
+        let configs = Mutex::default();
         let log = Arc::new(ReceiverLog::new(recovery_delay));
         let hub =
             Self { inboxes, runtime, webhook_runtime, stop, log, history: CallHistory::default(), callers, configs };

@@ -42,7 +42,8 @@ impl ReceiverLog {
     /// Records that the calls from `shard` to a receiver have started to fail with `error`. An empty `error` means that
     /// the calls succeed again.
     pub fn on_health_changed(self: &Arc<Self>, runtime: &Handle, shard: ShardId, key: OutageKey, error: &str) {
-        let (mut outages, now) = (lock(&self.outages), Instant::now());
+        let mut outages = lock(&self.outages);
+        let now = Instant::now();
         match outages.get_mut(&key) {
             // There is no outage to end.
             None if error.is_empty() => {}

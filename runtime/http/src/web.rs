@@ -50,7 +50,8 @@ impl<const FILES: usize> Page<FILES> {
             format!("{CONTENT_SECURITY_POLICY}; img-src data: {img_src}; connect-src {connect_src}").into();
         self.0.iter().fold(Router::new(), |router, file| {
             // The ETag is weak, because the compressed and uncompressed responses share it.
-            let (policy, etag) = (policy.clone(), format!("W/\"{:08x}\"", crc32fast::hash(file.gzip)));
+            let policy = policy.clone();
+            let etag = format!("W/\"{:08x}\"", crc32fast::hash(file.gzip));
             router.route(
                 file.path,
                 get(move |request_headers: HeaderMap| async move { file.respond(&request_headers, &policy, &etag) }),

@@ -343,7 +343,8 @@ impl Cluster {
         let _permit = timeout(RPC_TIMEOUT, remote.permits[request.class() as usize].acquire())
             .await
             .map_err(|_| RpcError::new(format!("node {node} is busy: too many requests to it are in flight")))?;
-        let (sender, receiver) = (self.info.member.replica(), remote.replica);
+        let sender = self.info.member.replica();
+        let receiver = remote.replica;
         let request = MemberRequest { cluster: self.id, sender, receiver, request };
         let response = rpc::call(&request, &self.rpc_transport, &remote.addr, Some(node), RPC_TIMEOUT).await;
         response.map_err(|error| RpcError::new(format!("node {node} at {}: {error}", remote.addr)))
@@ -375,7 +376,8 @@ impl Cluster {
 
     /// Returns the process info of a linked node. The info is fetched once per incarnation and then cached.
     async fn cached_process_info(&self, node: NodeId) -> Option<ProcessInfo> {
-        let (remote, incarnation) = (self.remote_node(node)?, self.link(node)?.incarnation);
+        let remote = self.remote_node(node)?;
+        let incarnation = self.link(node)?.incarnation;
         let lookup = async {
             let mut cached = remote.cached_info.lock().await;
             if cached.as_ref().is_none_or(|(cached_incarnation, _)| *cached_incarnation != incarnation) {
@@ -394,7 +396,8 @@ impl Cluster {
     pub async fn current_info(&self) -> NodeInfo {
         let stored = self.cluster_report().await.and_then(|report| report.stored);
         let (stored_revision, stored_level) = stored.map_or((0, 0), |state| (state.revision, state.level));
-        let (feature_level, running) = (self.info.feature_level.max(stored_level), self.reaches_majority());
+        let feature_level = self.info.feature_level.max(stored_level);
+        let running = self.reaches_majority();
         let topology = Some(Topology::clone(&self.topology()));
         let links = self.peers.usable_links();
         let linked_stores = links.iter().map(|link| Replica { node: link.node, store: link.store }).collect();

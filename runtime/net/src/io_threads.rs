@@ -72,7 +72,8 @@ impl IoThreads {
             [&first].into_iter().chain(&others).map(|runtime| runtime.handle().clone()).collect();
         handles.iter().for_each(|handle| drop(handle.spawn(crate::wake_queue::WakeQueue::run())));
         let pool = Self(Arc::new(Runtimes { handles, spawned: AtomicUsize::new(0) }));
-        let (mut stop_signals, mut threads) = (Vec::new(), Vec::new());
+        let mut stop_signals = Vec::new();
+        let mut threads = Vec::new();
         for (n, runtime) in (1..).zip(others) {
             let (stop_signal, stopped) = tokio::sync::oneshot::channel::<()>();
             threads.push(thread::Builder::new().name(format!("{name}-{n}")).spawn(move || runtime.block_on(stopped))?);

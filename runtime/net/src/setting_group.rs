@@ -48,7 +48,8 @@ impl SettingGroup<'_> {
     }
 
     async fn read_pages(&self, known_version: Option<u64>) -> Result<(u64, GroupValues), Refusal> {
-        let (mut version, mut values) = (None, GroupValues::new());
+        let mut version = None;
+        let mut values = GroupValues::new();
         loop {
             let request =
                 ReadSettings { group: self.name.clone(), after: values.keys().next_back().cloned(), known_version };
@@ -81,7 +82,8 @@ impl SettingGroup<'_> {
 /// Returns the changes from `old` to `new`, in batches that fit into a slot command.
 fn batch_changes(old: &GroupValues, new: &GroupValues) -> Vec<Vec<SettingChange>> {
     let changed = old.keys().chain(new.keys()).filter(|key| old.get(*key) != new.get(*key));
-    let (mut batches, mut bytes) = (Vec::<Vec<SettingChange>>::new(), 0);
+    let mut batches = Vec::<Vec<SettingChange>>::new();
+    let mut bytes = 0;
     for change in BTreeMap::from_iter(changed.map(|key| (key.clone(), new.get(key).cloned()))) {
         let size = change.1.as_ref().map_or(0, Bytes::len);
         bytes += size;

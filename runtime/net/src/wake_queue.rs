@@ -31,7 +31,8 @@ impl WakeQueue {
     /// Drains the queue of the current thread, whose runtime must be single-threaded. Never returns.
     #[cfg_attr(madsim, expect(dead_code))]
     pub async fn run() {
-        let (queue, mut wakers) = (QUEUE.with(|queue| queue.get_or_init(Arc::default).clone()), Vec::new());
+        let queue = QUEUE.with(|queue| queue.get_or_init(Arc::default).clone());
+        let mut wakers = Vec::new();
         poll_fn(|cx| {
             let mut state = lock(&queue.0);
             state.drainer = Some(cx.waker().clone());

@@ -87,7 +87,8 @@ pub(super) enum SenderState {
 /// Returns the indexes of the nodes that `topology` admits. An index of `previous` is reused if its store is the same.
 fn members_of(topology: &Topology, previous: &Members) -> Members {
     let member = |record: &NodeRecord| {
-        let (to, store) = (Receiver::search(record.ordinal), record.replica);
+        let to = Receiver::search(record.ordinal);
+        let store = record.replica;
         let existing = previous.get(&to).filter(|member| member.store == store).cloned();
         (to, existing.unwrap_or_else(|| Arc::new(Member { store, next_send_at: Instant::now().into() })))
     };
@@ -178,15 +179,16 @@ impl ClusterIndexes {
     /// Returns `true` if the local index may be missing messages. That is the case if the local node reaches no
     /// quorum of a slot, or if the index has not caught up since one of the links was established.
     pub fn is_lagging(&self) -> bool {
-        let (links, caught_up_links) = (self.cluster.links(), lock(&self.caught_up_links));
+        let links = self.cluster.links();
+        let caught_up_links = lock(&self.caught_up_links);
         !self.cluster.reaches_all_slots() || links.iter().any(|link| !caught_up_links.contains(link))
     }
 
     /// Returns the backlog for the local index, summed over all connected nodes.
     pub async fn total_backlog(&self, search: &Search) -> Result<Backlog, Error> {
         let routes_before = self.cluster.routes().await;
-        let (mut backlog, mut queried_nodes) =
-            (search.local_backlog(self.local_receiver()).await?, vec![self.cluster.node()]);
+        let mut backlog = search.local_backlog(self.local_receiver()).await?;
+        let mut queried_nodes = vec![self.cluster.node()];
         for (node, response) in
             self.cluster.call_linked_nodes::<Backlog>(SearchRpc::IndexBacklog(self.local_store())).await
         {
@@ -276,7 +278,8 @@ impl Search {
                     tracing::debug!(%error, "failed to reset the rebuild of the search index");
                 }
                 if backlog.has_caught_up(&mut small_backlog_polls) {
-                    (*lock(&indexes.caught_up_links), small_backlog_polls) = (links, 0);
+                    *lock(&indexes.caught_up_links) = links;
+                    small_backlog_polls = 0;
                 }
             }
         }

@@ -98,10 +98,13 @@ impl Subject {
         page.next = candidates.last().filter(|_| has_more_logs).map(|last| last.rowids().end() + 1);
         let mut select =
             db.prepare_cached("SELECT id, sender, audience FROM messages WHERE id BETWEEN ? AND ? ORDER BY id")?;
-        let (mut scanned, mut found, mut stopped_at) = (0, 0, None);
+        let mut scanned = 0;
+        let mut found = 0;
+        let mut stopped_at = None;
         for log in candidates {
             let is_named = |uid: &str| kind::names(&log.channel, uid);
-            let (only_user, mut seqs) = (uid.filter(|uid| !is_named(uid)).map(name_hash), Vec::new());
+            let only_user = uid.filter(|uid| !is_named(uid)).map(name_hash);
+            let mut seqs = Vec::new();
             let mut rows = select.query([from.max(*log.rowids().start()), *log.rowids().end()])?;
             while let Some(row) = rows.next()? {
                 let (id, sender, viewers): (i64, i64, Option<Vec<u8>>) = row.try_into()?;
@@ -154,7 +157,8 @@ impl Search {
     /// Removes the entries with the given seqs, in batches. New messages are indexed between the batches.
     async fn remove_entries(&self, mut removals: Vec<(Log, SeqSet)>) -> Result<(), Error> {
         removals.retain(|(_, seqs)| !seqs.runs().is_empty());
-        let (mut has_more, removals) = (!removals.is_empty(), Arc::new(removals));
+        let mut has_more = !removals.is_empty();
+        let removals = Arc::new(removals);
         while has_more {
             let removals = removals.clone();
             has_more = self.run_on(&self.writer, move |index| index.remove(&removals)).await?;
@@ -239,7 +243,8 @@ impl Search {
         let SubjectEntries { seqs, next } = self.read_index(move |db| subject.read_entries(db, from)).await?;
         let channels = seqs.iter().map(|(log, _)| log.channel.clone()).collect();
         let states = self.log_states(channels).await?;
-        let (mut kept, mut removals) = (0, Vec::new());
+        let mut kept = 0;
+        let mut removals = Vec::new();
         for (log, mut seqs) in seqs {
             let found = seqs.len();
             seqs.retain(|seq| states.is_deleted(&log.channel, log.generation, *seq));
@@ -252,10 +257,12 @@ impl Search {
 
 /// Runs all steps of a purge of one index, and returns the number of entries that were kept.
 async fn run_steps<F: Future<Output = Result<PurgeProgress, Error>>>(step: impl Fn(i64) -> F) -> Result<u64, Error> {
-    let (mut kept, mut next) = (0, Some(0));
+    let mut kept = 0;
+    let mut next = Some(0);
     while let Some(from) = next {
         let progress = step(from).await?;
-        (kept, next) = (kept + progress.kept, progress.next);
+        kept += progress.kept;
+        next = progress.next;
     }
     Ok(kept)
 }

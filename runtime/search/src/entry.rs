@@ -106,7 +106,8 @@ pub struct Entry {
 /// Returns the time at which a message arrived. The time in a message id alone cannot order the results, because
 /// older versions assigned ids from blocks that an idle shard had reserved long ago.
 fn arrival_ms(record: &Record) -> u64 {
-    let (later_ms, steady_ms) = (record.order_key().0, record.steady_ms());
+    let later_ms = record.order_key().0;
+    let steady_ms = record.steady_ms();
     // `steady_ms` is the message's timestamp on a clock that never goes backward. `later_ms` is the later of
     // `steady_ms` and the time in the message id. Ignore the id if it is later only by a rounding error.
     (if later_ms - steady_ms > CLOCK_ROUNDING_MS { later_ms } else { steady_ms }).min(i64::MAX as u64)

@@ -77,7 +77,8 @@ impl Search {
                 None => self.run_on(&self.writer, |index| index.add(documents)).await,
             }
         };
-        let (mut documents, mut bytes) = (Vec::new(), 0);
+        let mut documents = Vec::new();
+        let mut bytes = 0;
         for item in items {
             let (channel, generation, records) = match item {
                 HookItem::Stored { channel, generation, record } => (channel, generation, vec![record]),
@@ -108,7 +109,9 @@ impl Search {
     /// Returns the message to which an ended lane belongs. The result is empty if the message is deleted or expired.
     async fn stream_message(&self, ended: &EndedStream) -> Result<Vec<Record>, Error> {
         let locator = ChannelLocator::new(Actor::Backend, ended.channel.id.clone(), ended.channel.kind);
-        let (seqs, ids, client_msg_nos) = (vec![ended.seq], Vec::new(), Vec::new());
+        let seqs = vec![ended.seq];
+        let ids = Vec::new();
+        let client_msg_nos = Vec::new();
         let request = FindMessages { locator, seqs, ids, client_msg_nos, from_uid: Text::EMPTY };
         Ok(self.call_core(request).await?.messages)
     }
@@ -118,7 +121,8 @@ impl Search {
         if !record.setting.stream() {
             return Ok(Vec::new());
         }
-        let (channel_id, client_msg_no) = (channel.id.clone(), record.client_msg_no.clone());
+        let channel_id = channel.id.clone();
+        let client_msg_no = record.client_msg_no.clone();
         let query = EventSync {
             channel_id,
             channel_type: channel.kind,

@@ -77,7 +77,8 @@ impl Search {
         let lacks_channels = readable.len() >= wukong_api::limits::READABLE_CHANNELS_MAX;
         let find = |readable| self.find_undeleted(query, readable);
         let all_matches = find_accessible(readable, find, |channels| self.floors(query, channels)).await?;
-        let (total, page) = (all_matches.len(), all_matches.into_iter().skip(query.skip).take(query.limit).collect());
+        let total = all_matches.len();
+        let page = all_matches.into_iter().skip(query.skip).take(query.limit).collect();
         let (page, is_shortened) = shorten_page(page);
         Ok(Matches { total, page, is_truncated: lacks_channels || is_shortened, _permit: permit })
     }
@@ -123,7 +124,8 @@ impl Search {
         let user_lock = tokio::time::timeout_at(deadline.into(), self.user_locks.acquire(&query.uid));
         let permit = user_lock.await.map_err(|_| Error::Timeout)?;
         let interrupt_guard = InterruptGuard::default();
-        let (interrupt_handle, query) = (interrupt_guard.0.clone(), query.clone());
+        let interrupt_handle = interrupt_guard.0.clone();
+        let query = query.clone();
         let read_job = self.run_on(&self.readers, move |index| {
             let started_at = Instant::now();
             let matches = index.read(|db| {
@@ -170,7 +172,8 @@ impl Search {
         }
         messages.sort_by_cached_key(|(_, record)| matches.page.iter().position(|m| m.message_id == record.message_id));
         messages.dedup_by_key(|(_, record)| record.message_id);
-        let (mut events, mut bytes) = (Events::new(), 0);
+        let mut events = Events::new();
+        let mut bytes = 0;
         let mut reads =
             concurrent::stream(&messages, limits::CONCURRENT_LANE_READS_MAX, |(channel, record)| async move {
                 self.read_lanes(channel, record).await.map(|lanes| (record.message_id, lanes))
@@ -219,7 +222,8 @@ where
     F: Future<Output = Result<Vec<Match>, Error>>,
     D: Future<Output = Result<BTreeMap<ChannelKey, u64>, Error>>,
 {
-    let (mut readable, mut checked) = (Arc::new(readable), BTreeSet::new());
+    let mut readable = Arc::new(readable);
+    let mut checked = BTreeSet::new();
     loop {
         let matches = find(readable.clone()).await?;
         let unchecked = matches.iter().map(|hit| hit.channel.clone()).filter(|c| checked.insert(c.clone())).collect();

@@ -46,7 +46,8 @@ pub(super) struct IndexState {
 impl IndexState {
     /// Returns the state of a new index for the current store and incarnation of `dir`.
     fn empty(dir: &DataDir) -> Self {
-        let (store, incarnation) = (format!("{:x}", dir.identity().store.0), dir.incarnation().0);
+        let store = format!("{:x}", dir.identity().store.0);
+        let incarnation = dir.incarnation().0;
         Self { format: FORMAT, store, incarnation, messages: 0, rebuild: Some(RebuildProgress::default()) }
     }
 }
@@ -89,8 +90,13 @@ impl Index {
     /// later.
     #[must_use]
     pub fn new(dir: &DataDir) -> Self {
-        let (writer, readers, state) = Default::default();
-        let index = Self { dir: dir.search_path(), empty_state: IndexState::empty(dir), writer, readers, state };
+        let index = Self {
+            dir: dir.search_path(),
+            empty_state: IndexState::empty(dir),
+            writer: Mutex::default(),
+            readers: RwLock::default(),
+            state: Mutex::default(),
+        };
         if let Err(error) = index.open() {
             tracing::warn!(%error, "failed to open the search index; retrying in the background");
         }
@@ -206,7 +212,8 @@ impl Index {
     fn commit<T>(&self, change: impl FnOnce(&Transaction, &mut IndexState) -> rusqlite::Result<T>) -> Result<T, Error> {
         let mut writer = lock(&self.writer);
         let (db, before) = writer.as_mut().zip(self.state()).ok_or(Error::Closed)?;
-        let (transaction, mut state) = (db.transaction()?, before.clone());
+        let transaction = db.transaction()?;
+        let mut state = before.clone();
         let result = change(&transaction, &mut state)?;
         if state != before {
             save_state(&transaction, &state)?;

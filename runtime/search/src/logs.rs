@@ -144,7 +144,8 @@ impl Log {
 /// [`Document::revision`], so the order in which the feeds deliver a message does not matter.
 pub fn add(db: &Connection, mut documents: Vec<Document>) -> Result<u64> {
     documents.sort_by(|a, b| (&a.channel, a.generation, a.record.seq).cmp(&(&b.channel, b.generation, b.record.seq)));
-    let (mut added, mut entries) = (0, Vec::new());
+    let mut added = 0;
+    let mut entries = Vec::new();
     for documents in documents.chunk_by(|a, b| a.channel == b.channel && a.generation == b.generation) {
         let mut log = Log::find_or_create(db, &documents[0].channel, documents[0].generation)?;
         let entries_before = log.entries;

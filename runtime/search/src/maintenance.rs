@@ -67,7 +67,8 @@ impl Search {
     /// Returns an error if a local shard rejects the request or does not respond.
     pub async fn status(&self) -> Result<Status, Error> {
         let Backlog { waiting, more: more_waiting, error, .. } = self.backlog().await?;
-        let (slots, rebuilding) = (self.core.slots, self.is_rebuilding());
+        let slots = self.core.slots;
+        let rebuilding = self.is_rebuilding();
         let status = Status { rebuilding, slots, waiting, more_waiting, error, ..Status::default() };
         let Some(state) = self.index.state() else { return Ok(Status { rebuilding: true, ..status }) };
         let slots_done = state.rebuild.map_or(slots, |progress| progress.slot);
@@ -80,7 +81,8 @@ impl Search {
     /// Returns an error if disk space is low or the index cannot be written.
     pub async fn rebuild(&self) -> Result<(), Error> {
         self.check_space()?;
-        let (guard, wakeup) = (self.maintenance_lock.clone().lock_owned().await, self.maintenance_wakeup.clone());
+        let guard = self.maintenance_lock.clone().lock_owned().await;
+        let wakeup = self.maintenance_wakeup.clone();
         self.run_on(&self.writer, move |index| {
             let _guard = guard;
             wakeup.notify_one();
@@ -100,7 +102,8 @@ impl Search {
         if (1..self.index.disk_bytes()).contains(&free_bytes) {
             return Err(Error::NoSpaceToCompact(self.index.disk_bytes()));
         }
-        let (guard, wakeup) = (self.maintenance_lock.clone().lock_owned().await, self.maintenance_wakeup.clone());
+        let guard = self.maintenance_lock.clone().lock_owned().await;
+        let wakeup = self.maintenance_wakeup.clone();
         self.run_on(&self.writer, move |index| {
             let _guard = guard;
             wakeup.notify_one();
@@ -224,12 +227,14 @@ async fn list_next_channels<F: Future<Output = Result<Vec<ChannelKey>, Error>> +
     slots: u16,
     list: impl Fn(ListChannels) -> F + Sync,
 ) -> Result<Vec<ChannelKey>, Error> {
-    let (first_slot, list) = (progress.slot, &list);
+    let first_slot = progress.slot;
+    let list = &list;
     let mut after = progress.after.take().map(|(id, kind)| ChannelKey { id: id.into(), kind });
     // The step may not get past a slot that an earlier step has not finished.
     let end = if after.is_some() { first_slot + 1 } else { slots };
     let mut listings = concurrent::stream(first_slot..end, limits::REBUILD_SLOTS_MAX, |slot| {
-        let (slot, after) = (SlotId(slot), after.take());
+        let slot = SlotId(slot);
+        let after = after.take();
         async move {
             let mut page = list(ListChannels { slot, after }).await?;
             let Some(last) = page.last().cloned() else { return Ok((page, true)) };

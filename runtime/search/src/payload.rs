@@ -33,7 +33,9 @@ pub fn visit_strings<P: Copy>(
     child_path: impl Fn(P, &str) -> P,
     mut visit: impl FnMut(P, StringLiteral),
 ) {
-    let (mut path, mut object_paths, mut bytes) = (root, Vec::new(), json.bytes().enumerate());
+    let mut path = root;
+    let mut object_paths = Vec::new();
+    let mut bytes = json.bytes().enumerate();
     while let Some((start, byte)) = bytes.next() {
         match byte {
             b'{' => object_paths.push(path),
@@ -50,7 +52,8 @@ pub fn visit_strings<P: Copy>(
                 // Decode to bytes, because decoding to a `String` fails on an unpaired surrogate.
                 let text: Bytes = serde_json::from_str(&json[start..end]).unwrap_or_default();
                 let text = String::from_utf8_lossy(&text).into_owned();
-                let (is_key, mut literal_path) = (json[end..].trim_start().starts_with(':'), path);
+                let is_key = json[end..].trim_start().starts_with(':');
+                let mut literal_path = path;
                 if is_key {
                     literal_path = object_paths.last().copied().unwrap_or(root);
                     path = child_path(literal_path, &text);

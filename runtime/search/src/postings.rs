@@ -40,7 +40,8 @@ fn number_token(log: i64, kind: char, number: i64) -> String {
 pub fn tokens(log: i64, entry: &Entry) -> String {
     let numbers = [('s', Some(entry.sender)), ('t', entry.topic), ('y', entry.payload_type)];
     let numbers: Vec<_> = numbers.into_iter().filter_map(|(kind, n)| Some(number_token(log, kind, n?))).collect();
-    let (mut tokens, prefix) = (numbers.join(" "), format!(" {log:x}g"));
+    let mut tokens = numbers.join(" ");
+    let prefix = format!(" {log:x}g");
     for (_, text) in entry.strings() {
         for gram in text.char_indices().flat_map(|(at, _)| grams_at(&text[at..])) {
             tokens.push_str(&prefix);

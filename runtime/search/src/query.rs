@@ -98,7 +98,8 @@ impl Query {
             let field = object.child(name);
             (field, is_html || fields.contains(&field))
         };
-        let (mut output, mut copied_to) = (String::new(), 0);
+        let mut output = String::new();
+        let mut copied_to = 0;
         payload::visit_strings(&json, (Field::PAYLOAD, false), child_field, |(field, is_html), literal| {
             if is_html {
                 let html = highlight(&literal.text, if literal.is_key { &[] } else { terms(field) });

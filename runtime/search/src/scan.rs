@@ -77,14 +77,16 @@ struct Scan<'a> {
 impl Scan<'_> {
     fn scan_log(&mut self, db: &Connection, log: &Log, floor_seq: u64) -> rusqlite::Result<()> {
         let floor_seq = floor_seq.max(self.states.deleted_to(&log.channel, log.generation));
-        let (mut from, mut to) = (log.rowid(floor_seq.saturating_add(1)), *log.rowids().end());
+        let mut from = log.rowid(floor_seq.saturating_add(1));
+        let mut to = *log.rowids().end();
         let seconds = &self.filter.time_range_secs;
         if log.has_postings && (*seconds.start() > 0 || *seconds.end() < i64::MAX) {
             let sql = "SELECT min(lowest), max(highest) FROM periods WHERE log = ? AND period BETWEEN ? AND ?";
             let periods = [log.id, seconds.start() / limits::PERIOD_SECONDS, seconds.end() / limits::PERIOD_SECONDS];
             let range: (Option<i64>, Option<i64>) = db.prepare_cached(sql)?.query_row(periods, |row| row.try_into())?;
             let (Some(lowest), Some(highest)) = range else { return Ok(()) };
-            (from, to) = (from.max(lowest), highest);
+            from = from.max(lowest);
+            to = highest;
         }
         let expression = if log.has_postings { postings::expression(log.id, &self.filter) } else { None };
         let mut statement = db.prepare_cached(if expression.is_some() { LOOKUP_SQL } else { SCAN_SQL })?;
@@ -110,7 +112,9 @@ impl Scan<'_> {
             }
             // A message never ranks as newer than a later message of its channel, whatever their times and ids are.
             arrival = arrival.min((entry.arrival_ms, entry.message_id));
-            let (rank, version, Entry { message_id, bytes, .. }) = ((arrival, entry.id), entry.version(), entry);
+            let rank = (arrival, entry.id);
+            let version = entry.version();
+            let Entry { message_id, bytes, .. } = entry;
             self.newest.insert(
                 rank,
                 Match { message_id, channel: log.channel.clone(), generation: log.generation, seq, version, bytes },

@@ -60,7 +60,8 @@ fn push(folded: &mut String, c: char) {
 /// Applies compatibility normalization (NFKC) and case folding, and removes optional marks and invisible characters.
 fn fold_letter(cluster: &str, folded: &mut String) {
     let decomposed = DecomposingNormalizerBorrowed::new_nfkd().normalize(cluster);
-    let (lowercase, mut base) = (CaseMapperBorrowed::new().fold_string(&decomposed), None);
+    let lowercase = CaseMapperBorrowed::new().fold_string(&decomposed);
+    let mut base = None;
     let kept = lowercase.chars().filter(|c| !has::<DefaultIgnorableCodePoint>(*c)).filter_map(|c| {
         let category = CodePointMapData::<GeneralCategory>::new().get(c);
         if category == GeneralCategory::NonspacingMark {
@@ -124,7 +125,8 @@ fn match_ranges(text: &str, terms: &[String]) -> Vec<Range<usize>> {
         return Vec::new();
     }
     // For each cluster: the offset in `folded` at which it ends, and its range in `text`.
-    let (mut folded, mut clusters) = (String::new(), Vec::new());
+    let mut folded = String::new();
+    let mut clusters = Vec::new();
     for (start, cluster) in text.grapheme_indices(true) {
         fold_cluster(cluster, &mut folded);
         clusters.push((folded.len(), start..start + cluster.len()));
@@ -146,7 +148,8 @@ fn match_ranges(text: &str, terms: &[String]) -> Vec<Range<usize>> {
 
 /// Escapes `text` as HTML and wraps each match of `terms` in `<mark>`. The terms must come from [`parse_terms`].
 pub fn highlight(text: &str, terms: &[String]) -> String {
-    let (mut html, mut copied_to) = (String::new(), 0);
+    let mut html = String::new();
+    let mut copied_to = 0;
     for range in match_ranges(text, terms) {
         escape_html(&text[copied_to..range.start], &mut html);
         copied_to = range.end;

@@ -78,7 +78,8 @@ impl UserLocks {
     }
 
     fn get(&self, uid: &str) -> Arc<tokio::sync::Mutex<Instant>> {
-        let (mut locks, now) = (lock(&self.users), Instant::now());
+        let mut locks = lock(&self.users);
+        let now = Instant::now();
         locks.retain(|_, user_lock| {
             Arc::strong_count(user_lock) > 1 || user_lock.try_lock().is_ok_and(|slow_until| *slow_until > now)
         });

@@ -214,7 +214,8 @@ pub struct VerifyArgs {
 
 fn describe_backup(manifest: &Manifest) -> String {
     let plural = if manifest.messages == 1 { "" } else { "s" };
-    let (size, encrypted) = (HumanBytes(manifest.bytes), if manifest.is_encrypted() { ", encrypted" } else { "" });
+    let size = HumanBytes(manifest.bytes);
+    let encrypted = if manifest.is_encrypted() { ", encrypted" } else { "" };
     let incomplete = if manifest.is_incomplete { ", incomplete" } else { "" };
     format!("Backup {} ({} message{plural}, {size}{encrypted}{incomplete})", manifest.name, manifest.messages)
 }
@@ -279,7 +280,8 @@ pub fn backup(args: &BackupArgs) -> Result<()> {
 fn list(repository: &Repository) -> Result<()> {
     let row = |name: String| match repository.read_manifest(&name) {
         Ok(Manifest { messages, bytes, version, is_incomplete, .. }) => {
-            let (size, error) = (HumanBytes(bytes).to_string(), if is_incomplete { "incomplete" } else { "" });
+            let size = HumanBytes(bytes).to_string();
+            let error = if is_incomplete { "incomplete" } else { "" };
             json!([name, messages, size, version, error])
         }
         Err(error) => json!([name, "", "", "", error.to_string()]),
@@ -308,7 +310,8 @@ fn try_restore(args: &RestoreArgs) -> Result<ExitCode> {
     let mut loss = None;
     if args.salvage {
         let (salvaged, report) = backup::salvage(&repository, &manifest, &args.data_dir)?;
-        (manifest, loss) = (salvaged, Some(report).filter(backup::LossReport::has_loss));
+        manifest = salvaged;
+        loss = Some(report).filter(backup::LossReport::has_loss);
         // Print the losses before the restore, so that no directory can be complete without them having been reported.
         loss.iter().for_each(|loss| print_line(&loss.to_text()));
     }
@@ -327,7 +330,8 @@ fn try_restore(args: &RestoreArgs) -> Result<ExitCode> {
         print_line(&format!("Skipped {} missing or corrupt file(s); {first}. {advice}", faults.len()));
     }
     print_line("A backup contains no configuration. Set options such as --token-auth and the webhooks again.");
-    let (backup, dir) = (describe_backup(&manifest), args.data_dir.display());
+    let backup = describe_backup(&manifest);
+    let dir = args.data_dir.display();
     let next_step = format!("Start a node with --data-dir {dir}, standalone or in a new cluster.");
     let Some(loss) = loss else {
         print_line(&format!("{backup} restored. {next_step}"));
@@ -343,7 +347,8 @@ pub fn verify(args: &VerifyArgs) -> Result<()> {
     let (manifest, repository) = args.selector.open()?;
     let problems = backup::verify(&repository, &manifest, args.data_dir.as_deref())?;
     if !problems.is_empty() {
-        let (count, listed) = (problems.len(), problems[..problems.len().min(LISTED_PROBLEMS_MAX)].join(".\n  "));
+        let count = problems.len();
+        let listed = problems[..problems.len().min(LISTED_PROBLEMS_MAX)].join(".\n  ");
         let error = format!("verification of backup {} failed with {count} problem(s):\n  {listed}", manifest.name);
         bail!(if repository.faults().is_empty() { error } else { diagnose(&repository, &error) });
     }

@@ -44,7 +44,8 @@ pub fn raise_open_files_limit() -> Option<u64> {
 
 /// Prints the node's identity and addresses, followed by warnings about insecure or suspicious settings.
 pub fn print_startup(config: &NodeConfig, node: &Node) {
-    let (identity, addrs) = (node.identity, node.listen_addrs);
+    let identity = node.identity;
+    let addrs = node.listen_addrs;
     let mut text =
         format!("data        {} (node {}, store {:032x}, ", config.data_dir.display(), identity.node, identity.store.0);
     let topology = node.topology();
@@ -129,7 +130,8 @@ pub fn print_startup(config: &NodeConfig, node: &Node) {
 
 /// Returns the banner lines with the thread counts and cache sizes, and the resources on which their defaults depend.
 fn sizing_lines(config: &NodeConfig) -> String {
-    let (Resources { cpus, memory_bytes }, storage) = (Resources::available(), &config.storage);
+    let Resources { cpus, memory_bytes } = Resources::available();
+    let storage = &config.storage;
     let peers = config.peers.as_ref().map(|_| format!(", peers {}", config.peer_threads)).unwrap_or_default();
     format!(
         "threads     HTTP {}{peers}, readers {}, writers {} (CPUs available: {cpus})\n\
@@ -146,7 +148,8 @@ fn sizing_lines(config: &NodeConfig) -> String {
 
 /// Returns a warning if the operator has configured another number of replicas than the cluster has.
 fn replicas_warning(peers: &PeerOptions, topology: &Topology) -> Option<String> {
-    let (configured, actual) = (peers.replication_factor, topology.replication_factor);
+    let configured = peers.replication_factor;
+    let actual = topology.replication_factor;
     (usize::from(configured) != REPLICAS && configured != actual).then(|| {
         format!(
             "the cluster has {actual} replicas of each slot, and cluster.replicas applies only to a new cluster.\n\

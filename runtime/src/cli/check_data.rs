@@ -35,7 +35,9 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         }
     };
     let (identity, report) = check_data(&args.dir, &mut on_progress)?;
-    let (dir, node, store) = (args.dir.display(), identity.node, identity.store.0);
+    let dir = args.dir.display();
+    let node = identity.node;
+    let store = identity.store.0;
     super::print_line(&format!("data        {dir} (node {node}, store {store:032x})\n{}", format_report(&report)));
     Ok(if report.problem_count == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -200,18 +200,22 @@ fn execute(api: &Api, action: Action) -> CommandResult {
             submit(api, "remove", options, |dry_run| RemoveNodesRequest { node_ids, cancel, dry_run })
         }
         Action::Replace { node, store, options } => {
-            let (node_id, store_id) = (node.into(), store.unwrap_or_default());
+            let node_id = node.into();
+            let store_id = store.unwrap_or_default();
             submit(api, "replace", options, |dry_run| ReplaceNodeRequest { node_id, store_id, dry_run })
         }
         Action::Repair { node, store, cancel, options } => {
-            let (node_id, store_id) = (node.into(), store.unwrap_or_default());
+            let node_id = node.into();
+            let store_id = store.unwrap_or_default();
             submit(api, "repair", options, |dry_run| RepairNodeRequest { node_id, store_id, cancel, dry_run })
         }
         Action::Replicas { count, confirm, options } => {
             submit(api, "replicas", options, |dry_run| SetReplicasRequest { replicas: count, confirm, dry_run })
         }
         Action::Move { slot, from, to, options } => {
-            let (slot, from_node_id, to_node_id) = (Some(slot.into()), from.into(), to.into());
+            let slot = Some(slot.into());
+            let from_node_id = from.into();
+            let to_node_id = to.into();
             submit(api, "move", options, |dry_run| MoveReplicaRequest { slot, from_node_id, to_node_id, dry_run })
         }
         Action::Pause(options) => submit(api, "pause", options, |dry_run| PlannerRequest { dry_run }),
@@ -270,7 +274,8 @@ fn confirm_clock(api: &Api) -> CommandResult {
 
 fn upgrade(api: &Api, dry_run: bool) -> CommandResult {
     let response: UpgradeResult = api.post_json("/cluster/upgrade", &UpgradeRequest { dry_run })?;
-    let (from, to) = (response.previous_level, response.feature_level);
+    let from = response.previous_level;
+    let to = response.feature_level;
     let text = if from == to {
         format!("Feature level {to} is active, and no node supports a higher one.")
     } else if dry_run {

@@ -121,7 +121,8 @@ fn apply_rules(config: &mut NodeConfig, host: Host) -> Vec<Violation> {
 }
 
 fn into_warnings(violations: Vec<Violation>, is_tolerated: impl Fn(&String) -> bool) -> Result<Vec<String>> {
-    let (mut warnings, mut errors) = (Vec::new(), Vec::new());
+    let mut warnings = Vec::new();
+    let mut errors = Vec::new();
     for violation in violations {
         match violation.warning().filter(&is_tolerated) {
             Some(warning) => warnings.push(warning),
@@ -201,7 +202,8 @@ fn check_disk_size(config: &mut NodeConfig, host: Host) -> Option<Violation> {
 
 /// The block cache and the timeline always grow to their size. The other memory limits may never be reached.
 fn check_memory(config: &mut NodeConfig, host: Host) -> Option<Violation> {
-    let (cache, timeline) = (config.storage.block_cache_bytes as u64, config.monitor.timeline_bytes as u64);
+    let cache = config.storage.block_cache_bytes as u64;
+    let timeline = config.monitor.timeline_bytes as u64;
     if cache.saturating_add(timeline) <= host.memory_bytes {
         return None;
     }
@@ -278,7 +280,8 @@ fn check_file_size(config: &mut NodeConfig, _: Host) -> Option<Violation> {
 
 fn check_upload_timeout(config: &mut NodeConfig, _: Host) -> Option<Violation> {
     let timeouts = &config.files.as_ref()?.timeouts;
-    let (upload, unused) = (Duration::from_millis(timeouts.upload_ms), Duration::from_millis(timeouts.unused_ms));
+    let upload = Duration::from_millis(timeouts.upload_ms);
+    let unused = Duration::from_millis(timeouts.unused_ms);
     if (1..=UPLOAD_TIMEOUT_MAX.as_secs()).contains(&upload.as_secs()) && unused >= 2 * upload {
         return None;
     }

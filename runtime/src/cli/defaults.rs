@@ -15,7 +15,8 @@ const UNAUTHENTICATED_API_KEY: &str = "allowUnauthenticatedApi";
 impl Settings {
     /// Returns the choice of a node without data. `config` must have been built from `self`.
     pub(super) fn defaults_without_data(&self, config: &NodeConfig) -> DefaultsChoice {
-        let (has_jwt_login, rules) = (config.login_jwt.is_enabled(), &config.access_rules);
+        let has_jwt_login = config.login_jwt.is_enabled();
+        let rules = &config.access_rules;
         let was_strict = self.strict_access.unwrap_or(self.faces_users(has_jwt_login, config.token_auth));
         let level_2 =
             |key, previous: bool, effect| ChangedDefault { key, level: 2, previous: previous.to_string(), effect };

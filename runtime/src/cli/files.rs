@@ -16,7 +16,8 @@ impl Settings {
         let link_base = link_base.context(
             "files.bucket is set, so also set files.linkBase to the URL at which users reach the client API",
         )?;
-        let (upload, unused) = (self.files_upload_timeout, self.files_unused_timeout);
+        let upload = self.files_upload_timeout;
+        let unused = self.files_unused_timeout;
         Ok(Some(FileOptions {
             bucket: FileBucket::from_environment(url, self.files_public_bucket.as_ref().unwrap_or(url))?,
             link_base,

@@ -231,7 +231,8 @@ fn parse_storage_memory(text: &str) -> Result<u64> {
 
 /// Parses the memory limit for loaded channels.
 fn parse_channel_memory(text: &str) -> Result<u64> {
-    let (size, min_mib) = (parse_bytes(text)?, CHANNEL_MEMORY_MIN >> 20);
+    let size = parse_bytes(text)?;
+    let min_mib = CHANNEL_MEMORY_MIN >> 20;
     ensure!(
         size >= CHANNEL_MEMORY_MIN,
         "the minimum is {min_mib}MiB; to relax the limit, set a large size such as 8GiB"

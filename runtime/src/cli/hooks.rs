@@ -141,7 +141,8 @@ fn list(api: &Api, limit: u16, after: Option<DeadLetterId>) -> Result<String, Ap
 /// Applies the route `path` (retry or drop) to the selected dead letters, with one request per page. Returns the number
 /// of processed dead letters.
 fn update_dead_letters(api: &Api, path: &str, selector: &DeadLetterSelector) -> Result<usize, ApiError> {
-    let (mut count, mut after) = (0, String::new());
+    let mut count = 0;
+    let mut after = String::new();
     loop {
         let id = selector.id.map(|id| id.to_string()).unwrap_or_default();
         let response: DeadLetterCount = api.post_json(path, &DeadLetterSelection { id, all: selector.all, after })?;

@@ -41,7 +41,8 @@ fn hide_unused(arg: clap::Arg) -> clap::Arg {
 
 /// Confirms the start of the node in `data_dir`.
 pub fn run(data_dir: &Path) -> Result<ExitCode> {
-    let (dir, started_at) = (data_dir.display(), Instant::now());
+    let dir = data_dir.display();
+    let started_at = Instant::now();
     let outcome = loop {
         match DataDir::request_init(data_dir) {
             Err(OpenError::Locked { .. }) if started_at.elapsed() < REQUEST_WAIT => std::thread::sleep(POLL_INTERVAL),

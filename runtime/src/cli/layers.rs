@@ -216,7 +216,9 @@ impl Layers {
     ) {
         let values: Vec<String> = texts.into_iter().flat_map(|text| spec.split(text.as_ref())).collect();
         if let Some((value, cause)) = values.iter().find_map(|value| Some((value, (spec.validate)(value).err()?))) {
-            let (key, masked, expected) = (spec.key, (spec.mask)(value), spec.value_name);
+            let key = spec.key;
+            let masked = (spec.mask)(value);
+            let expected = spec.value_name;
             self.errors.push(match expected {
                 // The cause lists the accepted values, so the placeholder would add nothing.
                 "BOOL" => format!("{location}: {key} is {masked:?}; {cause}"),
@@ -261,7 +263,8 @@ impl Layers {
             self.errors.push(error.to_string());
             Vec::new()
         });
-        let (mut ignored, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut ignored = Vec::new();
+        let mut seen = BTreeSet::new();
         for config_file::Entry { key, values, shape, location } in entries {
             let spec = match keys::find(&key) {
                 Some(Key::Setting(spec)) => spec,

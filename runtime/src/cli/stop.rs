@@ -95,7 +95,8 @@ impl Drop for PidFile {
 /// # Errors
 /// Fails if the server cannot be found or signaled, or does not exit within `timeout`.
 pub fn run(data_dir: &Path, timeout: Duration) -> Result<ExitCode> {
-    let (path, dir) = (data_dir.join(PID_FILE), data_dir.display());
+    let path = data_dir.join(PID_FILE);
+    let dir = data_dir.display();
     let not_running = || {
         super::print_error(&format!("no server is running in {dir}. If it uses another directory, set --data-dir."));
         Ok(ExitCode::from(EXIT_NOT_RUNNING))
@@ -117,7 +118,8 @@ pub fn run(data_dir: &Path, timeout: Duration) -> Result<ExitCode> {
     kill_process(pid, Signal::USR1)
         .map_err(|e| anyhow!("cannot send SIGUSR1 to process {pid}: {e}. Run this as the server's user."))?;
     super::print_line(&format!("Stopping the server in {dir} (process {pid})."));
-    let (started_at, mut next_report) = (Instant::now(), PROGRESS_INTERVAL);
+    let started_at = Instant::now();
+    let mut next_report = PROGRESS_INTERVAL;
     while find_lock()?.is_some_and(|lock| lock.pid == Some(pid)) {
         if started_at.elapsed() >= next_report {
             super::print_line(&format!("Still waiting after {next_report:?}."));

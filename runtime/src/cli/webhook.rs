@@ -117,8 +117,8 @@ impl Settings {
         let concurrency = self.webhook_concurrency.map(|concurrency| (concurrency / u32::from(shards)).max(1));
         match kind {
             FeedKind::Stored => {
-                (feed.batch_size, feed.concurrency) =
-                    (self.webhook_batch, concurrency.map_or(NOTIFY_CONCURRENCY, |n| n.min(NOTIFY_CONCURRENCY)));
+                feed.batch_size = self.webhook_batch;
+                feed.concurrency = concurrency.map_or(NOTIFY_CONCURRENCY, |n| n.min(NOTIFY_CONCURRENCY));
                 if self.agent_webhook_http_addr.is_some() {
                     let filter =
                         if receiver == Receiver::AGENT_WEBHOOK { ChannelTypes::Only } else { ChannelTypes::Except };

@@ -15,7 +15,8 @@ pub(super) fn client_addresses(external: &ExternalAddrs, listen_addrs: ListenAdd
         None if bound.ip().is_unspecified() => Host::Address(lan_address()).to_string(),
         None => Host::Address(bound.ip()).to_string(),
     };
-    let (tcp, ws) = (listen_addrs.tcp, listen_addrs.websocket);
+    let tcp = listen_addrs.tcp;
+    let ws = listen_addrs.websocket;
     let configured_tcp = |text: &String| host_and_port(text, tcp.port());
     let derived_ws = || format!("ws://{}:{}", advertised_host(ws), ws.port());
     let derived_wss = || listen_addrs.wss.map(|addr| format!("wss://{}:{}", advertised_host(addr), addr.port()));

@@ -125,8 +125,8 @@ pub(super) async fn run(
             }
         }
     };
-    let (peer_port, api_port) =
-        (peer_port.try_clone().map_err(listen_error)?, api_port.try_clone().map_err(listen_error)?);
+    let peer_port = peer_port.try_clone().map_err(listen_error)?;
+    let api_port = api_port.try_clone().map_err(listen_error)?;
     let (membership, current_addr) = tokio::select! {
         membership = become_member => membership?,
         never = crate::systemd::notify_waiting(status.subscribe()) => match never {},
@@ -209,6 +209,7 @@ async fn local_info(
     let member = Member { node: config.node_id, store: dir.identity().store, addr };
     let plan = if dir.is_init_requested() { BootstrapPlan::Count(1) } else { options.plan.clone() };
     let info = NodeInfo::new(member, plan, settings, dir.bootstrap_state().clone());
-    let (settings_revision, supported_level) = (config.settings_revision, config.supported_level);
+    let settings_revision = config.settings_revision;
+    let supported_level = config.supported_level;
     Ok(NodeInfo { settings_revision, supported_level, topology: dir.topology(), ..info })
 }

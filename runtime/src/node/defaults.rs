@@ -47,12 +47,14 @@ pub fn read(dir: &Path, choice: DefaultsChoice) -> Result<DefaultsChoice, OpenEr
 
 /// Reads the feature level and the cluster state. A corrupt row counts as missing, as it does for the shards.
 fn known_settings(snapshot: &DbSnapshot<'_>) -> KnownSettings {
-    let (mut known, (from, to)) = (KnownSettings { level: FIRST_LEVEL, ..KnownSettings::default() }, marker_range());
+    let mut known = KnownSettings { level: FIRST_LEVEL, ..KnownSettings::default() };
+    let (from, to) = marker_range();
     let _ = snapshot.scan(Family::Raft, (&from, &to), false, |key, _| {
         known.level = known.level.max(marker_level(key));
         true
     });
-    let (from, to) = (keys::singleton(SlotId(SLOTS), table::CLUSTER), keys::table_end(SlotId(SLOTS), table::CLUSTER));
+    let from = keys::singleton(SlotId(SLOTS), table::CLUSTER);
+    let to = keys::table_end(SlotId(SLOTS), table::CLUSTER);
     let _ = snapshot.scan(Family::Meta, (&from, &to), false, |_, row| {
         if let Ok(ClusterState { level, revision, settings, .. }) = ClusterState::decode(&Bytes::copy_from_slice(row)) {
             known = KnownSettings { level: level.max(known.level), revision: Some(revision), settings };
@@ -69,7 +71,8 @@ fn cache_text(choice: &DefaultsChoice) -> String {
 
 /// Updates the cache in `dir`, which this process must have locked.
 pub(super) fn record(dir: &Path, choice: &DefaultsChoice) {
-    let (path, text) = (dir.join(CACHE_FILE), cache_text(choice));
+    let path = dir.join(CACHE_FILE);
+    let text = cache_text(choice);
     if choice.changed.is_empty() || choice.kept().next().is_some() {
         // The file usually does not exist.
         let _ = std::fs::remove_file(path);

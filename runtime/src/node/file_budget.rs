@@ -68,7 +68,8 @@ impl FileBudget {
     /// # Errors
     /// Fails if `limit` is below the sum of the minimum shares.
     pub fn new(limit: u64, shards: u8, peers: usize) -> Result<Self, FileLimitError> {
-        let (shards, peers) = (u64::from(shards), peers as u64);
+        let shards = u64::from(shards);
+        let peers = peers as u64;
         let overhead = PROCESS_OVERHEAD + SHARD_OVERHEAD * shards + DATABASE_OVERHEAD + FILES_PER_LINK * peers;
         let unauthenticated = if peers > 0 { UNAUTHENTICATED_RANGE } else { (0, 0) };
         let required =
@@ -81,8 +82,9 @@ impl FileBudget {
         let spare = limit - required;
         let allocate =
             |(min, max): (u64, u64), divisor: u64| (limit / divisor).clamp(min, max).min(min + spare / divisor);
-        let (sst_files, api, unauthenticated) =
-            (allocate(SST_FILES_RANGE, 4), allocate(API_CONNS_RANGE, 8), allocate(unauthenticated, 16));
+        let sst_files = allocate(SST_FILES_RANGE, 4);
+        let api = allocate(API_CONNS_RANGE, 8);
+        let unauthenticated = allocate(unauthenticated, 16);
         let clients = limit - overhead - sst_files - api - unauthenticated;
         let to_usize = |n: u64| usize::try_from(n).unwrap_or(usize::MAX);
         Ok(Self {

@@ -106,7 +106,8 @@ impl Links {
     /// The disk of a retired store is often full or broken, so this returns even if the topology cannot be stored. The
     /// next process then learns of the retirement from the other nodes.
     pub async fn wait_until_retired(&self) -> ClusterJoinError {
-        let (mut adopted, store) = (self.adopted_topologies.clone(), self.cluster.info.member.replica());
+        let mut adopted = self.adopted_topologies.clone();
+        let store = self.cluster.info.member.replica();
         let error = loop {
             let topology = adopted.borrow_and_update().clone();
             if let Some(error) = topology.and_then(|topology| ClusterJoinError::for_retired(&topology, store)) {
@@ -135,7 +136,8 @@ pub(super) async fn follow_topology(
 ) {
     while adopted.changed().await.is_ok() {
         let Some(topology) = adopted.borrow_and_update().clone() else { continue };
-        let (storage, stored) = (storage.clone(), topology.clone());
+        let storage = storage.clone();
+        let stored = topology.clone();
         match tokio::task::spawn_blocking(move || storage.dir().store_topology(&stored)).await {
             Ok(Ok(())) => {
                 log_member_changes(&cluster.topology(), &topology);
@@ -159,7 +161,8 @@ pub(super) async fn follow_topology(
 fn log_member_changes(previous: &Topology, current: &Topology) {
     let version = current.version;
     for record in current.nodes.iter().filter(|record| previous.node(record.replica.node) != Some(*record)) {
-        let (node, store) = (record.replica.node.0, format!("{:032x}", record.replica.store.0));
+        let node = record.replica.node.0;
+        let store = format!("{:032x}", record.replica.store.0);
         tracing::info!(node, %store, state = ?record.state, addr = %record.addr, version, "cluster member changed");
     }
     for record in previous.nodes.iter().filter(|record| current.node(record.replica.node).is_none()) {

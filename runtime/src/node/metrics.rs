@@ -16,7 +16,8 @@ pub(super) fn stopwatch() -> u64 {
 
 /// Returns the `wukongim_storage_*` metrics.
 pub(super) fn storage_metrics(storage: &Storage) -> Vec<Metric> {
-    let (stats, gauges) = (storage.stats(), storage.gauges());
+    let stats = storage.stats();
+    let gauges = storage.gauges();
     let (low, free) = storage.space_status();
     let counter =
         |name: &str, help, value: u64| Metric::counter(format!("wukongim_storage_{name}"), help).with_value(value);

@@ -26,7 +26,8 @@ pub(super) fn take_acceptance(
         return Ok(false);
     }
     if let Some(topology) = topology.filter(|_| dir.has_database()) {
-        let (db, store) = (BulkDb::open_read_only(dir.path())?, dir.identity().replica());
+        let db = BulkDb::open_read_only(dir.path())?;
+        let store = dir.identity().replica();
         let may_have_other_voters = |slot: &SlotId| {
             !is_confirmed
                 || topology.placement(*slot).is_some_and(|p| p.target.voters != [store] || !p.moving_from.is_empty())
@@ -58,7 +59,8 @@ fn has_intact_versions(db: &BulkDb) -> bool {
 /// Returns whether `store` is a quorum of the latest configuration in its own log of `slot`. A replica whose
 /// configurations are unreadable does not start, so it is no quorum.
 fn is_only_voter(db: &BulkDb, topology: &Topology, slot: SlotId, store: Replica) -> bool {
-    let ((from, to), mut rows) = (StoredReplica::key_range(slot), Vec::new());
+    let (from, to) = StoredReplica::key_range(slot);
+    let mut rows = Vec::new();
     let scanned = db.snapshot().scan(Family::Raft, (&from, &to), false, |key, value| {
         rows.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
         true

@@ -146,7 +146,8 @@ pub(super) async fn start(
         Index::delete(&dir);
     }
     let index = index.map(|index| index.reopen_if_outdated(&dir));
-    let (identity, incarnation) = (dir.identity(), dir.incarnation());
+    let identity = dir.identity();
+    let incarnation = dir.incarnation();
 
     let inboxes: Vec<Arc<Inbox>> = (0..shard_count).map(|_| Arc::default()).collect();
     let on_completions = {
@@ -224,7 +225,8 @@ pub(super) async fn start(
         Notifier::start(&hub, shards_handle.clone(), &config.notifications, &config.webhooks, notifier_files)
             .map_err(StartError::Webhooks)?;
     jwt.start(&hub, &config.data_dir);
-    let (data_dir, node_id) = (config.data_dir.clone(), u64::from(config.node_id.0));
+    let data_dir = config.data_dir.clone();
+    let node_id = u64::from(config.node_id.0);
     let scheme = config.tls.scheme(HttpPort::Api);
     let plugin_context = NodeContext {
         scheme,
@@ -257,7 +259,8 @@ pub(super) async fn start(
     };
     let sockets_max = file_budget.clients / shard_count;
     let origins = Arc::new(config.access.allowed_origins.clone());
-    let (proxies, refusal_log) = (Arc::new(config.access.proxies.clone()), Arc::<RefusalLog>::default());
+    let proxies = Arc::new(config.access.proxies.clone());
+    let refusal_log = Arc::<RefusalLog>::default();
     let mut shard_threads = Vec::new();
     let limits = config.limits_per_shard(config.shards);
     let sockets = tcp_listeners.into_iter().zip(ws_listeners).zip(state_senders);
@@ -308,9 +311,15 @@ pub(super) async fn start(
         let Header { config, boot, seed, started_at } = header.clone();
         let state_machine = Shard::new(config, boot, seed, started_at).map_err(StartError::Boot)?;
         let state_machine = state_machine.with_timeline(timeline_bytes).with_stopwatch(metrics::stopwatch);
-        let (inboxes, tls_ports, peers) = (inboxes.clone(), tls_ports.by_shard.remove(0), peers());
-        let (origins, proxies, refusal_log) = (origins.clone(), proxies.clone(), refusal_log.clone());
-        let (hub, topology, on_halt) = (hub.clone(), topology_sender.clone(), on_halt.clone());
+        let inboxes = inboxes.clone();
+        let tls_ports = tls_ports.by_shard.remove(0);
+        let peers = peers();
+        let origins = origins.clone();
+        let proxies = proxies.clone();
+        let refusal_log = refusal_log.clone();
+        let hub = hub.clone();
+        let topology = topology_sender.clone();
+        let on_halt = on_halt.clone();
         // This closure runs on the shard's thread, because the listeners must be registered with its runtime.
         let parts = move || {
             Ok(ReactorParts {
@@ -348,7 +357,9 @@ pub(super) async fn start(
     let addresses = advertise::client_addresses(&config.external, listen_addrs);
     let extra_metrics = {
         let notifier = notifier.clone();
-        let (storage, peers, jwt) = (storage.clone(), peers(), jwt.clone());
+        let storage = storage.clone();
+        let peers = peers();
+        let jwt = jwt.clone();
         Box::new(move || {
             let mut metrics = metrics::storage_metrics(&storage);
             metrics.extend(peers.iter().flat_map(metrics::peer_metrics));
@@ -509,19 +520,24 @@ async fn serve_http(
         tokio::spawn(follow_topology(adopted_topologies, storage, cluster.clone()));
         tokio::spawn(http::serve_node_rpc(api.clone(), cluster, incoming_rpcs));
     }
-    let (router, head_timeout) = (http::router(api.clone()), api.settings.head_timeout);
+    let router = http::router(api.clone());
+    let head_timeout = api.settings.head_timeout;
     let mut client_task = None;
     if let Some(ClientApiPort { listener, tls, connections_max, options, .. }) = client_port {
-        let (listener, router) = (register(listener)?, http::client::router(api.clone(), &options));
-        let (threads, shutdown) = (threads.clone(), shutdown.clone());
+        let listener = register(listener)?;
+        let router = http::client::router(api.clone(), &options);
+        let threads = threads.clone();
+        let shutdown = shutdown.clone();
         let serve = http::serve(listener, tls, router, connections_max, head_timeout, threads, shutdown);
         client_task = Some(tokio::spawn(serve));
     }
     if let Some(ConsolePort { listener, tls, console, .. }) = console_port {
         let console_connections = (connections / 4).min(wukong_http::console::limits::CONNECTIONS_MAX);
         connections -= console_connections;
-        let (listener, router) = (register(listener)?, console.router(api, router.clone()));
-        let (threads, shutdown) = (threads.clone(), shutdown.clone());
+        let listener = register(listener)?;
+        let router = console.router(api, router.clone());
+        let threads = threads.clone();
+        let shutdown = shutdown.clone();
         tokio::spawn(http::serve(listener, tls, router, console_connections, head_timeout, threads, shutdown));
     }
     http::serve(listener, api_port.tls, router, connections, head_timeout, threads, shutdown).await;

@@ -51,7 +51,8 @@ fn find_corrupt_record_in_file(file: &File, from: &[u8], to: &[u8], scanned: &mu
         file.read_exact_at(&mut header, offset)?;
         let read_u64 = |n: usize| u64::from_le_bytes(std::array::from_fn(|i| header[n + i]));
         let read_crc = |n: usize| unmask_crc(u32::from_le_bytes(std::array::from_fn(|i| header[n + i])));
-        let (key_len, value_len) = (read_u64(0), read_u64(8));
+        let key_len = read_u64(0);
+        let value_len = read_u64(8);
         let next = offset.saturating_add(RECORD_HEADER_BYTES as u64).saturating_add(key_len).saturating_add(value_len);
         // The header checksum is at offset 24 and covers the bytes before it. The checksum of the key and value is at
         // offset 28.

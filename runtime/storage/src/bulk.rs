@@ -187,7 +187,8 @@ impl BulkDb {
     /// # Errors
     /// Fails if the database cannot be written.
     pub fn write<'r>(&self, rows: impl Iterator<Item = (Family, &'r [u8], &'r [u8])>) -> Result<(), BulkError> {
-        let (mut batch, mut options) = (rocksdb::WriteBatch::default(), rocksdb::WriteOptions::default());
+        let mut batch = rocksdb::WriteBatch::default();
+        let mut options = rocksdb::WriteOptions::default();
         rows.for_each(|(family, key, value)| batch.put_cf(self.rocks.cf_handle(family), key, value));
         options.set_sync(true);
         self.rocks.db().write_opt(batch, &options).map_err(|e| self.write_error(e))
@@ -198,9 +199,12 @@ impl BulkDb {
     /// # Errors
     /// Fails if the database cannot be written.
     pub fn delete_slot(&self, slot: SlotId) -> Result<(), BulkError> {
-        let (db, from, to) = (self.rocks.db(), slot.0.to_be_bytes(), (slot.0 + 1).to_be_bytes());
+        let db = self.rocks.db();
+        let from = slot.0.to_be_bytes();
+        let to = (slot.0 + 1).to_be_bytes();
         let delete_in_family = |family| {
-            let (family, mut batch) = (self.rocks.cf_handle(family), rocksdb::WriteBatch::default());
+            let family = self.rocks.cf_handle(family);
+            let mut batch = rocksdb::WriteBatch::default();
             db.delete_file_in_range_cf(family, from, to)?;
             batch.delete_range_cf(family, from, to);
             db.write_without_wal(batch)?;

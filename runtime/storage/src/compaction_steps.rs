@@ -73,10 +73,13 @@ pub struct StepCompaction<'a> {
 
 impl<'a> StepCompaction<'a> {
     pub fn start(rocks: &'a Rocks, family: Family, free_bytes: &'a dyn Fn() -> u64) -> StepResult<Self> {
-        let (old_files, single_key_files) = Default::default();
-        let mut steps = Self { rocks, family, free_bytes, old_files, seq: 0, single_key_files };
+        let mut steps =
+            Self { rocks, family, free_bytes, old_files: BTreeSet::new(), seq: 0, single_key_files: BTreeSet::new() };
         steps.pause_all()?;
-        rocks.control_compactions(|control| (control.paused, control.blob_cutoff) = (vec![family], Some(0.0)))?;
+        rocks.control_compactions(|control| {
+            control.paused = vec![family];
+            control.blob_cutoff = Some(0.0);
+        })?;
         steps.old_files = rocks.sst_files(family).map(|file| file.name).collect();
         steps.seq = rocks.latest_seq();
         Ok(steps)
@@ -130,12 +133,15 @@ impl<'a> StepCompaction<'a> {
 
     /// Compacts `level` into the next one, in key order. Returns `false` if some files did not fit.
     fn merge_down(&mut self, level: i32) -> StepResult<bool> {
-        let (target, mut skipped) = (self.next_level(level), 0);
+        let target = self.next_level(level);
+        let mut skipped = 0;
         loop {
-            let (files, lower) = (self.files(level), self.files(target));
+            let files = self.files(level);
+            let lower = self.files(target);
             let files = &files[skipped.min(files.len())..];
             let Some(first) = groups(files).next() else { return Ok(skipped == 0) };
-            let (mut count, limit) = (first.len(), self.budget().min(STEP_BYTES_MAX));
+            let mut count = first.len();
+            let limit = self.budget().min(STEP_BYTES_MAX);
             for group in groups(files).skip(1) {
                 if self.output_bytes_max(&files[..count + group.len()], &lower) > limit {
                     break;
@@ -168,7 +174,9 @@ impl<'a> StepCompaction<'a> {
     /// Splits a group within its level, so that each part overlaps less data. Returns 0 on success, and otherwise the
     /// number of files that the group now has.
     fn split(&mut self, group: &[LiveFile]) -> StepResult<usize> {
-        let (level, bytes, (start, end)) = (group[0].level, size(group), key_range(group));
+        let level = group[0].level;
+        let bytes = size(group);
+        let (start, end) = key_range(group);
         let list_parts = |steps: &Self| {
             Vec::from_iter(steps.files(level).into_iter().filter(|file| (start..=end).contains(&&file.start_key)))
         };
@@ -206,12 +214,16 @@ impl<'a> StepCompaction<'a> {
             if !self.has_blob_files_to_replace() {
                 return Ok(true);
             }
-            let (blobs, limit, mut bytes, mut last) = (blob_files(self.rocks), self.budget() / 3, 0, 0);
+            let blobs = blob_files(self.rocks);
+            let limit = self.budget() / 3;
+            let mut bytes = 0;
+            let mut last = 0;
             for (number, file_bytes) in &blobs {
                 if bytes > 0 && bytes + file_bytes > limit {
                     break;
                 }
-                (bytes, last) = (bytes + file_bytes, *number);
+                bytes += file_bytes;
+                last = *number;
             }
             self.rocks.compactions.moving_blob_bytes.store(bytes, Ordering::Relaxed);
             let is_moved = self.move_blobs(last, bytes);
@@ -231,7 +243,8 @@ impl<'a> StepCompaction<'a> {
 
     /// Empties the blob files up to number `last`, which have `bytes`. Returns `false` if a step did not fit.
     fn move_blobs(&self, last: u64, bytes: u64) -> StepResult<bool> {
-        let (files, budget) = (self.files(LAST_LEVEL), self.budget());
+        let files = self.files(LAST_LEVEL);
+        let budget = self.budget();
         // The space monitor counts the blobs that earlier steps have copied, and all that the running step may copy.
         if groups(&files).any(|group| size(group) + 2 * bytes > budget) {
             return Ok(false);
@@ -274,7 +287,8 @@ impl<'a> StepCompaction<'a> {
         let reserve = lock(&self.rocks.control).reserve;
         if (self.free_bytes)() / 2 > reserve {
             self.rocks.control_compactions(|control| {
-                (control.may_use_reserve, control.paused) = (false, vec![self.family])
+                control.may_use_reserve = false;
+                control.paused = vec![self.family];
             })?;
         }
         result.map_err(|error| CompactionError::Rocks(error.to_string()))
@@ -313,7 +327,9 @@ impl Drop for StepCompaction<'_> {
     fn drop(&mut self) {
         let result = self.rocks.control_compactions(|control| {
             control.paused.clear();
-            (control.may_use_reserve, control.blob_cutoff, control.splits_by_key) = (false, None, None);
+            control.may_use_reserve = false;
+            control.blob_cutoff = None;
+            control.splits_by_key = None;
         });
         if let Err(error) = result {
             tracing::warn!(%error, "failed to resume automatic compactions; restart the server");

@@ -286,7 +286,8 @@ impl DirMetadata {
         if dir.join(RESTORING_FILE).exists() {
             return Err(OpenError::RestoreIncomplete { path: dir.to_path_buf() });
         }
-        let (primary, secondary) = (read_identity(dir, IDENTITY_FILE), read_identity(dir, IDENTITY_COPY_FILE));
+        let primary = read_identity(dir, IDENTITY_FILE);
+        let secondary = read_identity(dir, IDENTITY_COPY_FILE);
         let mut repairs = Vec::new();
         let valid_copies = [&primary, &secondary].into_iter().filter(|copy| matches!(copy, Ok(Some(_)))).count();
         let (identity, bootstrap_state, topology) = match (primary, secondary) {

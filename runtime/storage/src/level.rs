@@ -12,7 +12,8 @@ use wukong_api::store::levels::{FIRST_LEVEL, marker_level, marker_range};
 /// If the markers are corrupt, the result is [`FIRST_LEVEL`] or the level of the readable ones, so that the intact data
 /// stays usable. A cluster node then learns its level from the other nodes.
 pub fn check(rocks: &Rocks, dir: &Path, supported: u16) -> Result<u16, OpenError> {
-    let ((from, to), mut stored) = (marker_range(), FIRST_LEVEL);
+    let (from, to) = marker_range();
+    let mut stored = FIRST_LEVEL;
     let scan = rocks.scan(Family::Raft, ReadOptions::default(), (&from, &to), false, |key, _| {
         stored = stored.max(marker_level(key));
         true

@@ -74,7 +74,8 @@ impl Default for StorageOptions {
 impl StorageOptions {
     /// Returns the options for access without a running server. The block cache gets at most 1/8 of the memory.
     pub(crate) fn offline() -> Self {
-        let (defaults, share) = (Self::default(), Resources::available().memory_bytes / 8);
+        let defaults = Self::default();
+        let share = Resources::available().memory_bytes / 8;
         Self { block_cache_bytes: share.min(defaults.block_cache_bytes as u64) as usize, ..defaults }
     }
 }

@@ -190,7 +190,8 @@ impl Inner {
     }
 
     fn take_round(&mut self) -> Vec<Persist> {
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         for persist in &self.persists {
             if count > 0 && bytes + persist.batch.bytes() > ROUND_BYTES_MAX {
                 break;

@@ -255,7 +255,11 @@ impl Rocks {
     /// Measuring the progress of compactions needs a directory listing. If there is plenty of free space, this function
     /// skips the measurement and returns their total input size.
     pub fn update_free_space(&self, free: u64, reserve: u64) -> u64 {
-        if let Err(error) = self.control_compactions(|control| (control.free, control.reserve) = (free, reserve)) {
+        let result = self.control_compactions(|control| {
+            control.free = free;
+            control.reserve = reserve;
+        });
+        if let Err(error) = result {
             tracing::warn!(%error, free, "failed to adjust compaction options to the free disk space");
         }
         let input_bytes = self.compactions.input_bytes();

@@ -40,7 +40,9 @@ impl FreeSpace {
     /// `reserve` is the free space in bytes below which the server rejects new messages.
     #[must_use]
     pub fn warning(&self, reserve: u64) -> Option<String> {
-        let (free, total, reserve_size) = (format_size(self.available), format_size(self.total), format_size(reserve));
+        let free = format_size(self.available);
+        let total = format_size(self.total);
+        let reserve_size = format_size(reserve);
         let lower_reserve_hint = "or set a smaller reserve with storage.reserve (--storage-reserve)";
         if self.total <= reserve {
             return Some(format!(

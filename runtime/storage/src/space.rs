@@ -124,7 +124,8 @@ impl SpacePoller {
         }
         self.state.low.store(low, Ordering::Relaxed);
         self.state.changed_during_compaction.store(pending_bytes > 0, Ordering::Relaxed);
-        let (free_mib, reserve) = (free >> 20, self.reserve >> 20);
+        let free_mib = free >> 20;
+        let reserve = self.reserve >> 20;
         if low {
             tracing::warn!(
                 free_mib,

@@ -81,7 +81,8 @@ impl Snapshot for ReadView<'_> {
         if self.inline || queries.len() < 2 {
             return Vec::new();
         }
-        let (mut values, options) = (vec![None; queries.len()], self.options());
+        let mut values = vec![None; queries.len()];
+        let options = self.options();
         for family in Family::ALL {
             let keys = queries.iter().enumerate().filter_map(|(index, query)| match query {
                 Query::Get { family: of_query, key } if *of_query == family => Some((index, &key[..])),
@@ -90,7 +91,8 @@ impl Snapshot for ReadView<'_> {
             let mut keys: Vec<(usize, &[u8])> = keys.collect();
             keys.sort_unstable_by_key(|(_, key)| *key);
             for batch in keys.chunks(MULTI_GET_KEYS_MAX) {
-                let (cf, keys) = (self.rocks.cf_handle(family), batch.iter().map(|(_, key)| *key));
+                let cf = self.rocks.cf_handle(family);
+                let keys = batch.iter().map(|(_, key)| *key);
                 let found = self.rocks.db().batched_multi_get_cf_opt(cf, keys, true, &options);
                 // One corrupt block can fail a whole batch. `get` then shows which keys are affected, and reports them.
                 for ((index, _), value) in batch.iter().zip(found) {
@@ -148,7 +150,8 @@ pub fn read_inline(
 }
 
 fn is_within_inline_limits(load: &Load) -> bool {
-    let (mut rows, mut bytes) = (0usize, 0usize);
+    let mut rows = 0usize;
+    let mut bytes = 0usize;
     for query in &load.queries {
         match query {
             Query::Get { .. } => rows += 1,

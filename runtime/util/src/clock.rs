@@ -85,7 +85,8 @@ impl Tick {
     #[inline]
     fn read() -> Self {
         let t = rustix::time::clock_gettime(crate::platform::CONTINUOUS_CLOCK);
-        let (secs, nanos) = (u64::try_from(t.tv_sec).unwrap_or(0), u64::try_from(t.tv_nsec).unwrap_or(0));
+        let secs = u64::try_from(t.tv_sec).unwrap_or(0);
+        let nanos = u64::try_from(t.tv_nsec).unwrap_or(0);
         Self(secs.saturating_mul(1_000_000_000).saturating_add(nanos))
     }
 

@@ -24,8 +24,10 @@ pub struct FuzzRng {
 /// Calls `run_round` repeatedly with consecutive seeds, then prints `name` and the number of rounds.
 pub fn run_rounds(name: &str, mut run_round: impl FnMut(&mut FuzzRng)) {
     let env_number = |name| std::env::var(name).ok().and_then(|n| n.parse::<u64>().ok());
-    let (first, seconds) = (env_number(SEED_ENV).unwrap_or(1), env_number(SECONDS_ENV));
-    let (started, mut seed) = (Instant::now(), first);
+    let first = env_number(SEED_ENV).unwrap_or(1);
+    let seconds = env_number(SECONDS_ENV);
+    let started = Instant::now();
+    let mut seed = first;
     let should_continue = |done: u64| match seconds {
         Some(seconds) => started.elapsed() < Duration::from_secs(seconds),
         None => done < DEFAULT_ROUNDS,
@@ -67,7 +69,8 @@ impl FuzzRng {
     /// bytes.
     pub fn corrupt(&mut self, bytes: &mut Vec<u8>) {
         for _ in 0..=self.below(3) {
-            let (at, to) = (self.below(bytes.len()), self.below(bytes.len() + 1));
+            let at = self.below(bytes.len());
+            let to = self.below(bytes.len() + 1);
             match self.below(4) {
                 0 if !bytes.is_empty() => bytes[at] = self.u64() as u8,
                 1 if !bytes.is_empty() => bytes[at] ^= 1 << self.below(8),

@@ -146,11 +146,14 @@ impl ExternalView {
         let empty = Vec::new();
         let keys: BTreeSet<_> = self.0.keys().chain(other.0.keys()).collect();
         keys.into_iter().find_map(|key| {
-            let (left, right) = (self.0.get(key).unwrap_or(&empty), other.0.get(key).unwrap_or(&empty));
+            let left = self.0.get(key).unwrap_or(&empty);
+            let right = other.0.get(key).unwrap_or(&empty);
             let at = (0..left.len().max(right.len())).find(|i| left.get(*i) != right.get(*i))?;
             let show = |list: &[String]| list.get(at).map_or_else(|| "no entry".to_owned(), Clone::clone);
-            let (category, subject) = (key.0.label(), &key.1);
-            let (left, right) = (show(left), show(right));
+            let category = key.0.label();
+            let subject = &key.1;
+            let left = show(left);
+            let right = show(right);
             Some(format!("{category} {subject}, entry {}: {left} in {}, {right} in {}", at + 1, names[0], names[1]))
         })
     }

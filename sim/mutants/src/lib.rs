@@ -129,7 +129,8 @@ pub fn insert(root: &Path, mutants: &BTreeMap<String, Mutant>) -> Result<BTreeMa
             by_file.entry(&edit.file).or_default().push((number, name.as_str(), edit));
         }
     }
-    let (mut files, mut errors) = (BTreeMap::new(), Vec::new());
+    let mut files = BTreeMap::new();
+    let mut errors = Vec::new();
     for (file, edits) in by_file {
         match read(&root.join(file)) {
             Ok(text) => drop(files.insert(file.to_owned(), apply(&text, &edits, &mut errors))),
@@ -151,7 +152,8 @@ fn apply(text: &str, edits: &[(usize, &str, &Edit)], errors: &mut Vec<Error>) ->
     }
     located.sort_by_key(|(range, ..)| (range.start, range.end));
     let switch = switch();
-    let (mut result, mut next) = (Vec::new(), 0);
+    let mut result = Vec::new();
+    let mut next = 0;
     for (range, name, code) in &located {
         match lines.get(next..range.start) {
             Some(unchanged) => result.extend(unchanged),
@@ -181,7 +183,8 @@ fn locate(lines: &[&str], mutant: &str, edit: &Edit) -> Result<Range<usize>, Err
     let find = |anchor: &String| match occurrences(lines, anchor).as_slice() {
         [only] => Ok(only.clone()),
         all => {
-            let (mutant, file) = (mutant.to_owned(), edit.file.clone());
+            let mutant = mutant.to_owned();
+            let file = edit.file.clone();
             Err(Error::Anchor { mutant, file, anchor: anchor.clone(), count: all.len() })
         }
     };

@@ -48,7 +48,8 @@ fn main() -> Result<()> {
     let build = Build::new(&std::path::absolute(&args.work_dir)?, &mutants)?;
     let is_selected = |name: &String| args.names.is_empty() || args.names.contains(name);
     let queue = Mutex::new(mutants.iter().enumerate().filter(|(_, (name, _))| is_selected(name)));
-    let (caught, failed) = (Mutex::new(0), Mutex::new(Vec::new()));
+    let caught = Mutex::new(0);
+    let failed = Mutex::new(Vec::new());
     let next = || queue.lock().expect("no worker panics").next();
     let work = || {
         while let Some((number, (name, mutant))) = next() {
@@ -68,7 +69,8 @@ fn main() -> Result<()> {
     };
     let workers = std::thread::available_parallelism()?.get();
     std::thread::scope(|scope| (0..workers).for_each(|_| drop(scope.spawn(work))));
-    let (caught, failed) = (*caught.lock().expect("no worker panics"), failed.lock().expect("no worker panics"));
+    let caught = *caught.lock().expect("no worker panics");
+    let failed = failed.lock().expect("no worker panics");
     println!("{caught} of {} mutants caught", caught + failed.len());
     ensure!(failed.is_empty(), "to repeat the failures: make mutants ARGS=\"{}\"", failed.join(" "));
     Ok(())

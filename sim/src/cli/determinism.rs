@@ -98,7 +98,8 @@ fn compare_traces(first_binary: &Path, second_binary: &Path, source: &str, first
     }
     let checkpoint = first.iter().zip(&second).take_while(|(a, b)| a == b).count() as u64;
     let range = Some((checkpoint * CHECKPOINT_INTERVAL, (checkpoint + 1) * CHECKPOINT_INTERVAL));
-    let (a, b) = (trace_in_child(first_binary, source, 0, range)?, trace_in_child(second_binary, source, 0, range)?);
+    let a = trace_in_child(first_binary, source, 0, range)?;
+    let b = trace_in_child(second_binary, source, 0, range)?;
     let line = a.iter().zip(&b).position(|(x, y)| x != y).unwrap_or_else(|| a.len().min(b.len()));
     let show = |lines: &[String]| lines.get(line).cloned().unwrap_or_else(|| "(end of trace)".into());
     Err(anyhow!(

@@ -49,7 +49,8 @@ impl ExhaustiveArgs {
         let setups = Setup::value_variants().iter().filter(|setup| self.mode.is_none_or(|mode| mode == **setup));
         setups.fold(true, |passed, &setup| {
             let started = Instant::now();
-            let (name, defaults) = (format!("{setup:?}").to_lowercase(), setup.bounds());
+            let name = format!("{setup:?}").to_lowercase();
+            let defaults = setup.bounds();
             let bounds = Bounds {
                 epochs: self.epochs.unwrap_or(defaults.epochs),
                 entries: self.entries.unwrap_or(defaults.entries),

@@ -166,11 +166,16 @@ fn run_and_report(plan: &Plan, options: RunOptions) -> bool {
 
 /// Returns `true` if no seed failed and, in a sweep of at least 200 seeds, all required states were reached.
 fn sweep(count: u64, options: SweepOptions, ms: u64) -> bool {
-    let (started, from) = (Instant::now(), options.from);
-    let (mut runs, mut failures, mut events, mut coverage) = (0, 0, 0, Coverage::default());
+    let started = Instant::now();
+    let from = options.from;
+    let mut runs = 0;
+    let mut failures = 0;
+    let mut events = 0;
+    let mut coverage = Coverage::default();
     let run_seed = |seed| run(&Plan::generate(seed, ms), RunOptions::default());
     seeds::run_seeds(from..from + options.seed_count(count), options.jobs, run_seed, |seed, outcome| {
-        (runs, events) = (runs + 1, events + outcome.inputs);
+        runs += 1;
+        events += outcome.inputs;
         coverage.merge(&outcome.coverage);
         if let Some(violation) = outcome.violations.first() {
             let plan = Plan::generate(seed, ms).to_text();

@@ -84,7 +84,9 @@ pub fn run_seeds<O>(
     run: impl Fn(u64) -> O + Sync,
     on_outcome: impl FnMut(u64, O) -> bool + Send,
 ) {
-    let (next, stop, on_outcome) = (AtomicU64::new(seeds.start), AtomicBool::new(false), Mutex::new(on_outcome));
+    let next = AtomicU64::new(seeds.start);
+    let stop = AtomicBool::new(false);
+    let on_outcome = Mutex::new(on_outcome);
     let worker = || {
         while !stop.load(Ordering::Relaxed) {
             let seed = next.fetch_add(1, Ordering::Relaxed);

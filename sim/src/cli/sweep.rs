@@ -69,7 +69,9 @@ impl Totals {
     }
 
     fn print_progress(&self, started: Instant) {
-        let (failed, seconds, missing) = (self.failures.len(), started.elapsed().as_secs(), self.missing_coverage());
+        let failed = self.failures.len();
+        let seconds = started.elapsed().as_secs();
+        let missing = self.missing_coverage();
         eprintln!("{} seeds, {failed} failed, {seconds} s, missing coverage: {missing:?}", self.runs);
     }
 

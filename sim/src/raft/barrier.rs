@@ -30,7 +30,8 @@ impl Barrier {
     /// Creates a barrier for one channel of `slot`. Returns `None` if the slot has no barrier round.
     #[must_use]
     pub fn start(slot: &RaftGroup) -> Option<Self> {
-        let (round, config) = (slot.barrier_round()?, Arc::clone(slot.membership()));
+        let round = slot.barrier_round()?;
+        let config = Arc::clone(slot.membership());
         Some(Self { round, config, ends: Vec::new(), target: None })
     }
 

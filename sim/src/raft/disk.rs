@@ -145,7 +145,10 @@ impl DurableState {
             }
             self.items.apply(&op);
             match op {
-                Op::HardState { epoch, voted_for } => (self.epoch, self.voted_for) = (epoch, voted_for),
+                Op::HardState { epoch, voted_for } => {
+                    self.epoch = epoch;
+                    self.voted_for = voted_for;
+                }
                 Op::ApplySnapshot { snapshot, .. } => {
                     self.base_config = (snapshot.config_index, Arc::clone(&snapshot.config));
                     self.commit_hint = self.commit_hint.max(snapshot.base.index);

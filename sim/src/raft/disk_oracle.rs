@@ -36,7 +36,9 @@ impl Cluster {
 
     /// Checks that the epoch of a message is neither above (I3) nor below (I16) the slot's durable epoch.
     pub fn check_sent_epoch(&mut self, n: NodeNo, g: GroupNo, m: &Envelope) {
-        let (name, epoch, durable) = (m.message.name(), m.epoch, self.durable_epoch(n));
+        let name = m.message.name();
+        let epoch = m.epoch;
+        let durable = self.durable_epoch(n);
         if epoch != durable {
             let message = format!("n{n} g{g} sends {name} in epoch {epoch}, but its durable epoch is {durable}");
             self.report_violation(if epoch > durable { "I3" } else { "I16" }, message);
@@ -68,7 +70,9 @@ impl Cluster {
     /// Checks that the whole log of a leader that quiesces is committed and on its disk (I30).
     pub fn check_quiesced(&mut self, n: NodeNo, g: GroupNo) {
         let (Some(live), Some(disk)) = (&self.nodes[n].groups[g], &self.nodes[n].durable[g]) else { return };
-        let (end, durable, hw) = (live.items.log.end(), disk.items.log.end(), live.hw);
+        let end = live.items.log.end();
+        let durable = disk.items.log.end();
+        let hw = live.hw;
         if durable != end || hw != end.index {
             let message = format!("n{n} g{g} quiesces at {end:?}, but has committed {hw} and stored {durable:?}");
             self.report_violation("I30", message);
@@ -77,7 +81,8 @@ impl Cluster {
 
     /// Checks that a new replica of the slot starts in the epoch of the replica that the store has deleted (I16).
     pub fn check_new_replica(&mut self, n: NodeNo) {
-        let (deleted, epoch) = (self.ghost.deleted_epochs.get(&self.nodes[n].me()), self.durable_epoch(n));
+        let deleted = self.ghost.deleted_epochs.get(&self.nodes[n].me());
+        let epoch = self.durable_epoch(n);
         if let Some(deleted) = deleted.filter(|deleted| epoch < **deleted) {
             let message = format!("n{n} creates a replica in epoch {epoch} after deleting one in epoch {deleted}");
             self.report_violation("I16", message);
@@ -152,7 +157,8 @@ impl Cluster {
             config.has_quorum(|r| self.locate(r).is_some() && lacks_entry(r))
         });
         let Some(&(index, epoch, op)) = lost else { return };
-        let ((g, generation), ends) = (id, self.describe_logs(&config, id));
+        let (g, generation) = id;
+        let ends = self.describe_logs(&config, id);
         let message = format!(
             "g{g}.{generation}: a quorum lacks acked entry {index} of epoch {epoch} (operation {op}); the voters have \
              {ends}"

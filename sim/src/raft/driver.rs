@@ -205,7 +205,8 @@ impl Cluster {
     /// node has no replica of the message's generation in memory.
     pub fn on_message(&mut self, header: Header, message: Box<Envelope>) {
         let Header { connection, generation, cause, .. } = header;
-        let (link, g) = (header.link as usize, usize::from(header.group));
+        let link = header.link as usize;
+        let g = usize::from(header.group);
         let n = link % self.plan.nodes;
         if self.links[link].connection != connection || !self.nodes[n].alive {
             return;
@@ -275,7 +276,9 @@ impl Cluster {
         };
         let mut raft = RaftGroup::new(config, durable.load(), node.local_time(self.now));
         raft.set_fetch_seq(node.dropped_replicas << 32);
-        let (hw, role, deadline) = (raft.hw(), raft.role(), raft.deadline());
+        let hw = raft.hw();
+        let role = raft.role();
+        let deadline = raft.deadline();
         let live = LiveReplica {
             generation: durable.generation,
             raft,
@@ -292,7 +295,8 @@ impl Cluster {
             waiting_proposals: Vec::new(),
             waiting_reads: Vec::new(),
         };
-        (self.nodes[n].groups[g], self.nodes[n].deadlines[g]) = (Some(live), deadline);
+        self.nodes[n].groups[g] = Some(live);
+        self.nodes[n].deadlines[g] = deadline;
         self.record_replica_start(n, g, action);
     }
 
@@ -376,7 +380,8 @@ impl Cluster {
             }
         }
         if self.options.oracles {
-            let (applied, hash) = (self.nodes[n].slot.applied, self.nodes[n].slot.hash);
+            let applied = self.nodes[n].slot.applied;
+            let hash = self.nodes[n].slot.hash;
             self.check_state_hash(n, applied, hash);
         }
     }

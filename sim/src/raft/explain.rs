@@ -208,8 +208,9 @@ impl CausalChain {
                 (Some(n), None) => format!("n{n}"),
                 _ => "all".to_owned(),
             };
-            let (description, changes, reason) =
-                (truncate(&f.description, 52), truncate(&f.changes, 44), describe_link(link));
+            let description = truncate(&f.description, 52);
+            let changes = truncate(&f.changes, 44);
+            let reason = describe_link(link);
             let at = f.at as f64 / MS as f64;
             line(format_args!(
                 "{at:>10.3}  {location:<5} {:>7} {description:<52} {changes:<44} {reason}",

@@ -349,13 +349,17 @@ impl Cluster {
     fn update_net_conditions(&mut self) {
         let kinds = self.episodes.iter().zip(&self.episode_active).filter(|(_, a)| **a).map(|(e, _)| e.kind);
         let mut conditions = self.net_conditions;
-        (conditions.latency, conditions.loss_rate, conditions.duplicate_rate, conditions.reorder) =
-            (self.plan.latency_us * 1_000, 0, 0, false);
+        conditions.latency = self.plan.latency_us * 1_000;
+        conditions.loss_rate = 0;
+        conditions.duplicate_rate = 0;
+        conditions.reorder = false;
         for kind in kinds {
             match kind {
                 FaultKind::SlowNet(x) => conditions.latency = (conditions.latency * x).min(300 * MS),
                 FaultKind::LossyNet(x) => {
-                    (conditions.loss_rate, conditions.duplicate_rate, conditions.reorder) = (x, x / 2, true)
+                    conditions.loss_rate = x;
+                    conditions.duplicate_rate = x / 2;
+                    conditions.reorder = true;
                 }
                 _ => {}
             }
@@ -388,7 +392,8 @@ impl Cluster {
         }
         let g = with_log[random as usize % with_log.len()];
         if let Some(d) = self.nodes[n].durable[g].as_mut() {
-            let (base, end) = (d.items.log.base.index, d.items.log.end().index);
+            let base = d.items.log.base.index;
+            let end = d.items.log.end().index;
             d.corrupt_at = Some(base + 1 + (random >> 20) % (end - base));
         }
     }
@@ -408,13 +413,15 @@ impl Cluster {
                 continue;
             }
             let Some(live) = self.nodes[n].groups[SLOT].as_ref() else { continue };
-            let (index, config_index) = (self.nodes[n].slot.applied, live.raft.config_index());
+            let index = self.nodes[n].slot.applied;
+            let config_index = live.raft.config_index();
             if index <= live.items.log.base.index || index > live.raft.durable().index || config_index > index {
                 continue;
             }
             let base = Position { epoch: live.items.log.epoch_of(index), index };
             let state = Arc::new(self.nodes[n].slot.clone());
-            let (id, config) = (state.hash ^ index.rotate_left(32) | 1, Arc::clone(live.raft.membership()));
+            let id = state.hash ^ index.rotate_left(32) | 1;
+            let config = Arc::clone(live.raft.membership());
             self.snapshots.insert(id, state);
             let snapshot = Arc::new(Snapshot { id, base, config, config_index, size: super::driver::SNAPSHOT_BYTES });
             if let Some(d) = self.nodes[n].durable[SLOT].as_mut() {

@@ -32,7 +32,8 @@ impl IncarnationTracker {
         }
         let (known, newest) = &mut self.0[n];
         if *known != Some(store) {
-            (*known, *newest) = (Some(store), incarnation);
+            *known = Some(store);
+            *newest = incarnation;
         }
         if incarnation < *newest {
             return Err(format!("n{n} sends a message in incarnation {} after {}", incarnation.0, newest.0));

@@ -125,7 +125,8 @@ impl Cluster {
     /// Returns `true` if node `n` has a replica of the slot, its removal is committed, and no leader is adding it
     /// again.
     fn is_obsolete(&self, n: NodeNo) -> bool {
-        let (me, committed) = (self.nodes[n].me(), self.committed_config());
+        let me = self.nodes[n].me();
+        let committed = self.committed_config();
         let is_adding = |slot: &RaftGroup| {
             slot.is_leader() && slot.membership().version > committed.version && slot.membership().is_member(me)
         };
@@ -143,7 +144,8 @@ impl Cluster {
         let node = &mut self.nodes[n];
         node.deleted_epoch = node.durable[SLOT].as_ref().map_or(node.deleted_epoch, |d| d.epoch);
         self.ghost.deleted_epochs.insert(node.me(), node.deleted_epoch);
-        (node.slot, node.disk.syncing) = (SlotState::default(), 0);
+        node.slot = SlotState::default();
+        node.disk.syncing = 0;
         node.disk.queue.clear();
         self.erase_logs(n, self.committed_config().version);
         if self.options.oracles {
@@ -203,7 +205,8 @@ impl Cluster {
             if barrier.is_passed(slot) {
                 continue;
             }
-            let (lagging, voters): (Vec<Replica>, _) = (barrier.lagging().collect(), slot.membership().all_voters());
+            let lagging: Vec<Replica> = barrier.lagging().collect();
+            let voters = slot.membership().all_voters();
             if !lagging.is_empty() {
                 self.coverage.hit("barrier waited for a voter");
                 self.lead_channel(n, id.0);
@@ -237,8 +240,10 @@ impl Cluster {
     /// Delivers a barrier message. The message is dropped if the link was reset or the node is down, and deferred if
     /// the node is paused.
     pub fn on_barrier_message(&mut self, header: Header, message: BarrierMessage) {
-        let (link, id) = (header.link as usize, (usize::from(header.group), header.generation));
-        let (from, n) = (link / self.plan.nodes, link % self.plan.nodes);
+        let link = header.link as usize;
+        let id = (usize::from(header.group), header.generation);
+        let from = link / self.plan.nodes;
+        let n = link % self.plan.nodes;
         if self.links[link].connection != header.connection || !self.nodes[n].alive {
             return;
         }

@@ -197,7 +197,8 @@ impl Cluster {
         };
         let contains_claim = |log: &Log| log.is_below_base(claim) || log.contains(claim) || claim == log.base;
         if !contains_claim(&disk.items.log) || !contains_claim(&live.items.log) {
-            let (d, l) = (disk.items.log.end(), live.items.log.end());
+            let d = disk.items.log.end();
+            let l = live.items.log.end();
             self.report_violation(
                 "I12",
                 format!("n{n} g{g} reports {claim:?} as durable; disk ends at {d:?}, log at {l:?}"),
@@ -372,7 +373,8 @@ impl Cluster {
         let id = self.group_id(n, g);
         let Some(live) = self.nodes[n].groups[g].as_mut() else { return };
         let is_leader = live.raft.is_leader() || live.role_before_step == Role::Leader;
-        let (epoch, was_recovering) = (live.raft.epoch(), live.role_before_step == Role::Recovering);
+        let epoch = live.raft.epoch();
+        let was_recovering = live.role_before_step == Role::Recovering;
         if hw < live.hw {
             let message = format!("n{n} g{g} lowers its commit index from {} to {hw}", live.hw);
             return self.report_violation("I10", message);
@@ -383,7 +385,8 @@ impl Cluster {
         let ghost = self.ghost.groups.entry(id).or_default();
         // A recovering leader learns the commit index of the voters.
         let is_learned = was_recovering && hw <= ghost.committed.len() as u64;
-        let (mut violation, mut has_new_config) = (None, false);
+        let mut violation = None;
+        let mut has_new_config = false;
         for index in from..=hw {
             let Some(e) = live.items.get(index) else {
                 violation = Some(("I9", format!("n{n} g{g} commits index {index}, which is not in its log"), index));
@@ -405,7 +408,8 @@ impl Cluster {
                         break;
                     }
                     if let Body::Config(c) = &e.body {
-                        (ghost.config, has_new_config) = (Some(Arc::clone(c)), true);
+                        ghost.config = Some(Arc::clone(c));
+                        has_new_config = true;
                     }
                 }
                 None => {
@@ -522,7 +526,8 @@ impl Cluster {
     /// Checks that a slot leader without an active quorum steps down within 2.5 s.
     fn check_leader_steps_down(&mut self, n: NodeNo) {
         // A paused node cannot step down, so it is exempt until 500 ms after the pause.
-        let (now, paused) = (self.now, self.nodes[n].paused_until + 500 * MS > self.now);
+        let now = self.now;
+        let paused = self.nodes[n].paused_until + 500 * MS > self.now;
         let Some(live) = self.nodes[n].groups[SLOT].as_mut() else { return };
         let quorum_lost = live.raft.is_leader() && !live.raft.has_active_quorum() && !paused;
         let since = *live.quorum_lost_since.get_or_insert(now);
@@ -546,7 +551,8 @@ impl Cluster {
                 if x.generation != y.generation {
                     continue;
                 }
-                let (x, y) = (&x.items, &y.items);
+                let x = &x.items;
+                let y = &y.items;
                 let low = x.log.base.index.max(y.log.base.index);
                 let high = x.log.end().index.min(y.log.end().index);
                 // Find the last index at which the epochs match. All entries up to that index must be equal. To save

@@ -232,7 +232,8 @@ impl Plan {
 
     /// Returns the mask of a random set of up to five nodes. Three is the most likely size.
     fn generate_voters(&self, rng: &mut Rng) -> u64 {
-        let (count, mut mask) = ((*rng.pick(&[1, 2, 3, 3, 3, 3, 4, 5])).min(self.nodes), 0_u64);
+        let count = (*rng.pick(&[1, 2, 3, 3, 3, 3, 4, 5])).min(self.nodes);
+        let mut mask = 0_u64;
         while (mask.count_ones() as usize) < count {
             mask |= 1 << rng.index(self.nodes);
         }

@@ -93,7 +93,8 @@ impl Plan {
             "duration" => self.duration_ms = v,
             "at" => {
                 let kind = words.get(4).context("missing fault name")?;
-                let (x, y) = (number(5).unwrap_or(0), number(6).unwrap_or(0));
+                let x = number(5).unwrap_or(0);
+                let y = number(6).unwrap_or(0);
                 let kind = parse_fault(kind, x, y).context("unknown fault")?;
                 if words.len() != 5 + fault_args(kind).len() {
                     return Err(anyhow!("expected `at MS for MS {}`", format_fault(kind)));
@@ -196,7 +197,8 @@ pub fn format_fault(kind: FaultKind) -> String {
 /// Returns the fault with the keyword `word` and the arguments `x` and `y`, or `None` if the keyword is unknown.
 /// Arguments that the fault does not take are ignored.
 fn parse_fault(word: &str, x: u64, y: u64) -> Option<FaultKind> {
-    let (a, b) = (x as usize, y as usize);
+    let a = x as usize;
+    let b = y as usize;
     let all = [
         FaultKind::Partition(a, b),
         FaultKind::OneWay(a, b),

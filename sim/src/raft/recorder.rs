@@ -371,7 +371,8 @@ impl Cluster {
         r.add_cause(crash, CauseKind::Trigger);
         r.add_cause(old.disk, CauseKind::DiskChange);
         r.add_cause(old.hard_state, CauseKind::HardStateChange);
-        let (e, end) = (status.epoch, status.end);
+        let e = status.epoch;
+        let end = status.end;
         r.add_change(true, format_args!("{:?}, log ends at {}.{}, epoch {e}", status.role, end.epoch, end.index));
         *r.last_changes_mut(n, g) = LastChanges {
             log: fact,
@@ -400,7 +401,8 @@ impl Cluster {
         let (description, cause_kind) = describe_input(input);
         self.record(Some(n), Some(g), description, cause_kind);
         let Some(r) = self.recorder.as_mut() else { return };
-        (r.status_before, r.sender) = (status_before, from);
+        r.status_before = status_before;
+        r.sender = from;
         if let (true, Some(from)) = (granted, from) {
             r.votes.insert((n, g, node_of(from)), r.current);
         }
@@ -472,7 +474,8 @@ impl Cluster {
         let is_leader = self.nodes[n].groups[g].as_ref().is_some_and(|l| l.raft.is_leader());
         let hw = self.nodes[n].groups[g].as_ref().map_or(0, |l| l.hw);
         let Some(r) = self.recorder.as_mut() else { return };
-        let (fact, old) = (r.current, *r.last_changes_mut(n, g));
+        let fact = r.current;
+        let old = *r.last_changes_mut(n, g);
         match output {
             Output::Persist { token, ops } => {
                 r.writes.insert((n, g, *token), fact);

@@ -30,9 +30,11 @@ impl Cluster {
     pub fn run_recovery_until(&mut self, stop: u64) {
         self.recovering = true;
         let acked_before: Vec<u64> = (0..=self.plan.channels).map(|g| self.ack_count(g)).collect();
-        let (started_at, mut lag) = (self.now, self.target_voter_lag());
+        let started_at = self.now;
+        let mut lag = self.target_voter_lag();
         let mut deadline = started_at + RECOVERY_TIMEOUT_MS * MS;
-        let (mut reason, mut group) = (String::new(), None);
+        let mut reason = String::new();
+        let mut group = None;
         // The cluster must be healthy in two consecutive checks, 500 ms apart.
         let mut healthy_checks = 0;
         while self.now < deadline && self.violations.is_empty() {
@@ -54,7 +56,11 @@ impl Cluster {
                         break;
                     }
                 }
-                Some((g, problem)) => (group, reason, healthy_checks) = (g, problem, 0),
+                Some((g, problem)) => {
+                    group = g;
+                    reason = problem;
+                    healthy_checks = 0;
+                }
             }
         }
         if !self.violations.is_empty() {

@@ -82,7 +82,8 @@ impl Cluster {
             self.clients[c].pending = None;
         }
         let groups = self.plan.channels + 1;
-        let (nodes, read_share) = (self.plan.nodes, self.plan.read_share);
+        let nodes = self.plan.nodes;
+        let read_share = self.plan.read_share;
         let batch = self.plan.batch;
         let client = &mut self.clients[c];
         let g = client.rng.index(groups);

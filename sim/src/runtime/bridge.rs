@@ -117,10 +117,12 @@ impl Bridge {
 
     fn execute(self: &Arc<Self>, command: RuntimeCommand, cluster: &Arc<cluster::Cluster>, client_host: &NodeHandle) {
         cluster.recorder.record_message(format_args!("{command:?}"));
-        let (handle, net) = (Handle::current(), NetSim::current());
+        let handle = Handle::current();
+        let net = NetSim::current();
         match command {
             RuntimeCommand::Start(node) => {
-                let (bridge, cluster) = (self.clone(), cluster.clone());
+                let bridge = self.clone();
+                let cluster = cluster.clone();
                 tokio::spawn(async move { bridge.start_process(node, &cluster).await });
             }
             RuntimeCommand::Kill(node) => {
@@ -130,7 +132,8 @@ impl Bridge {
             RuntimeCommand::Shutdown(node) => cluster.send_control(node, || Control::Shutdown),
             RuntimeCommand::DiskSpace { node, low } => cluster.send_control(node, || Control::DiskSpace { low }),
             RuntimeCommand::Pause(node, resume_at) => {
-                let (madsim_id, resume_at) = (cluster.madsim_id(node), self.to_instant(resume_at));
+                let madsim_id = cluster.madsim_id(node);
+                let resume_at = self.to_instant(resume_at);
                 handle.pause(madsim_id);
                 tokio::spawn(async move {
                     sleep_until(resume_at).await;
@@ -262,7 +265,8 @@ pub async fn run_scenario(cluster: Arc<cluster::Cluster>, bridge: Arc<Bridge>) -
     outcome.starts = world_outcome.coverage.starts;
     outcome.acked = world_outcome.acked;
     outcome.checks = world_outcome.checks.iter().map(|(_, cases)| cases.checked).sum();
-    (outcome.coverage, outcome.external) = (world_outcome.coverage, world_outcome.external);
+    outcome.coverage = world_outcome.coverage;
+    outcome.external = world_outcome.external;
     outcome
 }
 

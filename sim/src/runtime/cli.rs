@@ -251,7 +251,8 @@ fn run_generated_scenarios(args: &RunArgs, jobs: usize) -> bool {
     });
     if args.seeds > 0 {
         let SweepResult { seeds, repeated_seeds, ref failed_seeds, ref sum } = result;
-        let (failed, elapsed_secs) = (failed_seeds.len(), started.elapsed().as_secs_f64());
+        let failed = failed_seeds.len();
+        let elapsed_secs = started.elapsed().as_secs_f64();
         let summary = sum.scenario_summary();
         println!(
             "{seeds} generated scenarios ({repeated_seeds} run twice), {failed} failed, {elapsed_secs:.1} s: {summary}"

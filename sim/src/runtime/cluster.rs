@@ -126,7 +126,8 @@ impl Cluster {
     /// Injects a fault and ends it after `duration`.
     async fn run_fault(&self, kind: FaultKind, duration: Duration) {
         self.recorder.record_message(format_args!("fault {kind:?} for {duration:?}"));
-        let (handle, net) = (Handle::current(), NetSim::current());
+        let handle = Handle::current();
+        let net = NetSim::current();
         match kind {
             FaultKind::Kill { node } => self.restart(node, duration).await,
             FaultKind::Shutdown { node } => {

@@ -58,7 +58,8 @@ pub fn main(args: &CompareArgs) -> bool {
         print!("{}", scripted(args.from).to_text());
         return true;
     }
-    let (mut entries, mut failed) = (0, 0);
+    let mut entries = 0;
+    let mut failed = 0;
     run_seeds(
         args.from..args.from + args.seeds,
         args.jobs,

@@ -153,9 +153,13 @@ impl LinkTester {
                 .report_violation(format_args!("received a frame from {node}.{incarnation}, which has no link"));
         };
         // The routing header holds the link class, the receiving shard and the sending shard in bytes 1 to 3.
-        let (class, to, from) = (LinkClass::from_u8(frame[1]), frame[2], frame[3]);
+        let class = LinkClass::from_u8(frame[1]);
+        let to = frame[2];
+        let from = frame[3];
         frame.advance(4);
-        let (sender_incarnation, receiver_incarnation, seq) = (frame.get_u64(), frame.get_u64(), frame.get_u64());
+        let sender_incarnation = frame.get_u64();
+        let receiver_incarnation = frame.get_u64();
+        let seq = frame.get_u64();
         let Some(class) = class.filter(|_| to == local.shard.0) else {
             return self
                 .report_violation(format_args!("received a frame with an invalid class or the wrong shard ({to})"));

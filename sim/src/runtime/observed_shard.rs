@@ -71,7 +71,9 @@ impl ObservedShard {
     /// Tells `World` that the reactor has executed `last_output`, which may make `World` crash the process. Returns
     /// `true` if the process is dead. A dead process accepts no input and produces no output.
     fn check_dead(&mut self) -> bool {
-        let (n, incarnation, last_output) = (self.node, self.incarnation, self.last_output.take());
+        let n = self.node;
+        let incarnation = self.incarnation;
+        let last_output = self.last_output.take();
         self.dead = self.dead
             || self.bridge.with_world(|w| {
                 if let Some(output) = last_output.filter(|_| w.is_running(n, incarnation)) {

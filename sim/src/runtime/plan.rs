@@ -113,7 +113,8 @@ impl Plan {
         scenario.populations.iter_mut().for_each(|p| p.impostors = 0);
         // Use large output buffers. The runtime passes all available input to a shard at once, and the responses would
         // overflow small buffers.
-        (scenario.node.output_buffer, scenario.node.shard_output_buffer) = (Size::Large, Size::Large);
+        scenario.node.output_buffer = Size::Large;
+        scenario.node.shard_output_buffer = Size::Large;
         let link_latency_us = scenario.time.link.0 / US;
         Self {
             seed: scenario.seed,

@@ -15,8 +15,10 @@ impl<M: SimStateMachine> World<M> {
     /// Requests the transfer of the fault's slot to the first follower, from the fault's node on, that the leader can
     /// reach. Does nothing if there is no such replica.
     pub(super) fn request_transfer(&mut self, f: &FaultFields) {
-        let (slot, count) = (SlotId(f.slot % self.scenario.node.slots), self.nodes.len());
-        let (first, leader) = (if let Target::Node(n) = f.node { usize::from(n) } else { 0 }, self.newest_leader(slot));
+        let slot = SlotId(f.slot % self.scenario.node.slots);
+        let count = self.nodes.len();
+        let first = if let Target::Node(n) = f.node { usize::from(n) } else { 0 };
+        let leader = self.newest_leader(slot);
         let is_reachable = |n: usize| {
             leader.is_none_or(|leader| leader != n && !self.node_links[self.link_between(leader, n).0].is_partitioned())
         };

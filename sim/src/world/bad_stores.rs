@@ -53,7 +53,8 @@ impl<M: SimStateMachine> World<M> {
             return;
         }
         // No cluster can detect an older copy unless another node has seen a newer one.
-        let (states, since) = (&self.history.cluster.nodes, self.now.saturating_sub(2 * SEC));
+        let states = &self.history.cluster.nodes;
+        let since = self.now.saturating_sub(2 * SEC);
         let was_ready = |node: usize| !states[&(node as u8)].unready.overlaps(since, self.now.saturating_sub(1));
         let witnesses: NodeSet =
             self.undisturbed_peers(n, 2 * SEC).iter().filter(|peer| was_ready(*peer) && was_ready(n)).collect();
@@ -94,7 +95,9 @@ impl<M: SimStateMachine> World<M> {
     /// Returns the members that have had a link to the member `n` for the last `period` nanoseconds, without a fault of
     /// the link or of either node other than a rollback of `n`.
     fn undisturbed_peers(&self, n: usize, period: u64) -> NodeSet {
-        let (h, from, to) = (&self.history, self.now.saturating_sub(period), self.now.saturating_sub(1));
+        let h = &self.history;
+        let from = self.now.saturating_sub(period);
+        let to = self.now.saturating_sub(1);
         let is_undisturbed = |peer: &usize| {
             let pair = [n.min(*peer) as u8, n.max(*peer) as u8];
             let touches = |fault: usize| match h.cluster.fault_sites.get(&fault) {

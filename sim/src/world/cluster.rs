@@ -47,7 +47,8 @@ impl<M: SimStateMachine> World<M> {
             return;
         }
         for slot in (0..self.scenario.node.slots).map(SlotId) {
-            let (serves, served_before) = (self.nodes[n].serves(slot), self.nodes[n].served_slots.contains(&slot));
+            let serves = self.nodes[n].serves(slot);
+            let served_before = self.nodes[n].served_slots.contains(&slot);
             if serves == served_before {
                 continue;
             }
@@ -78,7 +79,8 @@ impl<M: SimStateMachine> World<M> {
             }
             _ => return,
         };
-        let (other, incarnation) = (self.host_of_process(node, incarnation), incarnation.0);
+        let other = self.host_of_process(node, incarnation);
+        let incarnation = incarnation.0;
         self.log_event(format_args!(
             "n{n} shard {shard}: link to n{other} (incarnation {incarnation}) is {}",
             if up { "up" } else { "down" }
@@ -125,7 +127,8 @@ impl<M: SimStateMachine> World<M> {
     /// Decodes a batch of shard messages on its way to another node. Records three things in the history: forwarded
     /// SENDs, the responses to forwarded SENDs that were not accepted, and kicks (requests to disconnect a client).
     pub(super) fn record_remote_msgs(&mut self, trace: &ShardMsgTrace, batch: &Bytes) {
-        let (from, to) = (self.host_at(trace.from), self.host_at(trace.to));
+        let from = self.host_at(trace.from);
+        let to = self.host_at(trace.to);
         for msg in decode(batch, Clocks::default()).unwrap_or_default() {
             self.log_event(format_args!(
                 "shard message n{from}/{} > n{to}/{}: {msg:?}",
@@ -145,14 +148,17 @@ impl<M: SimStateMachine> World<M> {
     /// Records `msg`, which node `from` sends to the shard `target`, if it is a forwarded SEND or the response to one
     /// that was not accepted.
     pub(super) fn record_forwarding(&mut self, from: usize, target: ShardAddr, msg: &ShardMsg) {
-        let (to, mut owner) = (self.host_at(target), from);
+        let to = self.host_at(target);
+        let mut owner = from;
         if let ShardMsg::Work(Work::ChannelSend(send)) = msg
             && send.forward.is_some()
         {
             owner = self.host_at(send.conn.shard);
             self.check_worker_id(send);
         }
-        let (at, slots, cluster) = (self.now, self.scenario.node.slots, &mut self.history.cluster);
+        let at = self.now;
+        let slots = self.scenario.node.slots;
+        let cluster = &mut self.history.cluster;
         match *msg {
             ShardMsg::Work(Work::ChannelSend(ref send)) => cluster.forwards.extend(send.forward.map(|f| {
                 let attempt = (send.conn.shard.0, f.window, f.attempt);
@@ -231,7 +237,8 @@ impl<M: SimStateMachine> World<M> {
                 self.history.cluster.unlinked.entry((n as u8, other as u8)).or_default().set(self.now, !is_linked);
             }
         }
-        let (partitioned, unstable) = (self.is_partitioned(), self.is_unstable());
+        let partitioned = self.is_partitioned();
+        let unstable = self.is_unstable();
         let cluster = &mut self.history.cluster;
         if cluster.partitioned.set(self.now, partitioned) | cluster.unstable.set(self.now, unstable) {
             self.log_event(format_args!("cluster status: partitioned={partitioned} unstable={unstable}"));

@@ -28,7 +28,8 @@ pub(super) type ChannelMessage = (ChannelKey, CommittedMessage);
 impl<M: SimStateMachine> World<M> {
     /// Returns the key of the row if node `n` has a durable and readable copy of the message.
     fn intact_row(&self, n: usize, (channel, message): &ChannelMessage) -> Option<[u8; 18]> {
-        let (disk, slots) = (&self.nodes[n].storage.disk, self.scenario.node.slots);
+        let disk = &self.nodes[n].storage.disk;
+        let slots = self.scenario.node.slots;
         let head = channel_head_by_key(disk, slots, channel)?;
         let key = keys::log(slot_of(&channel.id, slots), head.channel_no, message.seq);
         (ReplicaLog::read(disk, slots, channel, *message).is_durable && !disk.is_corrupt(&key)).then_some(key)

@@ -63,7 +63,8 @@ impl<M: SimStateMachine> World<M> {
     pub(super) fn start_flapping(&mut self, n: usize, f: &FaultFields) {
         let mut links: Vec<_> = self.fault_directions(n, f).into_iter().map(|(a, b)| (a.min(b), a.max(b))).collect();
         links.dedup();
-        let (period, until) = (f.period.0.max(f.down.0 + MS), self.now + f.duration.0);
+        let period = f.period.0.max(f.down.0 + MS);
+        let until = self.now + f.duration.0;
         for (index, ends) in (0..).zip(links) {
             let flap = Flap { ends, period, down: f.down.0, until, is_down: false };
             self.schedule(index * f.amount.unsigned_abs() * MS % period, Event::Flap(Box::new(flap)));
@@ -103,7 +104,8 @@ impl<M: SimStateMachine> World<M> {
     /// Holds `packet` back if it is too large or its stream has stalled. Otherwise returns it.
     pub(super) fn pass_size_limit(&mut self, link: usize, side: usize, packet: Packet) -> Option<Packet> {
         let size_limit = &mut self.node_links[link].size_limits[side];
-        let (session, class) = (packet.session, packet.class);
+        let session = packet.session;
+        let class = packet.class;
         let was_stalled = size_limit.is_stalled(class);
         if !was_stalled && size_limit.limits.iter().all(|limit| packet.frame.len() <= *limit) {
             return Some(packet);

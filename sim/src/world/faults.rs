@@ -166,8 +166,9 @@ impl<M: SimStateMachine> World<M> {
     /// Applies the scenario's startup faults to node `n`: one shard starts later than the others, or a cold disk makes
     /// the first syncs slow.
     pub(super) fn apply_startup_faults(&mut self, n: usize) {
-        let (shard_delay, cold_sync, shards) =
-            (self.scenario.node.shard_delay.0, self.scenario.node.cold_sync.0, self.running_shard_count(n));
+        let shard_delay = self.scenario.node.shard_delay.0;
+        let cold_sync = self.scenario.node.cold_sync.0;
+        let shards = self.running_shard_count(n);
         if self.phase > Phase::Active {
             return;
         }
@@ -269,7 +270,8 @@ impl<M: SimStateMachine> World<M> {
     /// Starts (if `on` is `true`) or ends a fault of the links of node `n`, or an `idle` fault, which pauses the
     /// workload. Ignores all other kinds of faults.
     fn apply_link_fault(&mut self, n: usize, kind: FaultKind, f: &FaultFields, on: bool) {
-        let (node_count, other) = (self.nodes.len(), self.other_end(n, f));
+        let node_count = self.nodes.len();
+        let other = self.other_end(n, f);
         if kind == FaultKind::Idle {
             self.idle_faults = if on { self.idle_faults + 1 } else { self.idle_faults.saturating_sub(1) };
         }
@@ -346,7 +348,8 @@ impl<M: SimStateMachine> World<M> {
     pub(super) fn end_link_faults(&mut self) {
         self.idle_faults = 0;
         for index in 0..self.fault_targets.len() {
-            let (kind, f) = (self.scenario.faults[index].kind, self.scenario.faults[index].fields.clone());
+            let kind = self.scenario.faults[index].kind;
+            let f = self.scenario.faults[index].fields.clone();
             for n in std::mem::take(&mut self.fault_targets[index]) {
                 if self.needs_end_event(kind) {
                     self.apply_link_fault(n, kind, &f, false);

@@ -64,7 +64,8 @@ pub fn channel_head_by_key(disk: &Disk, slots: u16, key: &ChannelKey) -> Option<
 pub fn channels_on_disk(disk: &Disk, slots: u16) -> Vec<ChannelKey> {
     let channels_in_slot = |slot: u16| {
         let [a, b] = slot.to_be_bytes();
-        let (from, to) = ([a, b, table::HEAD], [a, b, table::HEAD + 1]);
+        let from = [a, b, table::HEAD];
+        let to = [a, b, table::HEAD + 1];
         let rows = disk.rows(Family::Raft, &from, &to);
         rows.filter_map(|(k, _)| keys::parse_channel(&bytes::Bytes::copy_from_slice(k))).collect::<Vec<_>>()
     };
@@ -91,7 +92,8 @@ pub(crate) fn channel_log(
 pub(crate) fn channel_log_by_key(disk: &Disk, slots: u16, key: &ChannelKey) -> Result<Vec<Record>, String> {
     let Some(head) = channel_head_by_key(disk, slots, key) else { return Ok(Vec::new()) };
     let slot = slot_of(&key.id, slots);
-    let (from, to) = (keys::log(slot, head.channel_no, 0), keys::log(slot, head.channel_no, u64::MAX));
+    let from = keys::log(slot, head.channel_no, 0);
+    let to = keys::log(slot, head.channel_no, u64::MAX);
     disk.rows(Family::Log, &from, &to)
         .map(|(k, row)| {
             let seq = keys::parse_log_seq(k).unwrap_or_default();
@@ -148,7 +150,8 @@ impl<M: SimStateMachine> World<M> {
         // Two leaders may have stored the same SEND at the same seq with different timestamps. Only equal records count
         // toward the same majority. `versions` therefore holds each distinct record with its encoded row and the nodes
         // that have synced it.
-        let (mut versions, mut has_other_record) = (Vec::<(Record, bytes::Bytes, NodeSet)>::new(), false);
+        let mut versions = Vec::<(Record, bytes::Bytes, NodeSet)>::new();
+        let mut has_other_record = false;
         for n in 0..self.nodes.len() {
             let synced = self.nodes[n].storage.disk.synced();
             let Some(row) = self.log_row(n, channel, seq) else { continue };
@@ -224,7 +227,8 @@ impl<M: SimStateMachine> World<M> {
     fn has_membership_in_slot_log(&self, n: usize, slot: SlotId, uid: &str, channel: ChannelIx) -> bool {
         let key = &self.history.channels[channel as usize].key;
         let synced = self.nodes[n].storage.disk.synced();
-        let (from, to) = (keys::slot_entry(slot, 0), keys::table_end(slot, table::ENTRY));
+        let from = keys::slot_entry(slot, 0);
+        let to = keys::table_end(slot, table::ENTRY);
         let entries = self.nodes[n].storage.disk.rows(Family::Raft, &from, &to).rev().take(10_000);
         entries.filter(|(_, row)| row.batch_no <= synced).any(|(_, row)| {
             let Ok((_, command)) = Command::from_entry(&row.value) else { return false };
@@ -387,7 +391,8 @@ impl<M: SimStateMachine> World<M> {
             let m = Membership::decode(&bytes::Bytes::copy_from_slice(row)).ok()?;
             Some(Cursors { live: m.live, read: m.read_seq, deleted: m.deleted_to })
         };
-        let (old, new) = (decode(&self.nodes[n].storage.disk.row(Family::Meta, key)?.value)?, decode(value)?);
+        let old = decode(&self.nodes[n].storage.disk.row(Family::Meta, key)?.value)?;
+        let new = decode(value)?;
         let (user, channel) = self.parse_user_row_key(key)?;
         let last = self.seq_bounds(channel).1;
         (old != new).then_some(HistoryEvent::CursorsChanged { user, channel, old, new, last })
@@ -395,7 +400,8 @@ impl<M: SimStateMachine> World<M> {
 
     fn command_cursor_change(&self, n: usize, key: &[u8], value: &[u8]) -> Option<HistoryEvent> {
         let decode = |row: &[u8]| CmdMsgCursor::decode(&bytes::Bytes::copy_from_slice(row)).ok().map(|c| c.acked_seq);
-        let (old, new) = (decode(&self.nodes[n].storage.disk.row(Family::Meta, key)?.value)?, decode(value)?);
+        let old = decode(&self.nodes[n].storage.disk.row(Family::Meta, key)?.value)?;
+        let new = decode(value)?;
         let (user, channel) = self.parse_user_row_key(key)?;
         (old != new).then_some(HistoryEvent::CommandCursorChanged { user, channel, old, new })
     }
@@ -501,7 +507,8 @@ impl<M: SimStateMachine> World<M> {
 pub fn last_stored_seq(disk: &Disk, history: &History, slots: u16, channel: ChannelIx) -> u64 {
     let Some(head) = channel_head(disk, history, slots, channel) else { return 0 };
     let slot = slot_of(&history.channels[channel as usize].key.id, slots);
-    let (from, to) = (keys::log(slot, head.channel_no, 0), keys::log(slot, head.channel_no, u64::MAX));
+    let from = keys::log(slot, head.channel_no, 0);
+    let to = keys::log(slot, head.channel_no, u64::MAX);
     let last = disk.rows(Family::Log, &from, &to).next_back();
     last.and_then(|(k, _)| keys::parse_log_seq(k)).unwrap_or_default()
 }

@@ -84,7 +84,8 @@ impl<M: SimStateMachine> World<M> {
     /// Returns whether there was no other fault, downtime or change of the members since shortly before the entry
     /// `fault` of `History::faults` started.
     pub(super) fn is_only_fault(&self, fault: usize) -> bool {
-        let (h, since) = (&self.history, self.history.faults[fault].1.saturating_sub(STABLE_AFTER).max(1));
+        let h = &self.history;
+        let since = self.history.faults[fault].1.saturating_sub(STABLE_AFTER).max(1);
         let is_transfer = |f: &Fault| f.kind == FaultKind::Transfer && (since..=self.now).contains(&f.fields.at.0);
         let is_member = |n: &u8| self.membership.members.contains(usize::from(*n));
         h.faults.iter().enumerate().all(|(index, (.., end))| index == fault || *end < since)
@@ -102,7 +103,9 @@ impl<M: SimStateMachine> World<M> {
     /// Starts the check if `fault`, which has just started at the nodes `targets`, impairs them for a long time, and
     /// nothing else can delay the service.
     pub(super) fn start_impairment_check(&mut self, fault: &Fault, targets: &[usize]) {
-        let (scenario, f, nodes) = (&self.scenario, &fault.fields, self.membership.members.len());
+        let scenario = &self.scenario;
+        let f = &fault.fields;
+        let nodes = self.membership.members.len();
         let reason = match fault.kind {
             FaultKind::DiskStall => Impairment::WritesHung,
             FaultKind::ReadStall => Impairment::ReadsHung,
@@ -129,7 +132,8 @@ impl<M: SimStateMachine> World<M> {
         if (expects_withdrawal && !can_withdraw) || self.history.exempts("IMPAIRED: relapse", is_relapse) {
             return;
         }
-        let (fault_end, (detection, probation)) = (self.now + f.duration.0, link_timeouts(fault));
+        let fault_end = self.now + f.duration.0;
+        let (detection, probation) = link_timeouts(fault);
         let check = ImpairmentCheck {
             fault: self.history.faults.len() - 1,
             kind: fault.kind,

@@ -57,7 +57,8 @@ struct StoredLog<'a> {
 
 impl<'a> StoredLog<'a> {
     fn open(disk: &'a Disk, slots: u16, key: &ChannelKey) -> Self {
-        let (slot, head) = (slot_of(&key.id, slots), channel_head_by_key(disk, slots, key));
+        let slot = slot_of(&key.id, slots);
+        let head = channel_head_by_key(disk, slots, key);
         let is_quiesced = head.is_some() && disk.row(Family::Raft, &keys::dirty(slot, key)).is_none();
         // No log has the channel number 0, so a missing log has no rows.
         Self { disk, slot, head: head.unwrap_or_default(), is_quiesced }
@@ -95,7 +96,8 @@ impl<'a> StoredLog<'a> {
 
 /// Compares a replica with the leader's log, which is quiesced.
 fn compare_quiesced(leader: &StoredLog, replica: &StoredLog, deleted: &SeqSet) -> Result<(), String> {
-    let (last_seq, head) = (leader.head.end.index, &replica.head);
+    let last_seq = leader.head.end.index;
+    let head = &replica.head;
     for seq in (1..=last_seq).filter(|seq| !deleted.contains(*seq)) {
         if replica.row(seq) != leader.row(seq)
             && !replica.has_redacted(leader, seq)
@@ -174,11 +176,14 @@ impl<M: SimStateMachine> World<M> {
     }
 
     fn check_pair(&mut self, slot: SlotId, n: usize, other: usize, pair: &mut PairState) {
-        let (slots, mut checks, mut violation) = (self.scenario.node.slots, 0, None);
+        let slots = self.scenario.node.slots;
+        let mut checks = 0;
+        let mut violation = None;
         // A learner, or one of five voters, may match a leader that still lacks a message.
         let has_quorum = self.has_slot_quorum(slot, self.confirmed_hosts(slot, n).with(n));
         let [leader_disk, replica_disk] = [n, other].map(|node| &self.nodes[node].storage.disk);
-        let (from, to) = (keys::singleton(slot, table::HEAD), keys::table_end(slot, table::HEAD));
+        let from = keys::singleton(slot, table::HEAD);
+        let to = keys::table_end(slot, table::HEAD);
         let heads = [leader_disk, replica_disk].into_iter().flat_map(|disk| disk.rows(Family::Raft, &from, &to));
         for key in heads.filter_map(|(key, _)| keys::parse_channel(key)) {
             let [leader, replica] = [leader_disk, replica_disk].map(|disk| StoredLog::open(disk, slots, &key));
@@ -187,7 +192,8 @@ impl<M: SimStateMachine> World<M> {
                 continue;
             }
             checks += 1;
-            let (channel, deleted) = (self.history.channel_by_id.get(&key.id), self.deleted_seqs(&key));
+            let channel = self.history.channel_by_id.get(&key.id);
+            let deleted = self.deleted_seqs(&key);
             let channel = channel.filter(|c| self.history.channels[**c as usize].key == key);
             let acked = channel.and_then(|c| pair.acked_before.get(*c as usize)).copied().unwrap_or(0);
             let has_acked = replica.has_durable_row(acked) && replica.row(acked) == leader.row(acked);

@@ -62,19 +62,22 @@ impl<M: SimStateMachine> World<M> {
     /// Compares the index rows of node `n` with its logs. Returns the number of rows checked, or a description of the
     /// first mismatch.
     fn verify_indexes(&self, n: usize) -> Result<u64, String> {
-        let (disk, slots) = (&self.nodes[n].storage.disk, self.scenario.node.slots);
+        let disk = &self.nodes[n].storage.disk;
+        let slots = self.scenario.node.slots;
         let channels = channels_on_disk(disk, slots);
         let mut expected: BTreeMap<Bytes, (Bytes, RowOrigin)> = BTreeMap::new();
         let mut senders: BTreeMap<Bytes, SenderSeqs> = BTreeMap::new();
         for channel in &channels {
             let Some(head) = channel_head_by_key(disk, slots, channel) else { continue };
-            let (slot, channel_no) = (slot_of(&channel.id, slots), head.channel_no);
+            let slot = slot_of(&channel.id, slots);
+            let channel_no = head.channel_no;
             let origin = RowOrigin { kind: "identity row", channel: &channel.id, seq: 0 };
             let key = Bytes::copy_from_slice(&keys::log_identity(slot, channel_no));
             expected.insert(key, (head.identity(channel).to_bytes(), origin));
             let is_clean = disk.row(Family::Raft, &keys::dirty(slot, channel)).is_none();
             let sender_rows_exact_to = if is_clean { head.end.index } else { head.hw };
-            let (deleted, mut seq) = (self.deleted_seqs(channel), 0);
+            let deleted = self.deleted_seqs(channel);
+            let mut seq = 0;
             for r in channel_log_by_key(disk, slots, channel)?.iter().filter(|r| !r.is_tombstone()) {
                 let expected_seq = deleted.first_outside(seq + 1);
                 seq = r.seq;

@@ -47,7 +47,8 @@ fn evaluate(disk: &Disk, slot: SlotId, fact: &DiskFact) -> Result<bool, CorruptR
         }
         DiskFact::Applied(index) => decode::<AppliedIndex>(durable(Family::Meta, table::APPLIED))?.index >= *index,
         DiskFact::SingleDownload => {
-            let (from, to) = (keys::singleton(slot, table::SNAPSHOT_ROW), keys::table_end(slot, table::SNAPSHOT_ROW));
+            let from = keys::singleton(slot, table::SNAPSHOT_ROW);
+            let to = keys::table_end(slot, table::SNAPSHOT_ROW);
             disk.rows(Family::Raft, &from, &to).is_sorted_by_key(|(_, row)| row.batch_no)
         }
         DiskFact::ChannelLog(key, _, at) => {
@@ -67,7 +68,8 @@ impl<M: SimStateMachine> World<M> {
     pub(super) fn select_sites(&mut self, n: usize, shard: u8) {
         let excluded = if self.now < self.nodes[n].instruments.disrupted_until { 0 } else { Site::DISRUPTIVE };
         let may_disrupt = self.scenario.faults.iter().any(|fault| fault.kind == FaultKind::Inject);
-        let (mask, rare) = (self.scenario.run.inject, if may_disrupt { Site::RARE } else { 0 });
+        let mask = self.scenario.run.inject;
+        let rare = if may_disrupt { Site::RARE } else { 0 };
         let sites = if self.phase == Phase::Active && mask != 0 { (mask & !excluded) | rare } else { 0 };
         let instruments = self.nodes[n].process.shards[usize::from(shard)].machine.instruments();
         instruments.into_iter().for_each(|instruments| instruments.set_sites(sites));
@@ -128,10 +130,12 @@ impl<M: SimStateMachine> World<M> {
 
     /// Returns the last entry of each channel of `slot` that `replica` has stored and knows to be committed.
     fn committed_logs(&self, replica: Replica, slot: SlotId) -> Vec<DiskFact> {
-        let (from, to) = (keys::singleton(slot, table::HEAD), keys::table_end(slot, table::HEAD));
+        let from = keys::singleton(slot, table::HEAD);
+        let to = keys::table_end(slot, table::HEAD);
         let node = self.host_of_replica(replica);
         let heads = node.storage.disk.rows(Family::Raft, &from, &to).filter_map(|(key, row)| {
-            let (key, head) = (keys::parse_channel(key)?, ChannelHead::decode(&row.value).ok()?);
+            let key = keys::parse_channel(key)?;
+            let head = ChannelHead::decode(&row.value).ok()?;
             let status = node.process.shards.iter().find_map(|shard| shard.machine.channel_status(&key));
             let index = status.map_or(head.hw, |status| status.committed);
             Some(DiskFact::ChannelLog(key, head.generation, Position { epoch: Epoch(0), index }))

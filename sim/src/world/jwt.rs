@@ -119,7 +119,8 @@ impl<M: SimStateMachine> World<M> {
             let flags = ChannelFlags { ban: users[user].started == 1, ..ChannelFlags::default() };
             SetChannel { channel: channel::person_key(&uid(user)), flags }.into()
         };
-        let (n, other) = (*rng.pick(&nodes), rng.below(users.len() as u64) as usize);
+        let n = *rng.pick(&nodes);
+        let other = rng.below(users.len() as u64) as usize;
         self.call_jwt(n, user, Purpose::Write, request);
         self.authenticate_everywhere(other);
         if self.jwt.users.iter().any(|user| user.was_read) {
@@ -134,7 +135,8 @@ impl<M: SimStateMachine> World<M> {
 
     fn authenticate_everywhere(&mut self, user: usize) {
         for n in self.running_nodes() {
-            let (claims, confirmed) = (*self.jwt.rng.pick(&[OLD, OLD, NEW]), self.jwt.users[user].confirmed);
+            let claims = *self.jwt.rng.pick(&[OLD, OLD, NEW]);
+            let confirmed = self.jwt.users[user].confirmed;
             let request = Authenticate { uid: uid(user), credential: Credential::Jwt(claims) };
             self.call_jwt(n, user, Purpose::Read { claims, confirmed }, request.into());
         }
@@ -195,7 +197,8 @@ impl<M: SimStateMachine> World<M> {
                 Some(expires_at) => (sessions::claims(expires_at), &mut self.jwt.sessions.rng),
                 None => (OLD, &mut self.jwt.rng),
             };
-            let (delay, incarnation) = (rng.below(20 * MS), self.incarnation(n));
+            let delay = rng.below(20 * MS);
+            let incarnation = self.incarnation(n);
             let input = Input::HookCompleted { id, result: HookResult::Jwt(Box::new(claims)) };
             self.schedule(delay, Event::Arrive { node: n, shard, incarnation, input });
         }

@@ -41,8 +41,12 @@ impl<M: SimStateMachine> World<M> {
         let scenario = if runtime.is_some() {
             let mut s = Scenario { retention: <_>::default(), registers: <_>::default(), ..scenario.without_hooks() };
             s.faults.retain(|fault| fault.fields.on == ProtocolPhase::None && !fault.kind.is_operator_action());
-            (s.changes, s.node.initial) = (Vec::new(), 0);
-            (s.node.upgrade_until, s.chat, s.device_sync, s.notifications) = <_>::default();
+            s.changes = Vec::new();
+            s.node.initial = 0;
+            s.node.upgrade_until = Default::default();
+            s.chat = Default::default();
+            s.device_sync = Default::default();
+            s.notifications = Default::default();
             s.node.drain_time.0 = 0;
             s
         } else {
@@ -131,10 +135,12 @@ impl<M: SimStateMachine> World<M> {
         // Give the oracles the page sizes that the scenario selects, not those in `config`. In `config`, other settings
         // may also reduce two page sizes: for a user's rows and for snapshots. Those reductions do not delay messages,
         // so the oracles must not allow extra time for them.
-        (self.history.page_sizes, self.history.shards) = (self.scenario.node.page_sizes(), self.scenario.node.shards);
-        (self.history.shard_output_buffer_max, self.history.rate_limits) =
-            (config.output_buffer_max as u64, config.user_limits);
-        (self.history.nodes, self.history.slots) = (self.nodes.len(), self.scenario.node.slots);
+        self.history.page_sizes = self.scenario.node.page_sizes();
+        self.history.shards = self.scenario.node.shards;
+        self.history.shard_output_buffer_max = config.output_buffer_max as u64;
+        self.history.rate_limits = config.user_limits;
+        self.history.nodes = self.nodes.len();
+        self.history.slots = self.scenario.node.slots;
         self.history.admission_limited = self.scenario.node.admission != wukong_check::scenario::Size::Large;
         self.history.token_auth = self.scenario.node.token_auth;
         self.history.manager_token = self.scenario.node.manager_token;
@@ -253,7 +259,8 @@ impl<M: SimStateMachine> World<M> {
             for dev in 0..rng.between(devices_min, u64::from(p.devices.max(1))) {
                 let flag = if rng.chance(500) { dev as u8 % 3 } else { 0 };
                 let version = *rng.pick(&[1, 2, 3, 4, 5, 5, 5, 6, 6]);
-                let (sends_pings, connect_at) = (rng.chance(p.ping), rng.below(2_000) * MS / 2);
+                let sends_pings = rng.chance(p.ping);
+                let connect_at = rng.below(2_000) * MS / 2;
                 let d = self.add_device(*user, &format!("dev{dev}"), flag, version);
                 d.population = Some(index);
                 d.peers.clone_from(&peers);
@@ -281,7 +288,9 @@ impl<M: SimStateMachine> World<M> {
                 _ => self.history.intern_user(MANAGER_UID),
             };
             let d = self.add_device(user, &format!("stranger{n}"), 0, 5);
-            (d.population, d.wants_connection, d.is_impostor) = (Some(index), true, true);
+            d.population = Some(index);
+            d.wants_connection = true;
+            d.is_impostor = true;
             let device = (self.devices.len() - 1) as u32;
             self.heap.push(SEC, Event::Reconnect { device, timer_generation: 0 });
         }

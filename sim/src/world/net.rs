@@ -311,7 +311,9 @@ impl<M: SimStateMachine> World<M> {
         let is_alive = self.is_conn_process_alive(conn);
         let c = &mut self.conns[conn as usize];
         let Some(item) = c.to_server.pop_front() else { return };
-        let (n, shard, conn_id) = (c.node, c.shard, ConnId(u64::from(conn)));
+        let n = c.node;
+        let shard = c.shard;
+        let conn_id = ConnId(u64::from(conn));
         if !is_alive {
             return;
         }
@@ -363,7 +365,9 @@ impl<M: SimStateMachine> World<M> {
     pub(super) fn notify_conn_closed(&mut self, conn: ConnIx, cause: CloseCause) {
         let c = &mut self.conns[conn as usize];
         c.server_open = false;
-        let (n, shard, conn_id) = (c.node, c.shard, ConnId(u64::from(conn)));
+        let n = c.node;
+        let shard = c.shard;
+        let conn_id = ConnId(u64::from(conn));
         // If the core requested the close, the shard reads no more bytes. If the client ended the connection, the
         // unread bytes are lost in 30% of the cases (300 per thousand).
         let closing = c.closing;
@@ -494,7 +498,9 @@ impl<M: SimStateMachine> World<M> {
         self.record_drained(conn, bytes);
         let c = &self.conns[conn as usize];
         if is_alive && c.server_open && bytes > 0 {
-            let (n, shard, conn_id) = (c.node, c.shard, ConnId(u64::from(conn)));
+            let n = c.node;
+            let shard = c.shard;
+            let conn_id = ConnId(u64::from(conn));
             self.deliver_input(n, shard, Input::ConnDrained { conn: conn_id, bytes });
         }
     }
@@ -539,7 +545,8 @@ impl<M: SimStateMachine> World<M> {
             return;
         }
         c.closing = true;
-        let (n, shard) = (c.node, c.shard);
+        let n = c.node;
+        let shard = c.shard;
         self.discard_unread_bytes(n, shard, conn_id);
         self.coverage.record_close(reason);
         self.visible_trace.add_u64(u64::from(conn) << 8 | reason as u64);

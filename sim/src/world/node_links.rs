@@ -136,14 +136,16 @@ impl<M: SimStateMachine> World<M> {
     /// Establishes a connection, unless one exists, the link is partitioned, a node is down, or the handshake fails.
     pub(super) fn dial(&mut self, link: usize) {
         let l = &self.node_links[link];
-        let (is_due, endpoints) = (!l.up && !l.is_partitioned(), l.endpoints);
+        let is_due = !l.up && !l.is_partitioned();
+        let endpoints = l.endpoints;
         if !is_due || !endpoints.iter().all(|n| self.is_up(*n)) || !self.run_handshake(endpoints) {
             return;
         }
         let l = &mut self.node_links[link];
         l.up = true;
         l.session += 1;
-        (l.notified_up, l.bulk_bytes) = ([false; 2], [0; 2]);
+        l.notified_up = [false; 2];
+        l.bulk_bytes = [0; 2];
         l.blocked_packets.iter_mut().for_each(VecDeque::clear);
         let session = l.session;
         for side in 0..2 {
@@ -160,7 +162,8 @@ impl<M: SimStateMachine> World<M> {
             return;
         }
         l.notified_up[side] = true;
-        let (local, remote) = (l.endpoints[side], l.endpoints[1 - side]);
+        let local = l.endpoints[side];
+        let remote = l.endpoints[1 - side];
         l.peer_incarnation[side] = self.nodes[remote].process.incarnation;
         let replica = self.node_replica(remote);
         let peer = PeerProcess {
@@ -181,7 +184,9 @@ impl<M: SimStateMachine> World<M> {
             self.coverage.hit("link up without link down");
             return;
         }
-        let (local, remote, peer_incarnation) = (l.endpoints[side], l.endpoints[1 - side], l.peer_incarnation[side]);
+        let local = l.endpoints[side];
+        let remote = l.endpoints[1 - side];
+        let peer_incarnation = l.peer_incarnation[side];
         let incarnation = Incarnation(peer_incarnation);
         let end = if l.reset_session == session { LinkEnd::Reset } else { LinkEnd::Lost };
         self.deliver_to_all_shards(local, &Input::PeerDown { node: self.node_replica(remote).node, incarnation, end });
@@ -205,7 +210,8 @@ impl<M: SimStateMachine> World<M> {
         l.up = false;
         l.size_limits.iter_mut().for_each(|limit| limit.held.clear());
         l.blocked_packets.iter_mut().for_each(VecDeque::clear);
-        let (session, notified_up) = (l.session, l.notified_up);
+        let session = l.session;
+        let notified_up = l.notified_up;
         for (side, was_notified) in notified_up.into_iter().enumerate() {
             if was_notified {
                 let delay = self.rng.net.below(delay_max);
@@ -283,7 +289,8 @@ impl<M: SimStateMachine> World<M> {
     fn deliver_peer_frame(&mut self, link: usize, side: usize, frame: Bytes) {
         let l = &mut self.node_links[link];
         l.delivered_at[side] = self.now;
-        let (from, to) = (l.endpoints[side], l.endpoints[1 - side]);
+        let from = l.endpoints[side];
+        let to = l.endpoints[1 - side];
         let incarnation = Incarnation(l.peer_incarnation[1 - side]);
         let Some(shard) = wukong_proto::peer::frame_shard(&frame) else {
             return self.report_violation("LINK", format!("n{from} sent n{to} a frame without a header"));

@@ -76,12 +76,16 @@ impl NotificationWorkload {
 
     /// Returns a user and that user's next request. `number` is unique.
     fn next_action(&mut self, number: usize) -> (&'static str, ApiRequest) {
-        let (user, flag) = (USERS[self.rng.index(2)], self.rng.below(2) as u8);
-        let (uid, device_id) = (Text::from(user), Text::from(format!("device-{flag}")));
+        let user = USERS[self.rng.index(2)];
+        let flag = self.rng.below(2) as u8;
+        let uid = Text::from(user);
+        let device_id = Text::from(format!("device-{flag}"));
         let channel = ChannelKey { id: "notify-group".into(), kind: GROUP_TYPE };
-        let (channel_id, channel_type) = (channel.id.clone(), GROUP_TYPE);
+        let channel_id = channel.id.clone();
+        let channel_type = GROUP_TYPE;
         let register = |uid: &str, address: Text| {
-            let (device_id, keys) = (address.clone(), number.to_string().into());
+            let device_id = address.clone();
+            let keys = number.to_string().into();
             let target = NotificationTarget { device_id, device_flag: Some(flag), address, keys, ..<_>::default() };
             ApiRequest::from(RegisterTarget { uid: uid.into(), target, login_index: None })
         };
@@ -95,7 +99,8 @@ impl NotificationWorkload {
             (_, 0) => {
                 let mentioned = if self.rng.chance(300) { user } else { "" };
                 let payload = format!(r#"{{"mention":{{"uids":["{mentioned}"]}}}}"#).into();
-                let (from_uid, client_msg_no) = (SENDER.into(), format!("notify-{number}").into());
+                let from_uid = SENDER.into();
+                let client_msg_no = format!("notify-{number}").into();
                 let send = SendRequest { from_uid, channel_id, channel_type, client_msg_no, payload, ..<_>::default() };
                 SendRequest { flags: Flags::RED_DOT, wait: true, ..send }.into()
             }
@@ -142,16 +147,19 @@ impl<M: SimStateMachine> World<M> {
     /// Adds the workload's feed to `config`, if the scenario has a `notifications` line.
     pub(super) fn add_notification_feed(&self, config: &mut HookConfig) {
         if self.scenario.notifications.is_enabled() {
-            let (channel_types, timeout) = (ChannelTypes::Only(vec![GROUP_TYPE]), Duration::from_secs(12));
+            let channel_types = ChannelTypes::Only(vec![GROUP_TYPE]);
+            let timeout = Duration::from_secs(12);
             config.feeds.push(FeedConfig { channel_types, timeout, ..feed_config() });
         }
     }
 
     /// Starts a random action, and polls the queue of one user's slot.
     pub(super) fn on_notification_step(&mut self) {
-        let (is_active, calls) = (self.phase == Phase::Active, &self.history.notification_calls);
+        let is_active = self.phase == Phase::Active;
+        let calls = &self.history.notification_calls;
         let recent = calls.iter().rev().take_while(|call| call.started + 12 * SEC > self.now);
-        let (number, in_flight) = (calls.len(), recent.filter(|call| call.response.is_none()).count());
+        let number = calls.len();
+        let in_flight = recent.filter(|call| call.response.is_none()).count();
         // A jump of the clock can expire or postpone a notification.
         if !is_active && self.history.exempts("NOTIFY: clock jump", self.history.has_clock_jump(self.now)) {
             self.notifications.notified_seq = u64::MAX;
@@ -181,7 +189,9 @@ impl<M: SimStateMachine> World<M> {
     fn call_for_notifications(&mut self, node: Option<usize>, uid: &str, request: ApiRequest) -> Option<usize> {
         let running = self.running_nodes();
         let n = node.or_else(|| (!running.is_empty()).then(|| *self.notifications.rng.pick(&running)))?;
-        let (index, uid, started) = (self.history.notification_calls.len(), uid.into(), self.now);
+        let index = self.history.notification_calls.len();
+        let uid = uid.into();
+        let started = self.now;
         self.deliver_call(n, CallId(FIRST_CALL_ID + index as u64), request.clone());
         let call = ChatCall { kind: GROUP_TYPE, uid, request, started, ended: u64::MAX, wall_ms: 0, response: None };
         self.history.notification_calls.push(call);
@@ -200,7 +210,8 @@ impl<M: SimStateMachine> World<M> {
         let (Receiver::NOTIFICATIONS, HookPayload::Notify { items, .. }) = (call.to, &call.payload) else {
             return false;
         };
-        let (incarnation, groups) = (self.incarnation(node), ChannelMessages::from_items(items).into());
+        let incarnation = self.incarnation(node);
+        let groups = ChannelMessages::from_items(items).into();
         self.continue_feed_call(
             FeedCall { node, shard, incarnation, id, groups, requests: Vec::new() },
             &ApiResponse::Done,
@@ -231,7 +242,8 @@ impl<M: SimStateMachine> World<M> {
     pub(super) fn try_take_notification_response(&mut self, call: CallId, response: &ApiResponse) -> bool {
         let Some(index) = call.0.checked_sub(FIRST_CALL_ID).map(|index| index as usize) else { return false };
         let Some(record) = self.history.notification_calls.get_mut(index) else { return false };
-        (record.ended, record.response) = (self.now, Some(response.clone()));
+        record.ended = self.now;
+        record.response = Some(response.clone());
         let setup_steps = match record.request {
             ApiRequest::SetChannel(_) => 1,
             ApiRequest::ChangeList(_) => 2,

@@ -44,7 +44,8 @@ impl ReplicaLog {
         let Some(head) = channel_head_by_key(disk, slots, channel) else { return Self::default() };
         // The key of an epoch marker has the layout of a log key, with the epoch in place of the seq.
         let key = |number| keys::log(slot_of(&channel.id, slots), head.channel_no, number);
-        let (from, to) = (key(0), key(u64::MAX));
+        let from = key(0);
+        let to = key(u64::MAX);
         let last = |family| {
             disk.rows(family, &from, &to).next_back().and_then(|(key, _)| keys::parse_log_seq(key)).unwrap_or(0)
         };
@@ -80,9 +81,13 @@ impl<M: SimStateMachine> World<M> {
     /// Checks the last committed message of each channel of `slot`. The other checks of the logs ensure that a replica
     /// with that message also has the earlier ones.
     pub(super) fn check_quorums(&mut self, slot: SlotId) {
-        let (slots, config, leader) = (self.scenario.node.slots, self.slot_config(slot), self.newest_leader(slot));
+        let slots = self.scenario.node.slots;
+        let config = self.slot_config(slot);
+        let leader = self.newest_leader(slot);
         let chats = self.replicas.last_commits().map(|(c, message)| (&self.history.channels[c as usize].key, message));
-        let (mut violation, mut checked, mut leader_lags) = (None, 0, false);
+        let mut violation = None;
+        let mut checked = 0;
+        let mut leader_lags = false;
         for (key, message) in
             chats.chain(self.registers.last_messages()).filter(|(key, _)| slot_of(&key.id, slots) == slot)
         {

@@ -272,7 +272,8 @@ impl<M: SimStateMachine> World<M> {
                 self.schedule(2 * SEC, Event::Check { stage: 1 });
                 return;
             }
-            (self.recovery.recovered, self.history.chat.is_complete) = (true, true);
+            self.recovery.recovered = true;
+            self.history.chat.is_complete = true;
             self.phase = Phase::Checking;
             self.schedule(DELIVERY_WAIT, Event::Check { stage: 9 });
             return;
@@ -357,10 +358,12 @@ impl<M: SimStateMachine> World<M> {
     }
 
     fn continue_final_reads(&mut self) {
-        let (users, channels) = (self.history.users.len(), self.history.channels.len());
+        let users = self.history.users.len();
+        let channels = self.history.channels.len();
         let from = self.recovery.next_reader;
         let to = if users > READERS_PER_SECOND { from + READERS_PER_SECOND } else { usize::MAX };
-        (self.recovery.next_reader, self.recovery.reads_started_at) = (to, self.now);
+        self.recovery.next_reader = to;
+        self.recovery.reads_started_at = self.now;
         self.read_users(from as u32..to.min(users) as u32);
         self.read_channels(from as u32..to.min(channels) as u32);
         if to < users.max(channels) {
@@ -479,7 +482,8 @@ impl<M: SimStateMachine> World<M> {
                 // members.
                 let small_limit = if self.scenario.groups.iter().any(|g| g.offline > 0) { 200 } else { 2 };
                 for limit in [FULL_LIST_LIMIT, small_limit] {
-                    let (channel, after) = (key.clone(), wukong_proto::Text::default());
+                    let channel = key.clone();
+                    let after = wukong_proto::Text::default();
                     self.call(ApiRequest::ReadList(ReadList { channel, list, after, limit }), false, Vec::new());
                 }
             }
@@ -556,8 +560,9 @@ impl<M: SimStateMachine> World<M> {
         users.dedup();
         let statuses = self.all_shard_statuses();
         let sum = |f: fn(&crate::state_machine::ShardStatus) -> usize| statuses.iter().map(f).sum::<usize>();
-        let (connections, online, channels) =
-            (sum(|status| status.connections), sum(|status| status.users_online), sum(|status| status.channels));
+        let connections = sum(|status| status.connections);
+        let online = sum(|status| status.users_online);
+        let channels = sum(|status| status.channels);
         if connections != open_conns {
             let message = format!("the shards track {connections} connections, but {open_conns} are open");
             self.report_violation("INV-41", message);
@@ -568,7 +573,8 @@ impl<M: SimStateMachine> World<M> {
         }
         // Clients that are still reading have received everything by now. Output may remain buffered for a client that
         // disappeared without the server noticing.
-        let (reported_bytes, buffered_bytes) = (sum(|c| c.output_buffer_bytes) as u64, self.total_buffered_bytes());
+        let reported_bytes = sum(|c| c.output_buffer_bytes) as u64;
+        let buffered_bytes = self.total_buffered_bytes();
         if reported_bytes != buffered_bytes {
             self.report_violation(
                 "OUTPUT-BUFFER",
@@ -605,7 +611,9 @@ impl<M: SimStateMachine> World<M> {
             let last = self.membership.members.iter().map(end).max().unwrap_or_default();
             if head.end.index != last || head.hw != last || head.distributed != last {
                 let name = self.history.show_channel(channel);
-                let (end, hw, distributed) = (head.end.index, head.hw, head.distributed);
+                let end = head.end.index;
+                let hw = head.hw;
+                let distributed = head.distributed;
                 let message = format!(
                     "{name}: quiesced at seq {last}, but n{n} has end {end}, hw {hw}, distributed {distributed}"
                 );

@@ -222,7 +222,8 @@ impl<M: SimStateMachine> World<M> {
         if !self.should_check_replicas() || storage.has_failed() || self.runtime.is_some() {
             return;
         }
-        let (from, to) = (keys::slot_epoch_marker(slot, Epoch(0)), keys::table_end(slot, keys::table::EPOCH_MARKER));
+        let from = keys::slot_epoch_marker(slot, Epoch(0));
+        let to = keys::table_end(slot, keys::table::EPOCH_MARKER);
         let marker = storage.disk.rows(Family::Raft, &from, &to).next_back();
         let end = marker.and_then(|(_, row)| EpochMarkerRow::decode(&row.value).ok()).map_or(0, |marker| marker.at);
         let applied = self.applied_index(n, slot);
@@ -256,7 +257,8 @@ impl<M: SimStateMachine> World<M> {
         if rows(base).eq(rows(n)) {
             return None;
         }
-        let (base_rows, other_rows): (BTreeMap<_, _>, BTreeMap<_, _>) = (rows(base).collect(), rows(n).collect());
+        let base_rows: BTreeMap<_, _> = rows(base).collect();
+        let other_rows: BTreeMap<_, _> = rows(n).collect();
         let key = base_rows
             .keys()
             .chain(other_rows.keys())

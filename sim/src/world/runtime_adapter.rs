@@ -258,7 +258,9 @@ impl<M: SimStateMachine> World<M> {
     fn bind_conn_to_process(&mut self, incarnation: u64, conn: ConnIx) {
         let c = &mut self.conns[conn as usize];
         if !c.server_open {
-            (c.server_open, c.incarnation, c.last_input_at) = (true, incarnation, self.now);
+            c.server_open = true;
+            c.incarnation = incarnation;
+            c.last_input_at = self.now;
             self.history.conns[conn as usize].incarnation = global_process_id(c.node, incarnation);
         }
     }
@@ -328,7 +330,8 @@ impl World<ShardMirror> {
     /// Copies the status of `real_shard` into its mirror after a turn (one iteration of the shard's event loop), and
     /// runs the checks that follow a turn.
     pub fn update_mirror(&mut self, n: usize, shard: u8, real_shard: &Shard) {
-        let (slots, shards) = (self.scenario.node.slots, self.scenario.node.shards);
+        let slots = self.scenario.node.slots;
+        let shards = self.scenario.node.shards;
         let is_own_slot = |slot: SlotId| shard_of(slot, shards).0 == shard;
         let served_slots =
             (0..slots).map(SlotId).filter(|s| is_own_slot(*s) && SimStateMachine::leads_slot(real_shard, *s)).collect();

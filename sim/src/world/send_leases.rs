@@ -35,8 +35,10 @@ impl<M: SimStateMachine> World<M> {
     }
 
     fn check_sender_lease(&mut self, send: &SendEvent) {
-        let (holder, slot) = (send.conn.shard, slot_of(&send.from_uid, self.scenario.node.slots));
-        let (n, grantor) = (self.host_at(holder), shard_of(slot, self.scenario.node.shards));
+        let holder = send.conn.shard;
+        let slot = slot_of(&send.from_uid, self.scenario.node.slots);
+        let n = self.host_at(holder);
+        let grantor = shard_of(slot, self.scenario.node.shards);
         let expires_at = self.granted_leases.0.get(&(holder, grantor));
         // The deadline is at most the SEND timeout after the arrival, on the holder's clock.
         if expires_at.is_some_and(|at| *at + ShardTimeouts::default().send > send.deadline) {
@@ -47,7 +49,8 @@ impl<M: SimStateMachine> World<M> {
         if holder.id() == grantor && (self.nodes.len() == 1 || self.nodes[n].serves(slot) || has_led()) {
             return;
         }
-        let (shard, SendEvent { message_id, from_uid, .. }) = (holder.id(), send);
+        let shard = holder.id();
+        let SendEvent { message_id, from_uid, .. } = send;
         let message = format!(
             "n{n} shard {shard} forwarded message {message_id} from {from_uid}, but has had no lease for slot {} since \
              the SEND arrived",

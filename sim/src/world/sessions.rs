@@ -40,10 +40,13 @@ impl<M: SimStateMachine> World<M> {
             return;
         }
         let SessionWorkload { rng, devices } = &mut self.jwt.sessions;
-        let (n, other, lifetime) = (*rng.pick(nodes), *rng.pick(nodes), rng.between(3 * SEC, 20 * SEC));
+        let n = *rng.pick(nodes);
+        let other = *rng.pick(nodes);
+        let lifetime = rng.between(3 * SEC, 20 * SEC);
         if devices.len() < 3 {
             devices.push(self.devices.len());
-            let (uid, token) = (Text::from(format!("{UID_PREFIX}{}", self.devices.len())), token(self.now + lifetime));
+            let uid = Text::from(format!("{UID_PREFIX}{}", self.devices.len()));
+            let token = token(self.now + lifetime);
             self.try_token_once(&uid, 0, &token, &[n, other]);
         } else if let DeviceState::Active(conn) = self.devices[devices.swap_remove(rng.index(devices.len()))].state {
             self.end_or_renew_session(n, conn, lifetime);
@@ -63,7 +66,8 @@ impl<M: SimStateMachine> World<M> {
             self.call_at(n, QuitDevices { uid, flags: vec![1] }.into(), false, Vec::new());
             return;
         }
-        let (expires_at, device_id) = (previous.max(self.now) + extension, info.device_id);
+        let expires_at = previous.max(self.now) + extension;
+        let device_id = info.device_id;
         self.history.renewals.push(Renewal { conn, expires_at, is_confirmed: false });
         let [previous_token, token] = [previous, expires_at].map(token);
         self.call_renewal(n, RenewSession { uid, device_id, previous_token, token, claims: claims(expires_at) });

@@ -89,11 +89,15 @@ impl<M: SimStateMachine> World<M> {
             Size::Large => None,
         };
         if let Some((activations, wait_ms, channels)) = admission {
-            (config.activations_max, config.timeouts.activation_wait) = (activations, Duration::from_millis(wait_ms));
+            config.activations_max = activations;
+            config.timeouts.activation_wait = Duration::from_millis(wait_ms);
             config.channel_bytes_max = channels * wukong_core::channel::limits::CHANNEL_BASE_BYTES;
         }
         match node.conversations {
-            Size::Zero => (config.page_sizes.rows, config.conversations_max) = (2, 3),
+            Size::Zero => {
+                config.page_sizes.rows = 2;
+                config.conversations_max = 3;
+            }
             Size::Small => config.page_sizes.rows = 3,
             Size::Large => {}
         }
@@ -104,7 +108,8 @@ impl<M: SimStateMachine> World<M> {
             // `outbound_max` leaves space for the responses to a burst of requests. A client that keeps reading must be
             // able to catch up before it reaches this limit, even if the server reads only one message at a time from
             // the log.
-            (config.outbound_lagging, config.outbound_max) = (lag_threshold, 8 * lag_threshold + TURN_RESPONSE_BYTES);
+            config.outbound_lagging = lag_threshold;
+            config.outbound_max = 8 * lag_threshold + TURN_RESPONSE_BYTES;
             // Reduce the number of messages that a lagging connection may miss, unless a single payload can exceed
             // `lag_threshold`. With such payloads, even a client that keeps reading may fall far behind.
             if self.scenario.populations.iter().all(|p| p.payload as usize <= lag_threshold) {
@@ -129,7 +134,8 @@ impl<M: SimStateMachine> World<M> {
     fn add_cluster_config(&self, n: usize, config: &mut ShardConfig) {
         let node = &self.scenario.node;
         config.topology = Some(self.cached_topology(n).clone());
-        (config.peer_addr, config.zone) = (peer_addr(n), String::from_iter(self.zone(n)));
+        config.peer_addr = peer_addr(n);
+        config.zone = String::from_iter(self.zone(n));
         config.cluster = CLUSTER_ID;
         config.state = self.initial_cluster_state();
         config.levels = self.feature_levels(n);
@@ -145,7 +151,8 @@ impl<M: SimStateMachine> World<M> {
             config.link_ack_window = 4;
         }
         if node.log_entries > 0 {
-            (config.slot_log_suffix, config.slot_log_max) = (node.log_entries, 2 * node.log_entries);
+            config.slot_log_suffix = node.log_entries;
+            config.slot_log_max = 2 * node.log_entries;
             // Send snapshots in tiny chunks of three rows. Each chunk needs two syncs, which would take minutes with a
             // slow disk or with thousands of offline members.
             let has_slow_disk = self.scenario.time.sync.1 >= 50 * MS;

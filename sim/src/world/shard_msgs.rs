@@ -26,7 +26,8 @@ impl InFlightMsgs {
     /// Records the arrival of `msg`. If the arrival violates an invariant, returns the invariant's name and a
     /// description.
     pub fn on_arrived(&mut self, msg: &ShardMsgTrace) -> Option<(&'static str, String)> {
-        let (queue, mut intended_to) = (self.queue(msg), None);
+        let queue = self.queue(msg);
+        let mut intended_to = None;
         // Skip earlier messages that were addressed to another incarnation of the receiving node, because the node is
         // expected to drop them. If one of them has the checksum of `msg`, remember its address: it may have been
         // delivered to the wrong process.

@@ -170,7 +170,8 @@ impl<M: SimStateMachine> World<M> {
     /// Loses unsynced batches of node `n` as `keep` specifies.
     pub(super) fn crash_disk(&mut self, n: usize, keep: CrashSurvival) {
         let disk = &mut self.nodes[n].storage.disk;
-        let (synced, written) = (disk.synced(), disk.written());
+        let synced = disk.synced();
+        let written = disk.written();
         let last_batch = match keep {
             CrashSurvival::Synced => synced,
             CrashSurvival::All => written,

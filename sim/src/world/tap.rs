@@ -22,7 +22,9 @@ impl<M: SimStateMachine> World<M> {
             self.report_violation("CONN", format!("Write for unknown connection {conn_id}"));
             return;
         };
-        let (n, incarnation, closing) = (c.node, self.incarnation(c.node), c.closing);
+        let n = c.node;
+        let incarnation = self.incarnation(c.node);
+        let closing = c.closing;
         if closing {
             self.record_event(HistoryEvent::ProtocolViolation { conn, reason: "a Write after Close" });
         }
@@ -84,7 +86,8 @@ impl<M: SimStateMachine> World<M> {
             }
             Frame::Recv(recv) => {
                 self.tap_recv(conn, recv);
-                let (n, is_group) = (self.conns[conn as usize].node, recv.channel_type == channel_type::GROUP);
+                let n = self.conns[conn as usize].node;
+                let is_group = recv.channel_type == channel_type::GROUP;
                 self.count_down_hang(n, is_group);
                 self.count_down_crash_on(n, Trigger::Recvs);
                 if is_group {
@@ -221,7 +224,9 @@ impl<M: SimStateMachine> World<M> {
             violations.0 |= ViolationFlags::UNSOLICITED;
         }
         if ack.reason == ReasonCode::SUCCESS {
-            let (channel, msg_no, defect) = (i.channel, i.msg_no.clone(), i.defect);
+            let channel = i.channel;
+            let msg_no = i.msg_no.clone();
+            let defect = i.defect;
             match channel {
                 // A non-persistent message has no row to check.
                 Some(_) if i.flags.no_persist() && matches!(defect, SendDefect::None) => {}
@@ -243,7 +248,9 @@ impl<M: SimStateMachine> World<M> {
                 _ => violations.0 |= ViolationFlags::UNSOLICITED,
             }
         }
-        let (id, seq, reason) = (ack.message_id, ack.message_seq, ack.reason.0);
+        let id = ack.message_id;
+        let seq = ack.message_seq;
+        let reason = ack.reason.0;
         *self.coverage.reasons.entry(reason).or_default() += 1;
         self.record_event(HistoryEvent::AckOut { conn, intent, id, seq, reason, violations });
     }

@@ -84,7 +84,8 @@ impl<M: SimStateMachine> World<M> {
     /// Schedules the faults that wait for `phase`. They start after the current turn, when the frames that the turn
     /// has sent are still in flight.
     pub(super) fn start_waiting_faults(&mut self, phase: ProtocolPhase, site: PhaseSite) {
-        let (now, faults) = (self.now, &self.scenario.faults);
+        let now = self.now;
+        let faults = &self.scenario.faults;
         let fields = |index: &u32| &faults[*index as usize].fields;
         let is_active = self.phase == Phase::Active;
         self.triggers.waiting.retain(|index| is_active && now <= fields(index).at.0 + fields(index).within.0);
@@ -93,7 +94,8 @@ impl<M: SimStateMachine> World<M> {
             self.coverage.count_variant("phase", phase.name());
             self.log_event(format_args!("phase {} at {site:?}", phase.name()));
             let mut f = self.scenario.faults[index as usize].fields.clone();
-            (f.node, f.to) = (Target::Node(self.node_with_role(f.role, site)), self.node_with_role(f.to_role, site));
+            f.node = Target::Node(self.node_with_role(f.role, site));
+            f.to = self.node_with_role(f.to_role, site);
             f.at.0 = now + f.delay.0;
             f.slot = site.slot.map_or(f.slot, |slot| slot.0);
             f.shard = if f.shard == 255 { 255 } else { site.shard };
@@ -105,7 +107,9 @@ impl<M: SimStateMachine> World<M> {
     /// Schedules the start of the scenario's fault with this index, and its end if it must be undone.
     pub(super) fn schedule_fault(&mut self, index: u32) {
         let fault = &self.scenario.faults[index as usize];
-        let (kind, at, duration) = (fault.kind, fault.fields.at.0, fault.fields.duration.0);
+        let kind = fault.kind;
+        let at = fault.fields.at.0;
+        let duration = fault.fields.duration.0;
         self.heap.push(at, Event::Fault { index, is_end: false });
         if self.needs_end_event(kind) {
             self.heap.push(at + duration, Event::Fault { index, is_end: true });
@@ -199,7 +203,8 @@ impl<M: SimStateMachine> World<M> {
         let first = Copies { first_node: n, first_at: self.now, nodes: 0 };
         let copies = self.triggers.copies.entry(record.message_id).or_insert(first);
         copies.nodes |= 1 << n;
-        let (copies, slot) = (*copies, slot_of_key(key));
+        let copies = *copies;
+        let slot = slot_of_key(key);
         let phase = match copies.nodes.count_ones() {
             1 => ProtocolPhase::OneReplica,
             _ if self.nodes[n].serves(slot) => ProtocolPhase::LogRecovery,
@@ -221,7 +226,8 @@ impl<M: SimStateMachine> World<M> {
             }
             _ => return,
         };
-        let (node, peer) = (self.host_at(trace.from), Some(self.host_at(trace.to)));
+        let node = self.host_at(trace.from);
+        let peer = Some(self.host_at(trace.to));
         self.start_waiting_faults(phase, PhaseSite { node, shard: trace.from.id().0, slot, peer });
     }
 
@@ -231,8 +237,8 @@ impl<M: SimStateMachine> World<M> {
             return;
         }
         let sim_shard = &mut self.nodes[n].process.shards[usize::from(shard)];
-        let (transfers, activated) =
-            (sim_shard.machine.transfers(), sim_shard.machine.counters().channel.channels_activated);
+        let transfers = sim_shard.machine.transfers();
+        let activated = sim_shard.machine.counters().channel.channels_activated;
         if std::mem::replace(&mut sim_shard.channels_activated, activated) < activated {
             self.start_waiting_faults(ProtocolPhase::ChannelLoad, PhaseSite { node: n, shard, slot: None, peer: None });
         }

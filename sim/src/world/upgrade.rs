@@ -124,7 +124,8 @@ impl<M: SimStateMachine> World<M> {
         if !self.has_upgrade() {
             return;
         }
-        let (level, supported) = (status.feature_level, self.upgrade.supported[n]);
+        let level = status.feature_level;
+        let supported = self.upgrade.supported[n];
         if level > supported || (self.nodes[n].storage.failed.is_none() && level > self.disk_level(n)) {
             let message = format!("n{n} uses level {level}, supports {supported} and stores {}", self.disk_level(n));
             self.report_violation("FEATURE-LEVEL", message);
@@ -148,7 +149,8 @@ impl<M: SimStateMachine> World<M> {
             |shard: ShardAddr| self.nodes[n].process.shards[usize::from(shard.id().0)].machine.status().feature_level;
         let (trace, level, required) = match observation {
             Observation::ShardMsgSent(trace, batch) if self.has_upgrade() => {
-                let (level, msgs) = (level_of(trace.from), decode(batch, Clocks::default()).unwrap_or_default());
+                let level = level_of(trace.from);
+                let msgs = decode(batch, Clocks::default()).unwrap_or_default();
                 self.upgrade.in_flight(trace).push_back(level);
                 (trace, level, msgs.iter().map(|msg| msg.min_level()).max())
             }

@@ -43,7 +43,8 @@ pub fn parse_object(value: JsonText<'_>) -> Result<Vec<Field<'_>>, InputError> {
     if !value.is_object() && !value.is_null() {
         return Err(type_error("a JSON object"));
     }
-    let (mut fields, mut count) = (Vec::new(), 0);
+    let mut fields = Vec::new();
+    let mut count = 0;
     value.for_each_field(|name, value| {
         count += 1;
         if count <= FIELDS_MAX {

@@ -71,7 +71,8 @@ impl<'a> JsonText<'a> {
     /// Returns the JSON text without whitespace between tokens.
     pub fn compact(self) -> String {
         let mut out = String::with_capacity(self.0.len());
-        let (mut in_string, mut escaped) = (false, false);
+        let mut in_string = false;
+        let mut escaped = false;
         for c in self.0.chars() {
             if in_string || !matches!(c, ' ' | '\t' | '\n' | '\r') {
                 out.push(c);

@@ -115,7 +115,9 @@ fn parse_array<T: DeserializeOwned, E: Error>(array: JsonText<'_>, limit: usize)
     if !array.is_array() && !array.is_null() {
         return Err(type_error("an array"));
     }
-    let (mut elements, mut count, mut error) = (Vec::new(), 0, None);
+    let mut elements = Vec::new();
+    let mut count = 0;
+    let mut error = None;
     array.for_each_element(|value| {
         if count < limit && error.is_none() {
             match T::deserialize(Input::new(value, Source::Element)) {

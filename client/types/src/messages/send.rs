@@ -92,7 +92,8 @@ pub struct FlagsParam {
 
 impl From<FlagsParam> for Flags {
     fn from(FlagsParam { header, top }: FlagsParam) -> Self {
-        let (no_persist, sync_once) = (header.no_persist || top.no_persist, header.sync_once || top.sync_once);
+        let no_persist = header.no_persist || top.no_persist;
+        let sync_once = header.sync_once || top.sync_once;
         let red_dot = header.red_dot.max(top.red_dot).unwrap_or(!no_persist && !sync_once);
         let flags = [(no_persist, Self::NO_PERSIST), (red_dot, Self::RED_DOT), (sync_once, Self::SYNC_ONCE)];
         flags.into_iter().filter(|(is_set, _)| *is_set).fold(Self::default(), |all, (_, flag)| all.with(flag))

@@ -99,7 +99,8 @@ impl Uids {
     #[must_use]
     pub fn shared(id: u64, uids: &[Text]) -> Self {
         let buffer = Text::from(uids.iter().map(Text::as_str).collect::<String>().as_str());
-        let (all, mut end) = (buffer.as_str(), 0_usize);
+        let all = buffer.as_str();
+        let mut end = 0_usize;
         let copies = uids.iter().map(|uid| {
             end += uid.len();
             buffer.slice_ref(&all[end - uid.len()..end])

@@ -484,7 +484,8 @@ impl ReadResponse {
     /// Creates a response without messages.
     #[must_use]
     pub fn empty(result: Result<(), Refusal>) -> Self {
-        let (records, events) = (Vec::new(), Events::new());
+        let records = Vec::new();
+        let events = Events::new();
         Self {
             result,
             last: 0,

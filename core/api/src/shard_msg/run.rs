@@ -172,7 +172,8 @@ impl MsgRun {
             Self::Deliveries { bodies, targets } => targets
                 .into_iter()
                 .map(|DeliveryTarget { conn, body, slot, epoch }| {
-                    let (conn, delivery) = (ConnRef { shard: to, id: conn }, Arc::clone(&bodies[body]));
+                    let conn = ConnRef { shard: to, id: conn };
+                    let delivery = Arc::clone(&bodies[body]);
                     ShardMsg::Work(Work::Deliver { conn, delivery, slot, epoch })
                 })
                 .collect(),

@@ -25,7 +25,8 @@ impl SpareBoxes {
     /// Returns the push and keeps its box.
     #[inline]
     pub fn unbox_push(&mut self, mut boxed: Box<Push>) -> Push {
-        let (recipients, deliveries) = (take(&mut boxed.recipients), take(&mut boxed.deliveries));
+        let recipients = take(&mut boxed.recipients);
+        let deliveries = take(&mut boxed.deliveries);
         let push = Push { id: boxed.id, source: boxed.source, recipients, deliveries };
         self.pushes.keep(boxed);
         push
@@ -40,7 +41,8 @@ impl SpareBoxes {
     /// Returns the ack and keeps its box.
     #[inline]
     pub fn unbox_ack(&mut self, mut boxed: Box<PushAck>) -> PushAck {
-        let (slots, offline) = (take(&mut boxed.slots), take(&mut boxed.offline));
+        let slots = take(&mut boxed.slots);
+        let offline = take(&mut boxed.offline);
         let ack = PushAck { id: boxed.id, slots, outcome: boxed.outcome, offline };
         self.acks.keep(boxed);
         ack

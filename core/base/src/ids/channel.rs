@@ -49,7 +49,8 @@ pub fn check_uid(uid: &str) -> Result<(), IdError> {
 /// The uid with the larger CRC-32 comes first. If the checksums are equal, the bytewise larger uid comes first.
 #[must_use]
 pub fn compose(a: &str, b: &str) -> Text {
-    let (ha, hb) = (crc32fast::hash(a.as_bytes()), crc32fast::hash(b.as_bytes()));
+    let ha = crc32fast::hash(a.as_bytes());
+    let hb = crc32fast::hash(b.as_bytes());
     let (x, y) = if (ha, a.as_bytes()) >= (hb, b.as_bytes()) { (a, b) } else { (b, a) };
     Text::concat([x, "@", y])
 }

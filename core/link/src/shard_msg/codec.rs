@@ -58,7 +58,8 @@ impl Batch {
 
     /// Appends a message. Returns the number of its deliveries that were replaced by back references.
     pub fn put(&mut self, mut msg: ShardMsg) -> usize {
-        let (mut back_refs, mut at) = (BackRefs::new(), 0);
+        let mut back_refs = BackRefs::new();
+        let mut at = 0;
         self.originals.reserve(expected_deliveries(&msg));
         msg.for_each_delivery(|delivery| {
             let mut recent = self.originals.iter().enumerate().rev().take(limits::SHARD_LINK_DEDUP_WINDOW);
@@ -95,11 +96,13 @@ impl Batch {
 /// # Errors
 /// Returns [`FrameError::Malformed`] if the bytes are not a valid [`Batch`].
 pub fn decode(mut batch: &[u8], clocks: Clocks) -> Result<Vec<ShardMsg>, FrameError> {
-    let (mut msgs, mut originals) = (Vec::new(), Vec::<Arc<Delivery>>::new());
+    let mut msgs = Vec::new();
+    let mut originals = Vec::<Arc<Delivery>>::new();
     while !batch.is_empty() {
         let ((mut msg, back_refs), rest) =
             take::<(ShardMsg, BackRefs)>(batch, clocks).map_err(|_| FrameError::Malformed)?;
-        let (mut back_refs, mut at) = (back_refs.into_iter().peekable(), 0);
+        let mut back_refs = back_refs.into_iter().peekable();
+        let mut at = 0;
         originals.reserve(expected_deliveries(&msg));
         // An invalid back reference is never consumed, so it fails the check below.
         msg.for_each_delivery(|delivery| {

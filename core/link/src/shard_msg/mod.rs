@@ -227,7 +227,8 @@ impl ShardLinks {
     /// Queues a message for the shard `to`. The message is dropped if no link is open to the process (node and
     /// incarnation) in that address.
     pub fn send(&mut self, to: ShardAddr, msg: ShardMsg) {
-        let (class, shard) = (self.class_of(&msg), usize::from(to.id().0));
+        let class = self.class_of(&msg);
+        let shard = usize::from(to.id().0);
         let Some(peer) = self.peers.iter_mut().find(|p| p.process.is_same_process(to) && shard < p.links.len()) else {
             self.counters.remote_msgs_dropped += 1;
             return;

@@ -170,7 +170,8 @@ impl ShardLink {
         frame.extend_from_slice(&[FRAME_FORMAT, self.class as u8, self.head.to.id().0]);
         append(&FrameHeader { clock: now, more, ..self.head }, &mut frame);
         frame.extend_from_slice(&fragment);
-        (self.reported, self.report_at) = (self.head.received, Instant::NEVER);
+        self.reported = self.head.received;
+        self.report_at = Instant::NEVER;
         if !fragment.is_empty() {
             self.head.offset += (FRAME_OVERHEAD + fragment.len()) as u64;
             self.stalled_at = self.stalled_at.min(now + self.stall_timeout());

@@ -47,8 +47,10 @@ fn erase_page(env: &mut CallEnv<'_>, request: EraseRows, generation: u64) -> Ste
 
 /// Removes one page of the rows of the `unswept` messages, whichever deletion has deleted them. The set is not empty.
 pub(super) fn sweep(env: &mut CallEnv<'_>, deletion: Deletion, unswept: &SeqSet) -> StepResult {
-    let (channel, generation) = (deletion.channel.clone(), deletion.progress.generation);
-    let (slot, tables) = (env.slot_of(&channel.id), swept_tables().count());
+    let channel = deletion.channel.clone();
+    let generation = deletion.progress.generation;
+    let slot = env.slot_of(&channel.id);
+    let tables = swept_tables().count();
     let runs = Vec::from_iter(unswept.runs().iter().take(SWEPT_RUNS_MAX).cloned());
     let rows_max = (env.ctx.config.page_sizes.delete / (runs.len() * tables) as u32).max(1);
     let scan = |table: &Table, run: &Range<u64>| {

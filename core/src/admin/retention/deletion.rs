@@ -80,7 +80,8 @@ impl Execute for Deletion {
                 && head.expiring_to == 0;
             let progress = &mut self.progress;
             if progress.stage == DeletionStage::Start {
-                (progress.generation, progress.rule) = (generation, rule);
+                progress.generation = generation;
+                progress.rule = rule;
             }
             // Stop if the channel does not exist (generation 0), or if there is nothing to delete. Also stop if the
             // progress belongs to another log, or if the rule has changed since the first step.
@@ -160,7 +161,8 @@ impl DeleteMessagesCall {
 
     /// Loads the existing deletions, with the other rows that the current stage needs. Then runs the stage.
     fn load_stage(mut self: Box<Self>, env: &mut CallEnv<'_>) -> StepResult {
-        let (slot, progress) = (self.slot, &self.deletion.progress);
+        let slot = self.slot;
+        let progress = &self.deletion.progress;
         let existing = table::deletions::get(slot, progress.generation);
         match (progress.stage.clone(), &self.deletion.selection) {
             (DeletionStage::Start, Selection::Sender(uid) | Selection::User(uid)) => {
@@ -203,7 +205,8 @@ impl DeleteMessagesCall {
 
     /// Runs the first step of a deletion by rule.
     fn start_rule(mut self) -> StepResult {
-        let (head, progress) = (&self.head, &mut self.deletion.progress);
+        let head = &self.head;
+        let progress = &mut self.deletion.progress;
         // Keep the messages above `distributed`, which may not have been pushed to their recipients yet.
         progress.to = head.distributed;
         // Expired messages do not count toward the rule's count limit. If the log may contain expired messages,
@@ -225,8 +228,10 @@ impl DeleteMessagesCall {
     /// range, so a retried or delayed step cannot delete newer messages.
     fn fix_range(self: Box<Self>, env: &mut CallEnv<'_>, from: u64, to: u64) -> StepResult {
         self.read(env, ReadKind::END, move |_, (mut call, read)| {
-            let (from, to) = (from.max(read.floor.saturating_add(1)), to.min(read.last));
-            (call.deletion.progress.from, call.deletion.progress.to) = (from, to);
+            let from = from.max(read.floor.saturating_add(1));
+            let to = to.min(read.last);
+            call.deletion.progress.from = from;
+            call.deletion.progress.to = to;
             call.finish_step(if from > to { DeletionStage::Done } else { DeletionStage::Scan })
         })
     }
@@ -234,7 +239,8 @@ impl DeleteMessagesCall {
     /// Reads one page backward from `seq`, to find where the rule's limits are reached. `count` and `bytes` are the
     /// totals of the newer messages.
     fn measure(self: Box<Self>, env: &mut CallEnv<'_>, seq: u64, mut count: u64, mut bytes: u64) -> StepResult {
-        let (sizes, end) = (&env.ctx.config.page_sizes, self.deletion.progress.cutoff_seq);
+        let sizes = &env.ctx.config.page_sizes;
+        let end = self.deletion.progress.cutoff_seq;
         let limit = u64::from(sizes.delete);
         let kind = ReadKind::Window { start: seq, end, limit, pull_up: false, bytes: sizes.scan_bytes };
         self.read(env, kind, move |_, (mut call, response)| {
@@ -258,7 +264,8 @@ impl DeleteMessagesCall {
 
     /// Examines the next page of the log.
     fn scan_log(mut self: Box<Self>, env: &mut CallEnv<'_>) -> StepResult {
-        let (head, progress) = (&self.head, &mut self.deletion.progress);
+        let head = &self.head;
+        let progress = &mut self.deletion.progress;
         if progress.retained {
             // The rule keeps all remaining messages, except expired ones. Deleting expired messages is
             // optional, because reads hide them anyway. Skip it if the channel already has half of the maximum
@@ -284,7 +291,8 @@ impl DeleteMessagesCall {
     /// Ends the `Scan` stage. An erasure of a seq range first marks the whole range as erased, including the messages
     /// that were deleted earlier.
     fn finish_scan(self: Box<Self>, env: &mut CallEnv<'_>) -> StepResult {
-        let (final_stage, Deletion { erase, dry_run, selection, progress, .. }) = (self.final_stage(), &self.deletion);
+        let final_stage = self.final_stage();
+        let Deletion { erase, dry_run, selection, progress, .. } = &self.deletion;
         let (Selection::Range { from, .. }, true) = (selection, *erase && !*dry_run) else {
             // The erasure of a user scans many logs in which nothing was ever deleted.
             let stage = if self.existing.seqs.runs().is_empty() { DeletionStage::Done } else { final_stage };
@@ -298,14 +306,15 @@ impl DeleteMessagesCall {
 
     /// Returns the command that marks `seqs` as erased.
     fn mark_erased(&self, seqs: SeqSet) -> Command {
-        let (channel, generation) = (self.deletion.channel.clone(), self.deletion.progress.generation);
+        let channel = self.deletion.channel.clone();
+        let generation = self.deletion.progress.generation;
         Command::Retention(RetentionCommand::MarkErased { channel, generation, seqs })
     }
 
     /// Selects the messages to delete from one page of the log.
     fn on_messages(mut self: Box<Self>, env: &mut CallEnv<'_>, response: &ReadResponse) -> StepResult {
-        let (progress_before, mut deletions) =
-            (self.deletion.progress.clone(), Deletions::empty(&self.deletion.channel));
+        let progress_before = self.deletion.progress.clone();
+        let mut deletions = Deletions::empty(&self.deletion.channel);
         let should_delete = |record: &&Record| {
             record.seq <= progress_before.to && self.should_delete(env.ctx, record, &mut deletions.non_expiring_to)
         };
@@ -317,7 +326,8 @@ impl DeleteMessagesCall {
         deletions.seqs = selected.iter().map(|record| record.seq).collect();
         let undelivered = selected.iter().filter(|record| progress_before.dead_lettered.contains(record.seq)).count();
         self.deletion.undelivered = self.deletion.undelivered.saturating_add(undelivered as u64);
-        let (final_stage, deletion) = (self.final_stage(), &mut self.deletion);
+        let final_stage = self.final_stage();
+        let deletion = &mut self.deletion;
         deletion.count =
             deletion.count.saturating_add(deletions.seqs.runs().iter().map(|range| range.end - range.start).sum());
         deletion.progress.from =
@@ -386,11 +396,12 @@ impl DeleteMessagesCall {
                 self.deletion.blocked_by_hooks |= exceeds_rule && !is_selected;
                 let will_expire = !is_selected && record.expire > 0;
                 // A message that a wrong clock has dated in the future must not keep the messages after it.
-                let (clock, has_age_limit) = (ctx.age_clock(), progress.rule.age_ms > 0);
+                let clock = ctx.age_clock();
+                let has_age_limit = progress.rule.age_ms > 0;
                 let keeps_later = !(is_selected || (has_age_limit && clock.is_in_future(record)));
                 self.deletion.blocked_by_clock |= !clock.may_delete() && (will_expire || has_age_limit);
-                (progress.retained, progress.retained_expiring) =
-                    (progress.retained || keeps_later, progress.retained_expiring || will_expire);
+                progress.retained |= keeps_later;
+                progress.retained_expiring |= will_expire;
                 if !progress.retained_expiring {
                     *non_expiring_to = record.seq;
                 }

@@ -24,7 +24,8 @@ pub(super) fn scan(env: &CallEnv<'_>, slot: SlotId, position: &HookRowPosition) 
 
 /// Decodes the result of [`scan`] for `position`.
 pub(super) fn decode(ctx: &Ctx, position: &HookRowPosition, page: &Page) -> Result<HookRowPage, Refusal> {
-    let (is_dead_letter, mut seqs) = (position.is_dead_letter, Vec::new());
+    let is_dead_letter = position.is_dead_letter;
+    let mut seqs = Vec::new();
     for (_, row) in &page.rows {
         let task = if is_dead_letter { DeadLetter::decode(row).map(|d| d.task) } else { HookTask::decode(row) };
         let task = task.map_err(|_| CORRUPT)?;

@@ -76,7 +76,8 @@ impl Execute for ReadLogStates {
         let queries = self.channels.iter().map(|channel| table::generation_row::get(slot, channel));
         env.load(Vec::from_iter(queries)).then(move |env, rows| {
             // `Deletions` rows can be large, so the response may cover only the first channels.
-            let (mut logs, mut queries) = (Vec::new(), Vec::new());
+            let mut logs = Vec::new();
+            let mut queries = Vec::new();
             for row in rows {
                 let (generation, has_deletions) = row.map_or((0, false), |a| (a.generation, a.has_deletions));
                 logs.push((generation, has_deletions));
@@ -97,7 +98,8 @@ impl Execute for ReadLogStates {
 
 /// Responds to a [`ReadLogStates`]. `rows` has the `Deletions` row of each element of `logs` whose flag is `true`.
 fn respond_with_log_states(logs: Vec<(u64, bool)>, rows: Vec<Option<Deletions>>) -> StepResult {
-    let (mut rows, mut states) = (rows.into_iter(), Vec::new());
+    let mut rows = rows.into_iter();
+    let mut states = Vec::new();
     for (generation, has_deletions) in logs {
         let deletions = if has_deletions { rows.next().flatten() } else { None };
         states.push(LogState { generation, deleted: deletions.map(|row| row.seqs).unwrap_or_default() });
@@ -113,7 +115,8 @@ impl Execute for FindUserLists {
         env.load(Scan::for_deletion(env, keys::table_range(slot, table::RECORD)).after(after)).then(move |env, page| {
             let records = page.parse(table::record::Rows)?;
             let next = page.next.as_ref().and_then(keys::parse_channel);
-            let (mut lists, mut queries) = (Vec::new(), Vec::new());
+            let mut lists = Vec::new();
+            let mut queries = Vec::new();
             for (channel, record) in &records {
                 for list in ListKind::ALL.into_iter().filter(|list| record.list(*list).count > 0) {
                     let key = keys::list_entry(slot, channel, list, record.list(list).generation, &self.uid);

@@ -48,7 +48,8 @@ impl Execute for ScanRetention {
         let after = self.after.as_ref().map(|key| keys::generation_row(slot, key));
         let mut scan = Scan::for_deletion(env, keys::table_range(slot, table::GENERATION)).after(after);
         scan.rows_max = scan.rows_max.min(limits::RETENTION_SCAN_CHANNELS_MAX);
-        let (undecided, response) = (VecDeque::new(), RetentionCandidates::default());
+        let undecided = VecDeque::new();
+        let response = RetentionCandidates::default();
         let check_deadline = env.ctx.now.mono + limits::RETENTION_SCAN_TIME_MAX;
         let call = RetentionScanCall { request: self, undecided, check_deadline, response };
         env.load(scan).while_leading(slot).then(move |env, page| call.check_generations(env, &page))
@@ -58,7 +59,9 @@ impl Execute for ScanRetention {
 impl LimitedChannel {
     /// Returns whether a message may have expired, or may exceed the rule's count limit or byte limit.
     fn may_exceed_limits(&self, deletions: &Deletions) -> bool {
-        let (head, rule, deleted) = (&self.head, self.rule, &deletions.seqs);
+        let head = &self.head;
+        let rule = self.rule;
+        let deleted = &deletions.seqs;
         let has_expiring = deleted.first_outside(deletions.non_expiring_to.saturating_add(1)) <= head.expiring_to;
         let exceeds_count = rule.count > 0 && deleted.cutoff_keeping(rule.count, head.hw) > deleted.prefix_end();
         // Only a read of the log shows the size of the messages.
@@ -115,7 +118,8 @@ impl RetentionScanCall {
 
     /// Checks the next undecided channels against their deleted seqs, or responds if none remains.
     fn check_undecided(mut self, env: &mut CallEnv<'_>) -> StepResult {
-        let (slot, count) = (self.request.slot, self.undecided.len().min(limits::LARGE_ROWS_PER_LOAD_MAX));
+        let slot = self.request.slot;
+        let count = self.undecided.len().min(limits::LARGE_ROWS_PER_LOAD_MAX);
         if count == 0 {
             return respond(self.response);
         }

@@ -117,7 +117,8 @@ impl RowJob {
             let applied = slots.finish_read(self.slot, &key, loaded.clone());
             loaded.map(|_| applied)
         });
-        let (row, markers) = (results.next()?, results.next()?);
+        let row = results.next()?;
+        let markers = results.next()?;
         match &self.op {
             RowOp::Write(seq, copy) => {
                 // Tables that lack the generation row may also lack the deletions.
@@ -152,7 +153,8 @@ impl RowJob {
 
     /// Handles the first load.
     fn on_head(&mut self, slots: &mut Slots, head: QueryResult, dirty: QueryResult) -> Option<RowAction> {
-        let (slot, row) = (self.slot, head.into_row().ok()?);
+        let slot = self.slot;
+        let row = head.into_row().ok()?;
         let head = row.as_ref().map(ChannelHead::decode).transpose();
         let seq = match self.op {
             RowOp::Read(seq) | RowOp::Write(seq, _) => seq,
@@ -169,7 +171,8 @@ impl RowJob {
                 return Some(self.load_identities(keys::table_end(slot, keys::table::LOG_IDENTITY)));
             }
         };
-        let (head, is_dirty) = (head.ok()??, dirty.into_row().ok()?.is_some());
+        let head = head.ok()??;
+        let is_dirty = dirty.into_row().ok()?.is_some();
         let message = get(Family::Log, Bytes::copy_from_slice(&keys::log(slot, head.channel_no, seq)));
         Some(self.load_log(slots, head, is_dirty, message))
     }
@@ -183,7 +186,8 @@ impl RowJob {
         }));
         let [from, to] =
             [0, u64::MAX].map(|epoch| Bytes::copy_from_slice(&keys::epoch_marker(slot, head.channel_no, Epoch(epoch))));
-        let (rows_max, bytes_max) = (limits::LOAD_KEYS_MAX as u32, limits::SYNC_INDEX_PAGE_BYTES);
+        let rows_max = limits::LOAD_KEYS_MAX as u32;
+        let bytes_max = limits::SYNC_INDEX_PAGE_BYTES;
         queries.push(message);
         queries.push(Query::page(Family::EpochMarkers, (from, to), rows_max, bytes_max));
         self.head = Some((head, is_dirty));
@@ -193,7 +197,8 @@ impl RowJob {
     /// Loads the identity rows below the key `to`, newest first.
     fn load_identities(&self, to: Bytes) -> RowAction {
         let from = keys::singleton(self.slot, keys::table::LOG_IDENTITY);
-        let (rows_max, bytes_max) = (limits::LOAD_KEYS_MAX as u32, limits::SYNC_CHUNK_BYTES as u32);
+        let rows_max = limits::LOAD_KEYS_MAX as u32;
+        let bytes_max = limits::SYNC_CHUNK_BYTES as u32;
         RowAction::Load(vec![Query::Range { family: Family::Index, from, to, rows_max, bytes_max, reverse: true }])
     }
 
@@ -206,7 +211,8 @@ impl RowJob {
         channels: &mut Channels,
         page: QueryResult,
     ) -> Option<RowAction> {
-        let (slot, (mut rows, more)) = (self.slot, page.into_page().ok()?);
+        let slot = self.slot;
+        let (mut rows, more) = page.into_page().ok()?;
         let found = rows.iter().find_map(|(key, row)| {
             let identity = LogIdentity::decode(row).ok().filter(|identity| identity.channel == self.channel)?;
             Some((ChannelNo(keys::parse_numbered(key)?), identity.generation))

@@ -61,7 +61,8 @@ impl ChunkReader {
         let queries = cursors.iter().flat_map(|CopyCursor { channel, .. }| {
             [get(Family::Raft, keys::head(slot, channel)), get(Family::Meta, keys::generation_row(slot, channel))]
         });
-        let (queries, log_count) = (queries.collect(), cursors.len());
+        let queries = queries.collect();
+        let log_count = cursors.len();
         let remaining = cursors.into_iter().map(|cursor| (cursor, Err(CopyError::Retry))).collect();
         (Self { slot, log_count, remaining, parts: Vec::new(), bytes: 0, parts_with_deletions: 0 }, queries)
     }
@@ -191,7 +192,9 @@ impl SourceLog {
         if self.deleted_run == DeletedRun::Loading {
             return queries.push(get(Family::Meta, keys::deletions(slot, self.head.generation)));
         }
-        let (channel_no, last_seq, rows_max) = (self.head.channel_no, self.head.end.index, ctx.config.page_sizes.log);
+        let channel_no = self.head.channel_no;
+        let last_seq = self.head.end.index;
+        let rows_max = ctx.config.page_sizes.log;
         let page =
             |family, from, to, rows_max| Query::page(family, (from, to), rows_max, limits::SYNC_INDEX_PAGE_BYTES);
         let marker_key = |epoch| Bytes::copy_from_slice(&keys::epoch_marker(slot, channel_no, epoch));

@@ -68,7 +68,8 @@ impl TargetLog {
     /// Decodes the rows of `part`. Fails if a row is corrupt, or if a seq has no row and is not known to be deleted.
     fn decode_rows(&self, part: &LogPart) -> Result<Vec<Record>, CopyError> {
         let log = Log::recover(part.prev, part.markers.clone(), part.last_seq);
-        let (mut records, mut next_seq) = (Vec::with_capacity(part.rows.len()), part.prev.index + 1);
+        let mut records = Vec::with_capacity(part.rows.len());
+        let mut next_seq = part.prev.index + 1;
         for (seq, row) in &part.rows {
             let record = Record::decode(*seq, row).map_err(|_| CopyError::Retry)?;
             if self.deleted.first_outside(next_seq) < *seq || record.epoch != log.epoch_of(*seq) {
@@ -92,7 +93,8 @@ impl Channels {
         chunk: Vec<LogPart>,
     ) -> (ChunkWriter, Vec<Query>) {
         let results = alloc::vec![Err(CopyError::Retry); chunk.len()];
-        let (mut writer, mut queries) = (ChunkWriter { slot, parts: Vec::new(), results }, Vec::new());
+        let mut writer = ChunkWriter { slot, parts: Vec::new(), results };
+        let mut queries = Vec::new();
         let mut parts_with_deletions = 0;
         for (at, part) in chunk.into_iter().enumerate() {
             // A correct source ends its chunk at this limit.
@@ -127,7 +129,9 @@ impl Channels {
         writer: &mut ChunkWriter,
         results: Vec<QueryResult>,
     ) -> bool {
-        let (slot, mut results, mut scratch) = (writer.slot, results.into_iter(), BytesMut::new());
+        let slot = writer.slot;
+        let mut results = results.into_iter();
+        let mut scratch = BytesMut::new();
         for (at, part) in &writer.parts {
             writer.results[*at] = TargetLog::load(part, &mut results).and_then(|target| {
                 // An activation has started since the channel was locked, and may have read the old head row.

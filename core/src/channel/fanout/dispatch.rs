@@ -85,10 +85,12 @@ impl Channels {
         if channel.fanout.is_drained() {
             return;
         }
-        let (scheduler, tasks) = (&mut self.fanout.pushes, &mut self.fanout.hook_batcher.queues);
+        let scheduler = &mut self.fanout.pushes;
+        let tasks = &mut self.fanout.hook_batcher.queues;
         let mut pending = channel.fanout.pending.take().or_else(|| scheduler.spare.pop()).unwrap_or_default();
         channel.complete_accepted(ctx, tasks, index, &mut pending);
-        let (watches, lists) = (&mut self.fanout.watches, &mut self.fanout.large_lists);
+        let watches = &mut self.fanout.watches;
+        let lists = &mut self.fanout.large_lists;
         while channel.can_push() && channel.step_dispatch(ctx, index, &mut pending, watches, lists) {
             channel.complete_accepted(ctx, tasks, index, &mut pending);
         }
@@ -215,7 +217,8 @@ impl Channels {
     ) {
         let Some(channel) = self.slab.get_mut(index as usize) else { return };
         let Some(pending) = channel.fanout.pending.as_mut().filter(|p| p.is_loading(load_id)) else { return };
-        let (fault, records) = (QueryResult::fault(results.as_deref()), decode_for_push(results));
+        let fault = QueryResult::fault(results.as_deref());
+        let records = decode_for_push(results);
         // Retry the read if possible, because stopping the channel would drop its queued deliveries.
         let is_retryable = fault != StoreFault::Corrupt;
         if records.is_none() && !is_retryable {
@@ -304,8 +307,8 @@ impl Channel {
         if self.fanout.members.is_scanning() {
             return self.dispatch_page(ctx, index, pending);
         }
-        let (missed, ready_count) =
-            (self.next_missed(ctx, index, pending), self.fanout.queue.batch_len(ctx, self.hw()));
+        let missed = self.next_missed(ctx, index, pending);
+        let ready_count = self.fanout.queue.batch_len(ctx, self.hw());
         if missed.is_none() && (ready_count == 0 || pending.is_full()) {
             return false;
         }

@@ -37,6 +37,7 @@ pub fn hint_users(ctx: &mut Router, channel: &ChannelKey, uids: &[Text], hint: &
 /// Sends a hint to `viewers`, or to all recipients and subscribers of `channel` if `viewers` is empty. The hint follows
 /// the channel's committed messages. This shard must lead the channel's slot.
 pub fn hint_channel(ctx: &mut Router, channel: &ChannelKey, viewers: &[Text], hint: &Hint) {
-    let (me, delivery) = (ctx.me(), hint_delivery(ctx, channel, viewers, hint));
+    let me = ctx.me();
+    let delivery = hint_delivery(ctx, channel, viewers, hint);
     ctx.notify(me, Notification::Hint(Box::new(delivery)));
 }

@@ -200,9 +200,11 @@ impl HookTaskBatcher {
             .clamp(limits::HOOK_LINGER, limits::HEAD_FLUSH_INTERVAL);
         let rate = u128::from(self.round_start.1 - previous_appended) * 1_000
             / ctx.now.mono.since(previous_start).as_millis().max(1);
-        let (channels, rate) = (self.round_channels.len(), rate as usize);
+        let channels = self.round_channels.len();
+        let rate = rate as usize;
         let round = scaled_batch_delay(base_delay, channels, rate);
-        (self.next_round_at, self.next_slice_at) = (ctx.now.mono + round, ctx.now.mono);
+        self.next_round_at = ctx.now.mono + round;
+        self.next_slice_at = ctx.now.mono;
         self.schedule = if round > base_delay {
             SliceSchedule::spread(round, channels, rate)
         } else {
@@ -227,8 +229,8 @@ impl HookTaskBatcher {
     fn advance_slices(&mut self, now: Instant) -> usize {
         let mut count = if self.flush_now { self.round_channels.len() } else { 0 };
         while self.next_slice_at <= now && count < self.round_channels.len() {
-            (count, self.next_slice_at) =
-                (count + self.schedule.slice_len, self.next_slice_at + self.schedule.interval);
+            count += self.schedule.slice_len;
+            self.next_slice_at = self.next_slice_at + self.schedule.interval;
         }
         count
     }
@@ -400,7 +402,8 @@ impl Channels {
             let Some(channel) = self.slab.get_mut(index as usize) else { continue };
             let distributed = channel.distributed();
             if let Some(pending) = &mut channel.fanout.hook_tasks {
-                (pending.in_batching_list, pending.slice_started) = (false, true);
+                pending.in_batching_list = false;
+                pending.slice_started = true;
                 pending.schedule_tasks(&mut self.fanout.hook_batcher.queues, index, distributed);
             }
         }
@@ -414,7 +417,8 @@ impl Channels {
                 continue;
             }
             let channel = &self.slab[index as usize];
-            let (slot, builder) = (channel.slot, builders.entry(channel.slot).or_default());
+            let slot = channel.slot;
+            let builder = builders.entry(channel.slot).or_default();
             channel.add_hook_tasks(ctx, index, builder);
             if builder.is_full(ctx) {
                 self.propose_hook_command(ctx, slots, slot, core::mem::take(builder));
@@ -433,7 +437,8 @@ impl Channels {
             && slots.propose(ctx, slot, command, SlotWaiter::HookTasks { number: command_id });
         for part in &builder.parts {
             let Some(pending) = self.hook_tasks_mut(part.index) else { continue };
-            (pending.in_flight, pending.slice_started) = (proposed.then_some(command_id), false);
+            pending.in_flight = proposed.then_some(command_id);
+            pending.slice_started = false;
             // The write queue is full or the slot refused the proposal, for example during a leadership transfer.
             // Try again in the next round.
             if !proposed && !core::mem::replace(&mut pending.in_batching_list, true) {

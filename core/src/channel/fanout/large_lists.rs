@@ -150,7 +150,8 @@ impl LargeLists {
             if !page.after.is_empty() || head.count > (ctx.config.member_lists_bytes() / size_of::<Text>()) as u64 {
                 return;
             }
-            let (version, generation) = (record.version, head.generation);
+            let version = record.version;
+            let generation = head.generation;
             let mut list = LargeList { version, generation, loaded_up_to: Some(Text::EMPTY), ..LargeList::default() };
             if let Some(visitor) = kind::visitor(key) {
                 list.record_edit(ctx, visitor, Some(0));

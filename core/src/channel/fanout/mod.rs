@@ -103,7 +103,8 @@ impl Fanout {
     /// stored messages.
     pub fn clear(&mut self) {
         self.queue.clear();
-        (self.pending, self.hook_tasks) = (None, None);
+        self.pending = None;
+        self.hook_tasks = None;
         self.members.end_scan();
     }
 

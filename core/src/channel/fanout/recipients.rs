@@ -168,7 +168,8 @@ impl MemberCache {
     /// the record holds the generation of the member list.
     pub fn load(&mut self, ctx: &mut Ctx, (slot, key): (SlotId, &ChannelKey), index: u32, policy: &PolicyCache) {
         self.recipients = Recipients::Loading;
-        (self.load_id, self.retry_at) = (self.load_id + 1, Instant::NEVER);
+        self.load_id += 1;
+        self.retry_at = Instant::NEVER;
         let query = if policy.is_loaded() {
             members_query(ctx, slot, key, policy.list(ListKind::Members).generation, &Text::default())
         } else {
@@ -187,7 +188,8 @@ impl MemberCache {
     pub fn load_next_page(&mut self, ctx: &mut Ctx, (slot, key): (SlotId, &ChannelKey), index: u32) {
         let Some(scan) = &mut self.scan else { return };
         debug_assert!(scan.page.is_none(), "the previous page of members must be sent before the next one is loaded");
-        (self.load_id, self.retry_at) = (self.load_id + 1, Instant::NEVER);
+        self.load_id += 1;
+        self.retry_at = Instant::NEVER;
         scan.load_id = self.load_id;
         let query = members_query(ctx, slot, key, scan.generation, &scan.last_uid);
         ctx.load(ChannelLoad::Members { index, load_id: self.load_id }, [query]);

@@ -82,10 +82,11 @@ impl Job for PruneJob {
     }
 
     fn read(&self, ctx: &mut Ctx) {
-        let ((slot, generation), channel) = (self.id, &self.deleted.channel);
+        let (slot, generation) = self.id;
+        let channel = &self.deleted.channel;
         let single_row = |family, key: Bytes| range_query(ctx, family, key.clone(), keys::after(&key));
-        let (get, head) =
-            (|family, key| Query::Get { family, key }, single_row(Family::Raft, keys::head(slot, channel)));
+        let get = |family, key| Query::Get { family, key };
+        let head = single_row(Family::Raft, keys::head(slot, channel));
         let queries = match &self.stage {
             PruneStage::Deletions => alloc::vec![
                 single_row(Family::Meta, keys::deletions(slot, generation)),
@@ -95,8 +96,8 @@ impl Job for PruneJob {
             ],
             PruneStage::Head => alloc::vec![head],
             PruneStage::Rows(from) => {
-                let (log, seqs) =
-                    (LogId { slot, channel_no: self.channel_no }, SeqRange::ascending(*from, self.to_prune.last()));
+                let log = LogId { slot, channel_no: self.channel_no };
+                let seqs = SeqRange::ascending(*from, self.to_prune.last());
                 alloc::vec![log.scan(seqs, ctx.config.page_sizes.purge, limits::APPEND_BYTES_MAX)]
             }
             PruneStage::DedupKeys(records, _) => {
@@ -110,7 +111,8 @@ impl Job for PruneJob {
     }
 
     fn read_list(ctx: &mut Ctx, slot: SlotId, from: u64) {
-        let (from, to) = (keys::deletions(slot, from), keys::table_end(slot, keys::table::DELETIONS));
+        let from = keys::deletions(slot, from);
+        let to = keys::table_end(slot, keys::table::DELETIONS);
         ctx.load(ChannelLoad::Prune, [range_query(ctx, Family::Meta, from, to)]);
     }
 
@@ -122,9 +124,18 @@ impl Job for PruneJob {
 impl PruneJob {
     fn new(id: JobId, prunable_to: u64) -> Self {
         let deleted = Deletions::empty(&ChannelKey { id: wukong_proto::Text::EMPTY, kind: 0 });
-        let (pruned, channel_no, to_prune, dedup_keys) = Default::default();
-        let (is_delayed, stage, redaction) = (false, PruneStage::Deletions, Redaction::default());
-        Self { id, prunable_to, is_delayed, stage, redaction, deleted, pruned, channel_no, to_prune, dedup_keys }
+        Self {
+            id,
+            prunable_to,
+            is_delayed: false,
+            stage: PruneStage::Deletions,
+            redaction: Redaction::default(),
+            deleted,
+            pruned: SeqSet::default(),
+            channel_no: ChannelNo::default(),
+            to_prune: SeqSet::default(),
+            dedup_keys: BTreeSet::new(),
+        }
     }
 
     /// Returns whether the log may still hold a deleted message or a replaced payload.
@@ -166,8 +177,8 @@ impl PruneJob {
                 let head = head.unwrap_or_default();
                 let prunable_to = self.prunable_to;
                 let last_seq = prunable_to.min(head.distributed);
-                (self.channel_no, self.to_prune) =
-                    (head.channel_no, self.deleted.seqs.difference(&self.pruned, last_seq));
+                self.channel_no = head.channel_no;
+                self.to_prune = self.deleted.seqs.difference(&self.pruned, last_seq);
                 self.to_prune.runs().first().map(|run| PruneStage::Rows(run.start)).or_else(|| self.redaction_stage())
             }
             PruneStage::Rows(_) => Some(self.on_log_page(&rows, more)?),
@@ -192,7 +203,8 @@ impl PruneJob {
 
     /// Selects the messages to prune from a page of the log, and returns the stage that loads their dedup rows.
     fn on_log_page(&mut self, rows: &[(Bytes, Bytes)], more: bool) -> Result<PruneStage, CorruptRow> {
-        let (mut records, mut seq) = (Vec::new(), 0);
+        let mut records = Vec::new();
+        let mut seq = 0;
         for (key, row) in rows {
             seq = keys::parse_log_seq(key).ok_or(CorruptRow)?;
             let should_prune = self.to_prune.contains(seq);
@@ -209,7 +221,8 @@ impl PruneJob {
     ///
     /// The sender row (the seq of the sender's last message) is kept, because the sender may have earlier messages.
     fn delete_message(&self, ctx: &mut Ctx, record: &Record, dedup: QueryResult) {
-        let (slot, key) = (self.id.0, self.dedup_key(record));
+        let slot = self.id.0;
+        let key = self.dedup_key(record);
         // After the leader has pruned this message, it treats a resend as a new message with the same dedup key. If
         // this replica already has that new message, the dedup row refers to the new message and must be kept.
         let owns_dedup_row =
@@ -370,12 +383,17 @@ impl Channels {
         // The delay also starts if the job fails. Otherwise a redaction that always fails would prevent all pruning.
         let deleted_to = self.gc.pruner.jobs.current_mut().map_or(0, |job| job.deleted.seqs.last());
         // `retry_up_to` is `Some` if another job must run after the delay, and holds that job's `prunable_to`.
-        let (mut finished, mut retry_up_to) = (true, Some(deleted_to));
+        let mut finished = true;
+        let mut retry_up_to = Some(deleted_to);
         if readable {
             let Some((job, page, extra_results)) = self.gc.pruner.jobs.on_page(ctx, id, results) else { return };
             let was_head_stage = matches!(job.stage, PruneStage::Head);
             match job.advance(ctx, page, extra_results) {
-                Ok(Some(stage)) => (job.stage, finished, retry_up_to) = (stage, false, None),
+                Ok(Some(stage)) => {
+                    job.stage = stage;
+                    finished = false;
+                    retry_up_to = None;
+                }
                 Ok(None) => retry_up_to = job.has_work().then(|| job.deleted.seqs.last()),
                 // The job ends here, and is retried after a delay like a failed load.
                 Err(CorruptRow) => {}

@@ -66,7 +66,8 @@ impl Redaction {
 
     /// Returns the queries of the next load.
     pub fn queries(&self, ctx: &Ctx, id: JobId, channel_no: ChannelNo) -> Vec<Query> {
-        let (log, seqs) = (LogId { slot: id.0, channel_no }, SeqRange::ascending(self.page_from, self.page_to()));
+        let log = LogId { slot: id.0, channel_no };
+        let seqs = SeqRange::ascending(self.page_from, self.page_to());
         let applied = Query::Get { family: Family::Meta, key: keys::singleton(log.slot, keys::table::APPLIED) };
         let rows = self.messages.iter().map(|(seq, _)| log.get(*seq));
         let page = update_scan(id, seqs, ctx.config.page_sizes.find, limits::APPEND_BYTES_MAX);

@@ -82,7 +82,8 @@ impl Channels {
         channel.lifecycle.control.start_managing();
         channel.lifecycle.loads_in_flight += 1;
         channel.last_active = ctx.now.mono;
-        let (slot, activation) = (channel.slot, channel.activation);
+        let slot = channel.slot;
+        let activation = channel.activation;
         let row_keys = metadata_keys(channel);
         // The creation of the channel and the commands on its messages read the generation row again.
         slots.start_read(slot, &row_keys[0]);
@@ -255,7 +256,8 @@ impl Channels {
 /// Returns the keys of the channel's rows in the slot's tables: [`GenerationRow`], [`ChannelMeta`] and
 /// [`ChannelRecord`].
 fn metadata_keys(channel: &Channel) -> [Bytes; 3] {
-    let (slot, key) = (channel.slot, &channel.key);
+    let slot = channel.slot;
+    let key = &channel.key;
     [keys::generation_row(slot, key), keys::channel_meta(slot, key), keys::record(slot, &base_key(key))]
 }
 

@@ -90,7 +90,8 @@ fn connected_followers<'a>(ctx: &'a Router, group: &'a RaftGroup) -> impl Iterat
 impl Permit {
     /// Advances the stage as far as the state of `channel` allows. Returns `true` if the permit can be released.
     fn advance(&mut self, ctx: &Router, channel: &Channel, stalled_followers: &mut BTreeSet<NodeId>) -> bool {
-        let (now, write) = (ctx.now.mono, &channel.write);
+        let now = ctx.now.mono;
+        let write = &channel.write;
         if !channel.lifecycle.is_managed() || channel.lifecycle.is_stopped() {
             return true;
         }
@@ -105,7 +106,8 @@ impl Permit {
             && channel.hw() >= seq
             && (channel.fanout.is_empty() || channel.distributed() >= seq)
         {
-            (self.stage, self.deadline) = (Stage::Followers(seq), now + limits::ACTIVATION_FOLLOWER_TIMEOUT);
+            self.stage = Stage::Followers(seq);
+            self.deadline = now + limits::ACTIVATION_FOLLOWER_TIMEOUT;
         }
         let Stage::Followers(seq) = self.stage else { return self.deadline <= now };
         let Some(group) = channel.replica.group().filter(|_| seq > 0) else { return true };
@@ -255,7 +257,8 @@ impl Channels {
         let limiter = &mut self.activations.limiter;
         // The SENDs may have been rejected instead, for example because the disk has become full.
         let Some(&index) = self.by_key.get(key) else { return limiter.queue.release_share(ctx, &sender) };
-        let (channel, deadline) = (self.slab[index as usize].to_ref(index), ctx.now.mono + limits::ACTIVATION_TIMEOUT);
+        let channel = self.slab[index as usize].to_ref(index);
+        let deadline = ctx.now.mono + limits::ACTIVATION_TIMEOUT;
         limiter.permits.push_back(Permit { channel, sender, stage: Stage::Append, deadline });
     }
 }

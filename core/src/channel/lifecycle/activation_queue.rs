@@ -108,11 +108,13 @@ impl ActivationQueue {
 
     /// Queues a SEND to `channel`.
     pub fn push(&mut self, ctx: &Ctx, channel: ChannelKey, event: Box<SendEvent>) {
-        (self.last_number, self.send_count) = (self.last_number + 1, self.send_count + 1);
+        self.last_number += 1;
+        self.send_count += 1;
         let usage = self.senders.entry(event.from_uid.clone()).or_default();
         usage.send_count += 1;
         self.bytes += event.size();
-        let (number, sender) = (self.last_number, event.from_uid.clone());
+        let number = self.last_number;
+        let sender = event.from_uid.clone();
         let id = *self.by_channel.entry((channel.clone(), sender.clone())).or_insert(number);
         let ticket = self.tickets.entry(id).or_insert_with(|| Ticket {
             slot: slot_of(&channel.id, ctx.config.slots),
@@ -159,7 +161,8 @@ impl ActivationQueue {
     /// The message of an API call waits for as long as it can still be stored in time. So does a ticket in its sender's
     /// backlog, because that wait does not indicate that the shard is overloaded.
     pub fn find_overdue(&mut self, ctx: &Ctx) -> Vec<u64> {
-        let (now, timeouts) = (ctx.now.mono, ctx.config.timeouts);
+        let now = ctx.now.mono;
+        let timeouts = ctx.config.timeouts;
         let short_wait = timeouts.activation_wait / 6;
         let wait = if self.is_overloaded(ctx) { short_wait } else { timeouts.activation_wait };
         let has_waited = |ticket: &Ticket| !ticket.from_api && now.since(ticket.eligible_at.min(now)) >= wait;
@@ -187,7 +190,8 @@ impl ActivationQueue {
 
     /// Removes the SENDs of all senders to `channel`, and returns them in arrival order with their arrival numbers.
     pub fn take_channel(&mut self, ctx: &Ctx, channel: &ChannelKey) -> SmallVec<[(u64, Box<SendEvent>); 1]> {
-        let (first, mut sends) = ((channel.clone(), Text::EMPTY), SmallVec::<[_; 1]>::new());
+        let first = (channel.clone(), Text::EMPTY);
+        let mut sends = SmallVec::<[_; 1]>::new();
         while let Some(((key, _), &id)) = self.by_channel.range(&first..).next()
             && key == channel
             && let Some(ticket) = self.remove(ctx, id)
@@ -222,7 +226,8 @@ impl ActivationQueue {
             && usage.used < ticket.sender_share(ctx)
         {
             usage.backlog.pop_first();
-            (usage.used, ticket.eligible_at) = (usage.used + 1, ctx.now.mono);
+            usage.used += 1;
+            ticket.eligible_at = ctx.now.mono;
             self.eligible.insert((ticket.eligible_at, id));
         }
         if usage.used == 0 {

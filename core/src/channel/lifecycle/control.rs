@@ -51,7 +51,9 @@ impl ControlState {
 
     /// Marks the channel as managed. The caller starts loading its generation row.
     pub fn start_managing(&mut self) {
-        (self.managed, self.only_if_exists, self.generation_row) = (true, false, GenerationState::Loading);
+        self.managed = true;
+        self.only_if_exists = false;
+        self.generation_row = GenerationState::Loading;
     }
 
     /// Allows the channel to be created if it does not exist.
@@ -61,7 +63,8 @@ impl ControlState {
 
     /// Stops managing the channel, because it is no longer needed or the slot has another leader.
     pub fn stop_managing(&mut self) {
-        (self.managed, self.generation_row) = (false, GenerationState::Unknown);
+        self.managed = false;
+        self.generation_row = GenerationState::Unknown;
     }
 
     pub fn set_generation_row(&mut self, generation_row: Option<GenerationRow>) {
@@ -104,7 +107,9 @@ impl Channels {
 
     fn propose_create(&self, ctx: &mut Router, slots: &mut Slots, index: u32) {
         let channel = &self.slab[index as usize];
-        let (slot, activation, skipped) = (channel.slot, channel.activation, ctx.config.seq_skip.count);
+        let slot = channel.slot;
+        let activation = channel.activation;
+        let skipped = ctx.config.seq_skip.count;
         let command = Command::Channel(ChannelCommand::Create { channel: channel.key.clone(), skipped });
         slots.propose_batched(ctx, slot, command, SlotWaiter::Channel { index, activation });
     }

@@ -13,7 +13,8 @@ impl Channels {
         if !ctx.instruments.is_enabled() || !channel.lifecycle.is_running() {
             return false;
         }
-        let (slot, is_idle_leader) = (channel.slot, channel.replica.is_leader() && channel.has_no_pending_work());
+        let slot = channel.slot;
+        let is_idle_leader = channel.replica.is_leader() && channel.has_no_pending_work();
         if is_idle_leader && ctx.instruments.inject(Site::ChannelCachesDropped, slot) {
             channel.write.invalidate();
             channel.fanout.invalidate_members();

@@ -146,7 +146,8 @@ impl Channels {
     /// Evicts or quiesces the least recently used channels while the memory is nearly full. Returns `true` if this must
     /// continue later.
     pub(super) fn reclaim_memory(&mut self, ctx: &mut Router, slots: &mut Slots) -> bool {
-        let (now, memory) = (ctx.now.mono, &mut self.activations.memory);
+        let now = ctx.now.mono;
+        let memory = &mut self.activations.memory;
         // Memory also becomes free without an eviction, when a channel shrinks. The backlog must not miss that.
         if memory.quiescing.is_empty() && memory.excess(ctx, 14) == 0 && self.activations.backlog.is_empty() {
             return false;

@@ -67,8 +67,8 @@ impl Channels {
     ///   dirty channel is not loaded yet.
     pub fn flush_for_shutdown(&mut self, ctx: &mut Router, slots: &mut Slots, from: u32) -> (Option<u32>, bool) {
         self.fanout.start_shutdown();
-        let (mut flushed_count, mut has_pending) =
-            (0, !self.activations.backlog.is_empty() || !self.activations.dirty_queue.is_empty());
+        let mut flushed_count = 0;
+        let mut has_pending = !self.activations.backlog.is_empty() || !self.activations.dirty_queue.is_empty();
         for index in from..self.slab.capacity() as u32 {
             let Some(channel) = self.slab.get(index as usize).filter(|c| c.needs_shutdown_flush()) else { continue };
             if flushed_count >= ctx.config.page_sizes.shutdown_flush {

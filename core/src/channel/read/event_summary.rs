@@ -125,7 +125,8 @@ impl Channels {
         } as usize;
         let is_newest = matches!(job.kind, ReadKind::Newest { .. });
         let mut results = results.into_iter();
-        let (mut failure, mut truncated) = (None, false);
+        let mut failure = None;
+        let mut truncated = false;
         // Do not leave the loop early: `finish_read` must unpin all rows.
         for message in core::mem::take(&mut summary.loading) {
             let stored = message.finish_read(slots, results.next()).map_err(Refusal::Store);

@@ -62,7 +62,8 @@ impl FindRead {
 /// Returns one index lookup per message id, one per `client_msg_no`, and a final [barrier](super::barrier_query).
 fn index_queries(job: &ReadJob, log: &LogReader) -> Vec<Query> {
     let ReadKind::Find { ids, client_msg_nos, from_uid, .. } = &job.kind else { return Vec::new() };
-    let (LogId { slot, channel_no }, family) = (log.id, Family::Index);
+    let LogId { slot, channel_no } = log.id;
+    let family = Family::Index;
     // If the channel has deleted messages, load more index rows per `client_msg_no`. Otherwise the rows of deleted
     // messages could use up the limit.
     let rows_max = if log.deleted.last() > 0 { limits::DELETE_PAGE as u32 } else { limits::SAME_CLIENT_MSG_NO_MAX };
@@ -82,7 +83,8 @@ fn index_queries(job: &ReadJob, log: &LogReader) -> Vec<Query> {
 /// Returns the seqs to read: those that the request names, then those that the results of [`index_queries`] point to.
 fn decode_seqs(job: &ReadJob, log: &LogReader, results: Vec<QueryResult>) -> Result<Vec<u64>, CorruptRow> {
     let ReadKind::Find { seqs, ids, client_msg_nos, .. } = &job.kind else { return Ok(Vec::new()) };
-    let (mut seqs, mut results) = (seqs.clone(), results.into_iter());
+    let mut seqs = seqs.clone();
+    let mut results = results.into_iter();
     for _ in ids {
         // Message ids are global, so the message may belong to another channel.
         let location = QueryResult::decode_row::<MessageLocation>(results.next())?;

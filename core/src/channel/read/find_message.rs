@@ -42,7 +42,8 @@ struct Candidates {
 impl Candidates {
     /// Decodes the results of [`FindMessage::index_queries`]. Omits the seqs that are not committed.
     fn decode(log: &LogReader, results: Vec<QueryResult>) -> Result<Self, CorruptRow> {
-        let (mut results, is_committed) = (results.into_iter(), |seq: &u64| *seq <= log.last_seq);
+        let mut results = results.into_iter();
+        let is_committed = |seq: &u64| *seq <= log.last_seq;
         let location = QueryResult::decode_row::<MessageLocation>(results.next())?;
         let by_id = location.filter(|location| location.channel_no == log.id.channel_no).map(|location| location.seq);
         let by_sender = QueryResult::decode_row::<DedupRow>(results.next())?.map(|row| row.seq);
@@ -97,9 +98,11 @@ impl FindMessage {
 
     /// Returns the queries of the first load. The load includes a range query, so it sees all earlier writes.
     fn index_queries(&self, LogId { slot, channel_no }: LogId) -> Vec<Query> {
-        let (MessageQuery { client_msg_no, from_uid, message_id, .. }, family) = (&self.query, Family::Index);
+        let MessageQuery { client_msg_no, from_uid, message_id, .. } = &self.query;
+        let family = Family::Index;
         let (from, to) = keys::dedup_range(slot, channel_no, client_msg_no);
-        let (rows_max, bytes_max) = (limits::DELETE_PAGE as u32, limits::SCAN_PAGE_BYTES);
+        let rows_max = limits::DELETE_PAGE as u32;
+        let bytes_max = limits::SCAN_PAGE_BYTES;
         vec![
             Query::Get { family, key: Bytes::copy_from_slice(&keys::message_id(slot, *message_id)) },
             Query::Get { family, key: keys::dedup(slot, channel_no, from_uid, client_msg_no) },
@@ -142,7 +145,8 @@ impl FindMessage {
     /// Copies the fields that a stream needs, so that the stream does not keep the message's payload in memory.
     fn stream_message(&self, job: &ReadJob, record: &Record) -> StreamMessage {
         let Record { seq, message_id, timestamp_ms, drift_ms, expire, .. } = *record;
-        let (from_uid, client_msg_no) = (record.from_uid.detached(), record.client_msg_no.detached());
+        let from_uid = record.from_uid.detached();
+        let client_msg_no = record.client_msg_no.detached();
         let audience = record.audience().iter().map(Text::detached).collect();
         let extras = Extras { audience, ..Extras::default() }.into_non_empty();
         StreamMessage {

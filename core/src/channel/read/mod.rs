@@ -139,7 +139,10 @@ impl Reads {
 
 fn respond(ctx: &mut Router, job: &ReadJob, mut response: ReadResponse) {
     match &job.access {
-        Access::Denied(reason) => (response.denial, response.deleted_to) = (Some(*reason), 0),
+        Access::Denied(reason) => {
+            response.denial = Some(*reason);
+            response.deleted_to = 0;
+        }
         Access::RecipientFloors(floors) => response.recipient_floors.clone_from(floors),
         Access::Granted | Access::Unchecked(_) | Access::ForRecipients(..) => response.floor = job.floor,
     }

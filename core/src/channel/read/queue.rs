@@ -61,8 +61,9 @@ impl Channels {
             channel.replica.group().and_then(RaftGroup::marker_index).is_some_and(|index| index <= channel.hw()),
             "a read may miss entries that an earlier leader has committed"
         );
-        let (head, last_seq, has_deletions) =
-            (channel.replica.head().row().clone(), channel.hw(), channel.replica.head().has_deletions());
+        let head = channel.replica.head().row().clone();
+        let last_seq = channel.hw();
+        let has_deletions = channel.replica.head().has_deletions();
         self.read_log(ctx, slots, job, &head, last_seq, has_deletions);
     }
 

@@ -110,7 +110,8 @@ impl QuiescedReads {
 
     /// Starts a read by confirming that this shard still leads the slot.
     pub fn start(&mut self, ctx: &Router, slots: &mut Slots, job: Box<ReadJob>) {
-        let (read_id, slot) = (self.next_id(), ctx.leader_for_key(&job.channel.id).slot);
+        let read_id = self.next_id();
+        let slot = ctx.leader_for_key(&job.channel.id).slot;
         self.confirming.insert(read_id, job);
         slots.confirm(slot, SlotWaiter::Read { read_id });
     }
@@ -237,13 +238,15 @@ impl Channels {
         config: Arc<Config>,
     ) {
         let reads = &mut self.reads.quiesced;
-        let (read_id, slot) = (reads.next_id(), ctx.leader_for_key(&job.channel.id).slot);
+        let read_id = reads.next_id();
+        let slot = ctx.leader_for_key(&job.channel.id).slot;
         let reachable = |voter: Replica| Some((voter_shard(ctx, voter, slot)?, voter));
         let awaiting: Vec<_> = config.all_voters().into_iter().filter_map(reachable).collect();
         for (shard, _) in &awaiting {
             reads.batched.entry(*shard).or_default().push((read_id, job.channel.clone()));
         }
-        let (matching, deadline) = (alloc::vec![ctx.replica()], ctx.now.mono + limits::HEAD_REQUEST_TIMEOUT);
+        let matching = alloc::vec![ctx.replica()];
+        let deadline = ctx.now.mono + limits::HEAD_REQUEST_TIMEOUT;
         let deadline = if ctx.instruments.inject(Site::HeadRequestTimedOut, slot) { ctx.now.mono } else { deadline };
         self.evaluate_heads(
             ctx,

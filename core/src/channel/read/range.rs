@@ -197,7 +197,8 @@ impl RangeRead {
                         self.sender_row = SenderRow::InNextLoad;
                         break vec![super::barrier_query(log.id.slot, job)];
                     };
-                    (self.sender_row, response.own_last) = (SenderRow::Unneeded, own_last);
+                    self.sender_row = SenderRow::Unneeded;
+                    response.own_last = own_last;
                 }
                 (RangePhase::Reading, None) => self.finish_reading(ctx, job, response),
                 (RangePhase::Counting, Some(seqs)) => {
@@ -206,7 +207,8 @@ impl RangeRead {
                 }
                 (RangePhase::Counting, None) if self.is_scan_done() => return Vec::new(),
                 (RangePhase::Selecting, _) if self.is_scan_done() => {
-                    (self.phase, response.full) = (RangePhase::Reading, self.remaining == 0);
+                    self.phase = RangePhase::Reading;
+                    response.full = self.remaining == 0;
                 }
                 _ if self.unscanned.first() > self.restricted_to => {
                     let unrestricted = SeqRange { lo: self.unscanned.lo.max(self.restricted_to + 1), ..self.unscanned };
@@ -261,11 +263,13 @@ impl RangeRead {
     /// Returns the query for the next page of the audience index of `uid`. The index of the empty uid lists all
     /// messages that have an audience. `hidden` is the number of hidden messages found so far.
     fn index_query(&self, ctx: &Ctx, log: &LogReader, uid: &str, hidden: u64) -> Query {
-        let (page_sizes, SeqRange { lo, hi, reverse }) = (&ctx.config.page_sizes, self.unscanned);
+        let page_sizes = &ctx.config.page_sizes;
+        let SeqRange { lo, hi, reverse } = self.unscanned;
         // Request only a few extra rows at first, so that a small read stays cheap. The page size roughly doubles after
         // each page of hidden messages.
         let rows = self.remaining.saturating_add(hidden + u64::from(page_sizes.hidden));
-        let (rows_max, bytes_max) = (rows.min(u64::from(page_sizes.audience)) as u32, limits::AUDIENCE_PAGE_BYTES);
+        let rows_max = rows.min(u64::from(page_sizes.audience)) as u32;
+        let bytes_max = limits::AUDIENCE_PAGE_BYTES;
         let key = |seq| keys::audience(log.id.slot, log.id.channel_no, uid, seq);
         Query::Range { family: Family::Index, from: key(lo), to: key(hi + 1), rows_max, bytes_max, reverse }
     }
@@ -280,7 +284,8 @@ impl RangeRead {
             && response.records.is_empty()
         {
             let rows = (self.examined * 4).clamp(1, SKIP_ROWS_MAX);
-            (self.phase, self.remaining) = (RangePhase::Selecting, rows.next_multiple_of(limit));
+            self.phase = RangePhase::Selecting;
+            self.remaining = rows.next_multiple_of(limit);
             self.deadline = self.deadline.min(ctx.now.mono + crate::limits::CALL_TIMEOUT);
             return;
         }
@@ -289,7 +294,8 @@ impl RangeRead {
             response.records.truncate(count as usize);
             let page = u64::from(ctx.config.page_sizes.find).min(self.extra_rows_left);
             if response.records.is_empty() && page > 0 && self.unscanned.len() > 0 {
-                (self.phase, self.remaining) = (RangePhase::Selecting, page);
+                self.phase = RangePhase::Selecting;
+                self.remaining = page;
                 self.extra_rows_left -= page;
                 return;
             }
@@ -307,7 +313,9 @@ impl RangeRead {
             _ => response.last,
         };
         self.unscanned = SeqRange::ascending(read_to.min(response.last) + 1, response.last);
-        (self.phase, self.remaining, response.hidden) = (RangePhase::Counting, u64::MAX, 0);
+        self.phase = RangePhase::Counting;
+        self.remaining = u64::MAX;
+        response.hidden = 0;
         // The count may end early, so it starts at the newest message that is not known to be hidden.
         if self.restricted_to > read_to {
             self.unscanned.reverse = true;
@@ -347,7 +355,8 @@ impl RangeRead {
                 response.hidden += self.correct_count(ctx, job, log, seqs, results)?
             }
             _ => {
-                let (visible, all) = (pop_page(&mut results)?, pop_page(&mut results)?);
+                let visible = pop_page(&mut results)?;
+                let all = pop_page(&mut results)?;
                 if self.phase == RangePhase::Counting {
                     self.audiences_counted += if job.is_outsider() { visible.0.len() } else { all.0.len() };
                 } else if matches!(job.kind, ReadKind::Newest { .. } | ReadKind::Latest { .. }) {
@@ -413,7 +422,8 @@ impl RangeRead {
             let (mut is_skipped, mut run) = log.deleted.run_at(self.unscanned.first());
             if !is_skipped && self.phase == RangePhase::Counting {
                 let (is_uncounted, other) = self.uncounted.listed.run_at(self.unscanned.first());
-                (is_skipped, run) = (is_uncounted, run.start.max(other.start)..run.end.min(other.end));
+                is_skipped = is_uncounted;
+                run = run.start.max(other.start)..run.end.min(other.end);
             }
             let run_len = count.min(if reverse { hi + 1 - run.start } else { run.end - lo });
             if is_skipped {
@@ -464,7 +474,8 @@ impl RangeRead {
         response: &mut ReadResponse,
         (rows, more): Page,
     ) -> Result<(), CorruptRow> {
-        let (len_before, mut seq) = (response.records.len(), 0);
+        let len_before = response.records.len();
+        let mut seq = 0;
         response.records.reserve(rows.len());
         for row in &rows {
             let record = decode_row(row).inspect_err(|_| ctx.report_invalid_row(&row.1))?;
@@ -497,7 +508,8 @@ impl RangeRead {
         }
         if record.size() <= self.bytes_left || response.records.is_empty() {
             // An expired message still counts toward a window (semantics 6.6.3).
-            let (seq, (first, last)) = (record.seq, response.scanned);
+            let seq = record.seq;
+            let (first, last) = response.scanned;
             response.scanned = if self.is_between_windows(job) { (seq, seq) } else { (first.min(seq), last.max(seq)) };
             self.examined += 1;
             if record.from_uid == *job.viewer.login_uid() {
@@ -542,7 +554,8 @@ impl RangeRead {
         self.extra_rows_left = self.extra_rows_left.saturating_sub(cost as u64);
         let updates = updates.iter().map(decode_update).collect::<Result<Vec<_>, _>>()?;
         let updates_end = updates.last().filter(|_| more_updates).map(|(seq, _)| *seq);
-        let (mut excess, mut end) = (0, (0, false));
+        let mut excess = 0;
+        let mut end = (0, false);
         for row in &rows {
             let mut record = decode_row(row).inspect_err(|_| ctx.report_invalid_row(&row.1))?;
             let offset = seqs.offset_of(record.seq);

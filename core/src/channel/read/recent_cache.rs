@@ -124,7 +124,8 @@ impl Channels {
         let last_seq = job.kind.last_visible_seq(channel.replica.head().row().generation, channel.hw());
         let cached =
             channel.fanout.cached_rows().filter(|_| to <= last_seq && !channel.replica.head().has_deletions())?;
-        let (mut rows, mut bytes) = (Vec::with_capacity(cached.ids.len().min((to + 1 - from) as usize)), 0);
+        let mut rows = Vec::with_capacity(cached.ids.len().min((to + 1 - from) as usize));
+        let mut bytes = 0;
         for seq in from..=to {
             let row = self.reads.recent_cache.take(cached, seq)?;
             bytes += row.len();

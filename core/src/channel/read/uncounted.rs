@@ -46,7 +46,8 @@ impl UncountedSeqs {
 
     /// Returns the query for the first page of the updates of `seqs`, or `None` if all their recalls are listed.
     pub fn recalls_query(&self, ctx: &Ctx, log: LogId, seqs: SeqRange) -> Option<Query> {
-        let (sizes, seqs) = (&ctx.config.page_sizes, SeqRange { hi: seqs.hi.min(self.recalled_to), ..seqs });
+        let sizes = &ctx.config.page_sizes;
+        let seqs = SeqRange { hi: seqs.hi.min(self.recalled_to), ..seqs };
         (seqs.len() > 0).then(|| update_scan((log.slot, self.generation), seqs, sizes.log, sizes.scan_bytes as usize))
     }
 }

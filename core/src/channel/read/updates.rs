@@ -64,13 +64,16 @@ impl UpdateRead {
         }
         let size = records[index].size();
         if size <= self.bytes_left || self.done == 0 {
-            (self.done, self.bytes_left) = (self.done + 1, self.bytes_left.saturating_sub(size));
+            self.done += 1;
+            self.bytes_left = self.bytes_left.saturating_sub(size);
         } else if self.reverse {
             records.drain(..=index);
-            (response.full, response.scanned.0) = (true, records[0].seq);
+            response.full = true;
+            response.scanned.0 = records[0].seq;
         } else {
             records.truncate(index);
-            (response.full, response.scanned.1) = (true, records[index - 1].seq);
+            response.full = true;
+            response.scanned.1 = records[index - 1].seq;
         }
     }
 

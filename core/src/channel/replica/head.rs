@@ -296,7 +296,8 @@ impl HeadState {
 /// applied but not durable yet, so this function pins the row. The caller must pass the loaded row to
 /// `Slots::finish_read`.
 pub(in crate::channel) fn start_head_load(slots: &mut Slots, slot: SlotId, key: &ChannelKey) -> [Query; 3] {
-    let (get, generation_row_key) = (|family, key| Query::Get { family, key }, keys::generation_row(slot, key));
+    let get = |family, key| Query::Get { family, key };
+    let generation_row_key = keys::generation_row(slot, key);
     slots.start_single_read(slot, &generation_row_key);
     [
         get(Family::Raft, keys::head(slot, key)),

@@ -62,12 +62,14 @@ impl Channels {
         let [QueryResult::Unreadable(StoreFault::Corrupt)] = results.as_slice() else { return None };
         let (index, activation, request) = read_id;
         let channel = self.get(index, activation)?;
-        let (log, head) = (channel.log_id(), &channel.replica.head);
+        let log = channel.log_id();
+        let head = &channel.replica.head;
         let deletions_query = (head.has_deletions() && deletions.is_none())
             .then(|| Query::Get { family: Family::Meta, key: keys::deletions(log.slot, head.row().generation) });
         let distributed = channel.replica.group.as_ref()?.distributed();
         let seqs = self.replicas.log_reads.in_flight.get_mut(&read_id)?;
-        let (first, mut last) = (*seqs.start(), *seqs.end());
+        let first = *seqs.start();
+        let mut last = *seqs.end();
         if let Some(deleted_to) = deleted_run_end(deletions, first, distributed) {
             *seqs = first..=last.min(deleted_to);
             results[0] = QueryResult::Page { rows: Vec::new(), more: false };
@@ -128,7 +130,8 @@ impl Channels {
         let prunable_to = if replica.head.has_deletions() { group.distributed() } else { 0 };
         let (mut first, requested_to) = self.replicas.log_reads.in_flight.get(&read_id)?.clone().into_inner();
         let loaded_to = if more { stored.last()?.index } else { requested_to };
-        let (mut stored, mut entries) = (stored.into_iter().peekable(), Vec::new());
+        let mut stored = stored.into_iter().peekable();
+        let mut entries = Vec::new();
         while first <= loaded_to && entries.len() < ctx.config.page_sizes.append as usize {
             let entry = match stored.next_if(|entry| entry.index == first) {
                 Some(entry) => entry,

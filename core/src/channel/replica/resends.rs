@@ -28,7 +28,8 @@ impl Channels {
     /// Watches the append that was just sent to the followers at `prev`, in place of the channel's previous append.
     /// The caller must then arm the channel's timer.
     pub(super) fn watch_resend(&mut self, ctx: &mut Ctx, index: u32, prev: Position) {
-        let (replica, queue) = (&mut self.slab[index as usize].replica, &mut self.replicas.resends);
+        let replica = &mut self.slab[index as usize].replica;
+        let queue = &mut self.replicas.resends;
         let follower = replica.group().and_then(|group| group.peer_progress().iter().find(|p| p.pos == Some(prev)));
         let Some((_, at)) = follower.and_then(|p| p.in_flight) else { return };
         replica.watched_resend = at;

@@ -52,10 +52,13 @@ impl Channel {
     /// Only a dirty channel has a tail to read. For any other channel, the head row already has the exact end of the
     /// log.
     pub(in crate::channel) fn load_log(&self, ctx: &mut Ctx, index: u32, is_first_page: bool) {
-        let (log, mut queries) = (self.log_id(), Vec::with_capacity(3));
+        let log = self.log_id();
+        let mut queries = Vec::with_capacity(3);
         if is_first_page {
             let key = |epoch| Bytes::copy_from_slice(&keys::epoch_marker(log.slot, log.channel_no, Epoch(epoch)));
-            let (from, to, family) = (key(0), key(u64::MAX), Family::EpochMarkers);
+            let from = key(0);
+            let to = key(u64::MAX);
+            let family = Family::EpochMarkers;
             queries.push(Query::page(family, (from, to), limits::EPOCH_MARKERS_MAX, limits::EPOCH_MARKERS_BYTES_MAX));
             // The timestamp of this message is needed for `AppendState::next_timestamp`.
             queries.push(log.get(self.replica.head.stored_hw()));
@@ -73,7 +76,8 @@ impl Channel {
 
     /// Adds the results of `load_log` to the log tail. Returns `true` if there is another page.
     pub(in crate::channel) fn apply_log_pages(&mut self, results: Vec<QueryResult>) -> Result<bool, CorruptRow> {
-        let (mut results, hw) = (results.into_iter(), self.replica.head.stored_hw());
+        let mut results = results.into_iter();
+        let hw = self.replica.head.stored_hw();
         if !core::mem::replace(&mut self.replica.tail.markers_read, true) {
             // All epoch markers must fit in one page.
             let Some(Ok((rows, false))) = results.next().map(QueryResult::into_page) else { return Err(CorruptRow) };

@@ -60,14 +60,13 @@ impl Channels {
                     channel.delete_index_rows(ctx, &mut self.replicas.scratch, entry)?;
                 }
                 channel.replica.head.truncate(last_kept.index);
-                let (slot, channel_no) = (channel.slot, channel.channel_no());
-                let (from, to) =
-                    (keys::log(slot, channel_no, last_kept.index + 1), keys::log(slot, channel_no, u64::MAX));
+                let slot = channel.slot;
+                let channel_no = channel.channel_no();
+                let from = keys::log(slot, channel_no, last_kept.index + 1);
+                let to = keys::log(slot, channel_no, u64::MAX);
                 ctx.batch().delete_range(Family::Log, &from, &to);
-                let (from, to) = (
-                    keys::epoch_marker(slot, channel_no, Epoch(last_kept.epoch.0 + 1)),
-                    keys::epoch_marker(slot, channel_no, Epoch(u64::MAX)),
-                );
+                let from = keys::epoch_marker(slot, channel_no, Epoch(last_kept.epoch.0 + 1));
+                let to = keys::epoch_marker(slot, channel_no, Epoch(u64::MAX));
                 ctx.batch().delete_range(Family::EpochMarkers, &from, &to);
                 channel.replica.head.request_write();
             }

@@ -73,7 +73,8 @@ impl Channels {
     /// Steps the group. An instrumented shard also takes the general step on a copy, and shows that to the monitor.
     fn update_group(&mut self, ctx: &mut Router, slots: &Slots, index: u32, input: SteadyInput<'_>) -> Option<Effects> {
         let channel = self.slab.get_mut(index as usize)?;
-        let (group, slot) = (channel.replica.group.as_deref_mut()?, slots.group(channel.slot)?);
+        let group = channel.replica.group.as_deref_mut()?;
+        let slot = slots.group(channel.slot)?;
         if !ctx.links().full_peers().is_empty() && group.is_leader() {
             return None;
         }
@@ -92,7 +93,9 @@ impl Channels {
     fn send_steady(&self, ctx: &mut Router, index: u32, input: SteadyInput<'_>, effects: Effects) {
         let channel = &self.slab[index as usize];
         let Some(group) = channel.replica.group() else { return };
-        let (key, slot, generation) = (&channel.key, channel.slot, channel.replica.head.row().generation);
+        let key = &channel.key;
+        let slot = channel.slot;
+        let generation = channel.replica.head.row().generation;
         for append in group.steady_appends(input, effects) {
             ctx.send_raft_item(append.header.to.node, slot, Item::Append { channel: key.clone(), generation, append });
         }

@@ -124,8 +124,14 @@ pub(super) struct Stream {
 
 impl Stream {
     pub fn new(message: StreamMessage, now: Instant) -> Self {
-        let (lanes, stored_bytes, waiting) = Default::default();
-        Self { message, lanes, stored_bytes, in_flight: None, waiting, last_active: now }
+        Self {
+            message,
+            lanes: BTreeMap::new(),
+            stored_bytes: BTreeMap::new(),
+            in_flight: None,
+            waiting: VecDeque::new(),
+            last_active: now,
+        }
     }
 
     /// Returns `true` if any lane has text that exists only in memory.
@@ -232,7 +238,8 @@ impl Stream {
 
     /// Builds the slot command for an event, including the buffered text of each lane that the event opens or ends.
     pub fn event_command(&self, ctx: &Ctx, job: &EventJob) -> AppendEvent {
-        let (event, lane) = (&job.event, lane_key(&job.event));
+        let event = &job.event;
+        let lane = lane_key(&job.event);
         let (change, snapshots) = match EventKind::of(event) {
             EventKind::Delta => (LaneChange::Open, Vec::from_iter(self.buffered_content(&lane))),
             EventKind::Other => (LaneChange::RecordOnly, Vec::new()),
@@ -264,7 +271,8 @@ impl Stream {
     /// Returns the parameters for notifying hook receivers (such as the webhook) of the end of a lane. Returns `None`
     /// unless a receiver subscribes to the stream events of this channel.
     fn hook_params(&self, ctx: &Ctx) -> Option<StreamHookParams> {
-        let (base, record) = (channel::base_key(&self.message.channel), &self.message.record);
+        let base = channel::base_key(&self.message.channel);
+        let record = &self.message.record;
         let feeds = ctx.config.hooks.feeds_of(FeedKind::Stream).filter(|config| config.accepts_channel(&base));
         let receivers: Vec<_> = feeds.map(|config| config.feed.to).collect();
         (!receivers.is_empty()).then(|| StreamHookParams {
@@ -281,7 +289,8 @@ impl Stream {
     pub fn on_stored(&mut self, event: Option<&EventRequest>, outcome: &EventOutcome) {
         self.stored_bytes = outcome.lane_bytes.iter().map(|(lane, bytes)| (lane.detached(), *bytes)).collect();
         let Some(event) = event else { return self.lanes.clear() };
-        let (lane, state) = (lane_key(event), LaneState::from(&outcome.lane));
+        let lane = lane_key(event);
+        let state = LaneState::from(&outcome.lane);
         match EventKind::of(event) {
             EventKind::Delta => {
                 let text = SnapshotBuilder::from_snapshot(&outcome.lane.snapshot);

@@ -44,7 +44,8 @@ pub(super) struct Lookups {
 impl Lookups {
     pub fn key(job: &EventJob) -> LookupKey {
         let event = &job.event;
-        let (client_msg_no, from_uid) = (event.client_msg_no.clone(), event.from_uid.clone());
+        let client_msg_no = event.client_msg_no.clone();
+        let from_uid = event.from_uid.clone();
         let message_id = if from_uid.is_empty() { event.message_id } else { 0 };
         (job.channel.clone(), MessageQuery { client_msg_no, from_uid, message_id, is_exact: true })
     }
@@ -79,7 +80,8 @@ impl Channels {
         arrived: Instant,
         job: Box<EventJob>,
     ) {
-        let (key, queues) = (Lookups::key(&job), &mut self.streams.lookups.queues);
+        let key = Lookups::key(&job);
+        let queues = &mut self.streams.lookups.queues;
         let is_full = match queues.get(&key) {
             Some(queue) => queue.len() >= limits::STREAM_QUEUE_MAX,
             None => queues.len() >= limits::STREAMS_MAX,
@@ -107,7 +109,8 @@ impl Channels {
     }
 
     fn read_message(&mut self, ctx: &mut Router, slots: &mut Slots, key: LookupKey, read: LookupRead) {
-        let (lookups, (mut log, query)) = (&mut self.streams.lookups, key.clone());
+        let lookups = &mut self.streams.lookups;
+        let (mut log, query) = key.clone();
         if read.is_command_log {
             log.id = channel::command_id(&log.id);
         }

@@ -78,7 +78,8 @@ fn refuse(ctx: &mut Router, job: &EventJob, refusal: Refusal) {
 
 fn acknowledge(ctx: &mut Router, job: &EventJob, message: &StreamMessage, lane: LaneState) {
     let LaneState { seq, status, incomplete, .. } = lane;
-    let (from_uid, event_key) = (message.record.from_uid.clone(), lane_key(&job.event));
+    let from_uid = message.record.from_uid.clone();
+    let event_key = lane_key(&job.event);
     respond(ctx, job, Ok(EventResponse { from_uid, event_key, seq, status, incomplete }));
 }
 
@@ -112,7 +113,8 @@ impl Channels {
         message: StreamMessage,
         jobs: impl IntoIterator<Item = (Instant, Box<EventJob>)>,
     ) {
-        let (key, now) = (Streams::key(ctx, &message.channel, &message.record), ctx.now.mono);
+        let key = Streams::key(ctx, &message.channel, &message.record);
+        let now = ctx.now.mono;
         self.streams.streams.entry(key.clone()).or_insert_with(|| Stream::new(message, now));
         self.streams.wake_after(ctx, limits::STREAM_SWEEP_INTERVAL);
         self.enqueue(ctx, slots, &key, jobs);
@@ -279,7 +281,8 @@ impl Channels {
         acknowledge(ctx, job, message, lane);
         let is_private = lane.private;
         if !is_private {
-            let (log, delivery) = (message.channel.clone(), event_delivery(job, message, lane));
+            let log = message.channel.clone();
+            let delivery = event_delivery(job, message, lane);
             self.distribute_event(ctx, slots, &log, delivery);
         }
     }
@@ -306,7 +309,8 @@ impl Channels {
 
 /// Builds the delivery of an event to the recipients of its message.
 fn event_delivery(job: &EventJob, message: &StreamMessage, lane: LaneState) -> Delivery {
-    let (source, Record { message_id, timestamp_ms, drift_ms, expire, .. }) = (&job.event, &message.record);
+    let source = &job.event;
+    let Record { message_id, timestamp_ms, drift_ms, expire, .. } = &message.record;
     let from_uid = message.record.from_uid.clone();
     let data = EventData {
         client_msg_no: source.client_msg_no.clone(),
@@ -322,7 +326,8 @@ fn event_delivery(job: &EventJob, message: &StreamMessage, lane: LaneState) -> D
         visibility: source.visibility.clone(),
         payload: source.payload.clone(),
     };
-    let (id, kind) = (source.event_id.clone(), source.event_type.clone());
+    let id = source.event_id.clone();
+    let kind = source.event_type.clone();
     let event = Event { flags: Flags::default(), id, kind, timestamp: source.occurred_at, data: data.to_json() };
     let extras = Extras { audience: message.record.audience().to_vec(), ..Extras::default() }.into_non_empty();
     let header = Record {
@@ -349,7 +354,8 @@ impl Streams {
     /// Returns the stream in memory that an event identifies by sender or by message id. An event with neither always
     /// needs a lookup, because only the log shows whether its `client_msg_no` is unique.
     fn find(&self, ctx: &Ctx, job: &EventJob) -> Option<StreamKey> {
-        let (event, slot) = (&job.event, slot_of(&job.channel.id, ctx.config.slots));
+        let event = &job.event;
+        let slot = slot_of(&job.channel.id, ctx.config.slots);
         let key = |message_id| (slot, job.channel.clone(), event.client_msg_no.clone(), message_id);
         let mut candidates = self.streams.range(key(i64::MIN)..=key(i64::MAX));
         let is_named = |record: &Record| {
@@ -372,7 +378,8 @@ impl Streams {
         job: Option<Box<EventJob>>,
     ) -> Result<(), Option<Box<EventJob>>> {
         let Some(stream) = self.streams.get_mut(key) else { return Err(job) };
-        let (id, command) = (self.next_proposal_id, Command::Events(EventCommand::Append(Box::new(command))));
+        let id = self.next_proposal_id;
+        let command = Command::Events(EventCommand::Append(Box::new(command)));
         if !slots.propose(ctx, key.0, command, SlotWaiter::Event { proposal_id: id }) {
             return Err(job);
         }

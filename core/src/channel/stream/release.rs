@@ -129,7 +129,9 @@ impl Channels {
     }
 
     fn sweep_streams(&mut self, ctx: &mut Router, slots: &mut Slots) {
-        let (now, clock, is_closed) = (ctx.now, ctx.age_clock(), self.streams.is_closed);
+        let now = ctx.now;
+        let clock = ctx.age_clock();
+        let is_closed = self.streams.is_closed;
         let is_due = |stream: &Stream| {
             let is_idle = now.mono.since(stream.last_active) >= limits::STREAM_IDLE_TIMEOUT;
             is_closed || is_idle || clock.has_expired(&stream.message.record)

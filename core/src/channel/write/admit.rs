@@ -76,7 +76,8 @@ impl Channels {
                 channel.write.admission.defer(ctx, event);
                 continue;
             }
-            let (channel_ref, queued) = (channel.to_ref(index), channel.write.admission.queued());
+            let channel_ref = channel.to_ref(index);
+            let queued = channel.write.admission.queued();
             match channel.write.policy.authorize(ctx, (channel.slot, &channel.key), channel_ref, &event, queued) {
                 SendDecision::Allow => {}
                 SendDecision::Reject(reason) => {

@@ -150,7 +150,8 @@ impl Channels {
             return;
         }
         let call = ctx.start_handler(Handler::ChannelAppend);
-        let (epoch, first_seq) = (group.epoch(), group.log().end().index + 1);
+        let epoch = group.epoch();
+        let first_seq = group.log().end().index + 1;
         channel.last_active = ctx.now.mono;
         let ready = channel.write.admission.take_ready(ctx);
         let timestamp = channel.write.append.next_timestamp(ctx);
@@ -167,7 +168,8 @@ impl Channels {
         ctx.counters.channel.appends += 1;
         ctx.counters.channel.appended_entries += count;
         let append = &mut self.slab[index as usize].write.append;
-        (append.last_seq, append.appended_at) = (first_seq + count - 1, ctx.now.mono);
+        append.last_seq = first_seq + count - 1;
+        append.appended_at = ctx.now.mono;
         self.step(ctx, slots, index, Input::Propose { ctx: first_seq, batch });
         ctx.finish_handler(call);
         assert!(

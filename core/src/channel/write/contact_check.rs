@@ -101,7 +101,8 @@ impl ContactChecks {
             None => respond(ctx, &request, ContactMetadata { has_no_record: true, ..ContactMetadata::default() }),
             Some(Err(_)) => respond(ctx, &request, unreadable),
             Some(Ok(record)) => {
-                let (slot, key) = (slot_of(&request.recipient, ctx.config.slots), person_key(&request.recipient));
+                let slot = slot_of(&request.recipient, ctx.config.slots);
+                let key = person_key(&request.recipient);
                 let list_query = |list| {
                     let key = keys::list_entry(slot, &key, list, record.list(list).generation, &request.sender);
                     Query::Get { family: Family::Meta, key }

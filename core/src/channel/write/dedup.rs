@@ -107,7 +107,8 @@ impl DedupCache {
         sender: impl AsRef<[u8]>,
         client_msg_no: impl AsRef<[u8]>,
     ) -> Fingerprint {
-        let (sender, client_msg_no) = (sender.as_ref(), client_msg_no.as_ref());
+        let sender = sender.as_ref();
+        let client_msg_no = client_msg_no.as_ref();
         let hash_with = |state: &foldhash::fast::FixedState| {
             let mut h = state.build_hasher();
             h.write_u16(channel.0);

@@ -195,7 +195,8 @@ impl Channel {
 
     /// Returns the seq at which this channel's empty log ends, or `None` if the log comes from a backup.
     fn unrestored_log_start(&self, ctx: &Router) -> Option<u64> {
-        let (skip, head) = (&ctx.config.seq_skip, self.replica.head());
+        let skip = &ctx.config.seq_skip;
+        let head = self.replica.head();
         let is_restored = head.exists() && skip.is_restored(self.slot, head.row().generation);
         (!is_restored).then_some(skip.count)
     }

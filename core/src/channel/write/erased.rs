@@ -42,13 +42,15 @@ impl Channel {
         if !self.replica.head().has_deletions() {
             return true;
         }
-        let (generation, erased) = (self.replica.head().row().generation, self.write.erased.get_or_insert_default());
+        let generation = self.replica.head().row().generation;
+        let erased = self.write.erased.get_or_insert_default();
         let is_outdated = !erased.is_current || erased.generation != generation;
         if is_outdated && !erased.is_loading {
             if core::mem::replace(&mut erased.generation, generation) != generation {
                 erased.seqs = SeqSet::default();
             }
-            (erased.is_current, erased.is_loading) = (true, true);
+            erased.is_current = true;
+            erased.is_loading = true;
             let query = Query::Get { family: Family::Meta, key: keys::erased(self.slot, generation) };
             ctx.load(ChannelLoad::Erased { index, activation: self.activation }, [query]);
         }
@@ -83,7 +85,8 @@ impl Channels {
             return;
         };
         let row = QueryResult::decode_row::<SeqSet>(results.and_then(|results| results.into_iter().next()));
-        (erased.is_loading, erased.is_current) = (false, erased.is_current && row.is_ok());
+        erased.is_loading = false;
+        erased.is_current = erased.is_current && row.is_ok();
         let result = row.map(|seqs| erased.seqs = seqs.unwrap_or_default()).map_err(drop);
         self.resume_admission(ctx, index, result);
     }

@@ -41,7 +41,8 @@ impl Channels {
 pub(super) fn restore_original(record: &mut Record) {
     let Some(original) = record.extras.as_ref().and_then(|extras| extras.original.as_ref()) else { return };
     debug_assert_eq!(record.seq, original.seq, "an imported message must be appended at its original seq");
-    (record.message_id, record.timestamp_ms) = (original.message_id, original.timestamp_ms);
+    record.message_id = original.message_id;
+    record.timestamp_ms = original.timestamp_ms;
     record.extras =
         Extras { imported: true, audience: record.audience().to_vec(), ..Extras::default() }.into_non_empty();
 }

@@ -210,12 +210,15 @@ impl Channel {
     /// Authorizes a SEND that the interceptors have allowed. If the SEND must wait, the channel runs again when the
     /// missing data has arrived.
     fn reauthorize(&mut self, ctx: &mut Router, index: u32, event: &SendEvent) -> SendDecision {
-        let (uid, channel_ref) = (&event.from_uid, self.to_ref(index));
+        let uid = &event.from_uid;
+        let channel_ref = self.to_ref(index);
         if let Some(sender) = self.write.admission.intercepting.senders.get_mut(uid).filter(|_| !event.system) {
-            let (leader, cache_version) = (ctx.leader_for_key(uid), ctx.contact_version(uid));
+            let leader = ctx.leader_for_key(uid);
+            let cache_version = ctx.contact_version(uid);
             if sender.cache_version != cache_version {
                 if !core::mem::replace(&mut sender.is_loading, true) {
-                    let (reply_to, recipient) = (ctx.local_address(CheckRequester::Channel(channel_ref)), uid.clone());
+                    let reply_to = ctx.local_address(CheckRequester::Channel(channel_ref));
+                    let recipient = uid.clone();
                     let request = ContactCheckRequest {
                         reply_to,
                         recipient,

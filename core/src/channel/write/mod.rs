@@ -76,8 +76,12 @@ pub(super) struct Writes {
 impl Writes {
     /// Creates the state of a shard. `seeds` are for the dedup cache.
     pub fn new(config: &ShardConfig, seeds: [u64; 2]) -> Self {
-        let (staged, flush_list, contact_checks) = Default::default();
-        Self { dedup: DedupCache::new(seeds, config.dedup_bytes_max), staged, flush_list, contact_checks }
+        Self {
+            dedup: DedupCache::new(seeds, config.dedup_bytes_max),
+            staged: VecDeque::new(),
+            flush_list: Vec::new(),
+            contact_checks: ContactChecks::default(),
+        }
     }
 
     /// Returns labeled counts of the work that is in flight or queued.
@@ -108,8 +112,14 @@ impl Writes {
 
 impl WriteState {
     pub fn new(key: &ChannelKey) -> Self {
-        let ((admission, append, policy), directory) = (Default::default(), Directory::new(key));
-        Self { in_flush_list: false, admission, append, policy, erased: None, directory }
+        Self {
+            in_flush_list: false,
+            admission: Admission::default(),
+            append: AppendState::default(),
+            policy: Box::default(),
+            erased: None,
+            directory: Directory::new(key),
+        }
     }
 
     /// Returns whether every SEND has received its response.
@@ -305,7 +315,8 @@ impl Channels {
         let channel = &self.slab[index as usize];
         let pending_acks = channel.write.directory.pending_ack_count() + channel.write.append.duplicate_ack_count();
         // The SENDACKs that the channel is holding back count toward the limit of its queue.
-        let (waiting, outgoing) = (channel.write.admission.len() + pending_acks, channel.fanout.len());
+        let waiting = channel.write.admission.len() + pending_acks;
+        let outgoing = channel.fanout.len();
         ctx.record_queue(Queue::ChannelSends, waiting, Some(key));
         ctx.record_queue(Queue::ChannelOutgoing, outgoing, Some(key));
         if waiting >= limits::CHANNEL_QUEUE_MAX

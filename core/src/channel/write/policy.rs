@@ -150,7 +150,8 @@ impl PolicyCache {
         event: &SendEvent,
         queued: impl Iterator<Item = &'a SendEvent>,
     ) -> SendDecision {
-        let (sender, call) = (&event.from_uid, ctx.start_handler(Handler::ChannelAuthorize));
+        let sender = &event.from_uid;
+        let call = ctx.start_handler(Handler::ChannelAuthorize);
         let is_system = event.system || ctx.is_system_uid(sender);
         let recipient = if is_system { None } else { kind::counterpart(key, sender) };
         let contact = recipient.and_then(|recipient| self.contact(ctx, key, sender, recipient));
@@ -212,7 +213,8 @@ impl PolicyCache {
         }
         let queries = ListGenerations::of(self.record.as_deref()).queries(ctx, key, &missing);
         ctx.load(ChannelLoad::Senders { index: channel_ref.index, activation: channel_ref.activation }, queries);
-        (self.loading, self.load_version) = (Some(missing), self.version);
+        self.loading = Some(missing);
+        self.load_version = self.version;
     }
 
     /// Starts a contact check. Does nothing if a load or another check is in flight.

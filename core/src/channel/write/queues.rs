@@ -281,7 +281,8 @@ impl Admission {
     /// Removes and returns the oldest ready SENDs, up to the count and size limits of one append. The first SEND is
     /// always included.
     pub fn take_ready(&mut self, ctx: &mut Ctx) -> SmallVec<[AdmittedSend; 2]> {
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         for admitted in &self.ready {
             bytes += admitted.bytes();
             let sizes = &ctx.config.page_sizes;
@@ -328,12 +329,14 @@ impl Admission {
 
     /// Records that a new, empty log starts. Every key of this log will pass through the dedup cache.
     pub const fn on_new_log(&mut self) {
-        (self.keys_complete, self.was_follower) = (true, false);
+        self.keys_complete = true;
+        self.was_follower = false;
     }
 
     /// Records that the log received an entry from another leader.
     pub const fn mark_follower(&mut self) {
-        (self.was_follower, self.keys_complete) = (true, false);
+        self.was_follower = true;
+        self.keys_complete = false;
     }
 
     pub const fn was_follower(&self) -> bool {

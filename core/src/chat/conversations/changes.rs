@@ -17,7 +17,8 @@ impl Execute for ActivateConversation {
             if response.is_outsider() {
                 return respond(());
             }
-            let (slot, now_ms) = (env.slot_of(&self.uid), env.ctx.now.wall.0);
+            let slot = env.slot_of(&self.uid);
+            let now_ms = env.ctx.now.wall.0;
             let command = ChangeConversation { uid: self.uid, channel, op: ConversationOp::Activate, now_ms };
             env.propose(slot, Command::Conversation(command))?.then_respond(())
         })
@@ -30,7 +31,8 @@ impl Execute for BindCommands {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let channel = channel::base_key(&resolve_channel(&self.uid, &self.channel_id, self.channel_type)?);
         let commands = ChannelKey { id: channel::command_id(&channel.id), kind: channel.kind };
-        let (slot, uid) = (env.slot_of(&self.uid), self.uid);
+        let slot = env.slot_of(&self.uid);
+        let uid = self.uid;
         let propose = move |env: &mut CallEnv<'_>, last_seq: Option<u64>| {
             let command = UserCommand::Bind { uid, channel, last_seq };
             env.propose(slot, Command::User(command))?.then_respond(())

@@ -138,7 +138,8 @@ impl CommandSyncCall {
             let (channel, cursor) = &self.channels[index];
             let acked_seq = cursor.position_of(self.device);
             let command_channel = ChannelKey { id: channel::command_id(&channel.id), kind: channel.kind };
-            let (limit, bytes) = (self.oldest.limit as u64, limits::COMMAND_READ_BYTES);
+            let limit = self.oldest.limit as u64;
+            let bytes = limits::COMMAND_READ_BYTES;
             let kind = ReadKind::Window { start: acked_seq + 1, end: 0, limit, pull_up: true, bytes };
             let job = env.user_job(Action::Read, index as u32, command_channel, &self.uid, kind);
             // A binding grants no access. All other channels are listed because the user's rows grant access.
@@ -222,7 +223,8 @@ impl OldestCommands {
         if response.scanned.1 == 0 {
             return;
         }
-        let (channel_index, mut order_key) = (self.channels.len(), (0, i64::MIN));
+        let channel_index = self.channels.len();
+        let mut order_key = (0, i64::MIN);
         self.channels.push((channel.clone(), response.records.len(), response.scanned.1));
         // `full` means that the read reached its message limit or its byte limit. If the read scanned fewer than
         // `limit` seqs, it must have been the byte limit.

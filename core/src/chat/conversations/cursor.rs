@@ -55,7 +55,8 @@ fn move_cursor(env: &mut CallEnv<'_>, uid: Text, channel: ChannelKey, to: Cursor
         if response.is_outsider() {
             return respond(());
         }
-        let (last_seq, now_ms) = (response.last, env.ctx.now.wall.0);
+        let last_seq = response.last;
+        let now_ms = env.ctx.now.wall.0;
         let receipt_seq = if to == CursorMove::Clear { last_seq.min(seq_max) } else { 0 };
         let op = match to {
             CursorMove::Clear => ConversationOp::Read(receipt_seq),

@@ -93,7 +93,8 @@ impl Execute for ListConversations {
         let after = after.map(|at| (Reverse(at.activated_ms), keys::membership(env.slot_of(&uid), &uid, &at.channel)));
         let limit = if limit == 0 { ConversationPage::CHANNELS_DEFAULT } else { limit as usize };
         let saved = order.and_then(|order| env.chat.page_orders.get(env.ctx.now.mono, &uid, PagedRoute::List, order));
-        let (entries, activations) = (BTreeMap::new(), PageOrder::new());
+        let entries = BTreeMap::new();
+        let activations = PageOrder::new();
         let selection = PageSelection { uid, after, limit, entries, order, saved, activations };
         let cursor = selection.storage_cursor().cloned();
         selection.scan(env, cursor)
@@ -218,7 +219,8 @@ impl PageReads {
         let bytes = self.bytes + response.bytes();
         match (response.result.clone(), self.entries.get_mut(part as usize)) {
             (Ok(()), Some(entry)) if bytes <= ConversationPage::BYTES_MAX => {
-                (entry.read, self.bytes) = (Some(response), bytes);
+                entry.read = Some(response);
+                self.bytes = bytes;
             }
             // The channel stays unresolved.
             (Ok(()) | Err(Refusal::Busy | Refusal::Timeout), _) => {}

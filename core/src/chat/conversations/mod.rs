@@ -287,7 +287,8 @@ impl ConversationSyncCall {
 
     /// Adds the conversations of `stored`, except the unchanged ones. Most are unchanged, so those are not copied.
     fn probe(mut self: Box<Self>, env: &mut CallEnv<'_>, stored: Memberships) -> StepResult {
-        let ((skip, take), mut probes) = (self.skip_and_take(env), Probes::default());
+        let (skip, take) = self.skip_and_take(env);
+        let mut probes = Probes::default();
         let offsets = skip as u64..(skip + take) as u64;
         let mut selected: Vec<Option<u64>> = alloc::vec![None; stored.len()];
         // Each conversion of a `Text` validates it.
@@ -358,7 +359,8 @@ impl ConversationSyncCall {
         if self.rows.len() > direct_max && self.rows.iter().any(|row| row.newest_key.is_none()) {
             // The ranked rows of earlier pages come before the unranked rows of this page.
             let ranked = self.rows.iter().take_while(|row| row.newest_key.is_some()).count();
-            (self.phase, self.reads) = (Phase::Ranking(ranked), ParallelReads::default());
+            self.phase = Phase::Ranking(ranked);
+            self.reads = ParallelReads::default();
             self.start_reads(env);
             return self.await_read();
         }
@@ -421,7 +423,8 @@ impl ConversationSyncCall {
         if self.rows.is_empty() {
             return self.finish(env);
         }
-        (self.phase, self.reads) = (Phase::Reading, ParallelReads::default());
+        self.phase = Phase::Reading;
+        self.reads = ParallelReads::default();
         self.start_reads(env);
         self.await_read()
     }
@@ -443,7 +446,8 @@ impl ConversationSyncCall {
     /// Builds the read of the channel of `rows[index]`, and reserves its byte budget in place of an earlier one.
     fn prepare_read(&mut self, env: &CallEnv<'_>, index: usize) -> ReadJob {
         let unstarted_count = self.rows.len() - index;
-        let (row, is_by_channels) = (&mut self.rows[index], self.query_kind == QueryKind::ByChannels);
+        let row = &mut self.rows[index];
+        let is_by_channels = self.query_kind == QueryKind::ByChannels;
         let from = row.lower_bound(&self.query);
         let count = self.query.msg_count as u64;
         let kind = if self.phase == Phase::Reading {
@@ -478,11 +482,13 @@ impl ConversationSyncCall {
 
     /// Decides from a successful read whether `rows[index]` is needed, and stores its messages if so.
     fn store_response(&mut self, env: &CallEnv<'_>, index: usize, response: Box<ReadResponse>) -> Result<(), Refusal> {
-        let (is_reading, has_versions) = (self.phase == Phase::Reading, self.has_versions());
+        let is_reading = self.phase == Phase::Reading;
+        let has_versions = self.has_versions();
         if is_reading && self.query.is_small && !self.fits_small_sync(&self.rows[index], &response) {
             return Err(ConversationSync::NOT_SMALL);
         }
-        let (row, uid) = (&mut self.rows[index], &self.query.uid);
+        let row = &mut self.rows[index];
+        let uid = &self.query.uid;
         row.newest_key = Some(response.records.last().map_or(NO_MESSAGE_KEY, Record::order_key));
         let unread = unread_count(uid, &row.membership, &response);
         let is_needed = if has_versions && (is_reading || self.versions.since > 0) {
@@ -524,7 +530,8 @@ impl ConversationSyncCall {
         {
             self.bytes -= largest.bytes();
             largest.omit_messages(&self.query.uid);
-            (self.bytes, largest.status) = (self.bytes + largest.bytes(), RowStatus::Shortened);
+            self.bytes += largest.bytes();
+            largest.status = RowStatus::Shortened;
         }
     }
 
@@ -534,7 +541,8 @@ impl ConversationSyncCall {
 
     /// Handles the result of reading the channel of `rows[part]`.
     fn on_read(mut self: Box<Self>, env: &mut CallEnv<'_>, part: u32, mut response: Box<ReadResponse>) -> StepResult {
-        let (index, is_sync) = (part as usize, self.query_kind != QueryKind::AllChannels);
+        let index = part as usize;
+        let is_sync = self.query_kind != QueryKind::AllChannels;
         let row = self.rows.get_mut(index).ok_or_else(|| env.unexpected_result())?;
         // A direct read is not retried automatically. Resend it as a leader request, which follows a leader change.
         if matches!(response.result, Err(Refusal::Busy | Refusal::Store(StoreFault::Corrupt)))

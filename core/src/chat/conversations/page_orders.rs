@@ -32,7 +32,8 @@ pub(super) fn refill_page(
     size: usize,
     remaining: impl ExactSizeIterator<Item = u64>,
 ) -> Option<PageOrder> {
-    let (start, end) = (skip as u64, (skip + size) as u64);
+    let start = skip as u64;
+    let end = (skip + size) as u64;
     let missing = size.saturating_sub(remaining.len()) as u64;
     if missing == 0 || order.values().all(|offset| *offset < end) {
         return None;

@@ -195,7 +195,8 @@ impl ClientSeqs {
 
     /// Returns the client's last seq in a channel, and records that the channel has a row.
     pub fn find(&mut self, query: &ConversationSync, id: &str, channel_type: u8) -> Option<u64> {
-        let (id_hash, wanted) = (payload_hash(id.as_bytes()), (id.as_bytes(), channel_type));
+        let id_hash = payload_hash(id.as_bytes());
+        let wanted = (id.as_bytes(), channel_type);
         let compare = |entry: &ClientSeq| entry.id_hash.cmp(&id_hash).then_with(|| entry.channel(query).cmp(&wanted));
         let position = self.entries.binary_search_by(compare).ok()?;
         let entry = &mut self.entries[position];

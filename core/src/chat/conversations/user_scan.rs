@@ -34,7 +34,8 @@ impl ParallelReads {
         if self.in_flight >= concurrency || self.next_index >= total {
             return None;
         }
-        (self.next_index, self.in_flight) = (self.next_index + 1, self.in_flight + 1);
+        self.next_index += 1;
+        self.in_flight += 1;
         Some(self.next_index - 1)
     }
 

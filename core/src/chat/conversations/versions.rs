@@ -50,7 +50,8 @@ pub(super) fn message_changes(read: &ReadResponse) -> u64 {
 
 /// Returns the current stamp of a conversation. `read` has its newest visible message, with the events.
 pub(super) fn observe(env: &CallEnv<'_>, row: &Membership, read: &ReadResponse, unread: u64) -> SyncStamp {
-    let (old, changes) = (&row.stamp, message_changes(read));
+    let old = &row.stamp;
+    let changes = message_changes(read);
     let (seq, revision) = read.records.last().map_or((0, 0), |newest| (newest.seq, newest.version()));
     let is_plain = seq == 0 || (changes == 0 && seq == read.last);
     let message_hash = if is_plain { 0 } else { hash([read.last, seq, revision, changes]) };
@@ -60,7 +61,8 @@ pub(super) fn observe(env: &CallEnv<'_>, row: &Membership, read: &ReadResponse, 
         _ => UNASSIGNED,
     };
     let floor = read.floor.min(read.last);
-    let (user_hash, channel_hash) = (user_hash(env, row), hash([read.last, seq, unread, message_hash, floor]));
+    let user_hash = user_hash(env, row);
+    let channel_hash = hash([read.last, seq, unread, message_hash, floor]);
     let is_same = (user_hash, channel_hash) == (old.user_hash, old.channel_hash);
     // The change filter does not see stream events.
     let mark = read.mark.filter(|_| !read.records.last().is_some_and(|newest| newest.setting.stream()));
@@ -124,7 +126,8 @@ impl Versions {
     pub fn assign(&mut self, channel: &ChannelKey, stamp: &mut SyncStamp) {
         if stamp.version == UNASSIGNED {
             self.assigned = self.assigned.saturating_add(STEP);
-            (stamp.version, stamp.message_version) = (self.assigned, stamp.message_version.min(self.assigned));
+            stamp.version = self.assigned;
+            stamp.message_version = stamp.message_version.min(self.assigned);
             self.unstored.push((channel.clone(), *stamp));
         }
     }
@@ -139,7 +142,8 @@ impl Versions {
                 }
             }
         }
-        let (slot, count) = (env.slot_of(&uid), self.unstored.len().min(limits::STAMPS_PER_COMMAND_MAX));
+        let slot = env.slot_of(&uid);
+        let count = self.unstored.len().min(limits::STAMPS_PER_COMMAND_MAX);
         if count == 0 || env.ctx.disk.lacks_space(slot) {
             return next(env, (self, false));
         }
@@ -174,7 +178,8 @@ impl Probes {
 
     /// Passes the ids of the unchanged channels to `next`. Waits for a missing leader until `give_up_at`.
     pub fn send(self, env: &mut CallEnv<'_>, give_up_at: Instant, next: impl Step<Vec<u32>>) -> StepResult {
-        let (mut pending, mut found) = (0, Vec::new());
+        let mut pending = 0;
+        let mut found = Vec::new();
         for (slot, probes) in self.0 {
             // A sole voter needs no confirmation of its leadership.
             if let Some(epoch) = env.slots.leader_epoch(slot).filter(|_| env.slots.is_sole_voter()) {
@@ -183,7 +188,8 @@ impl Probes {
                 continue;
             }
             pending += 1;
-            let (leader, reply_to) = (env.ctx.slot_leader(slot), env.ctx.local_address(env.call));
+            let leader = env.ctx.slot_leader(slot);
+            let reply_to = env.ctx.local_address(env.call);
             env.ctx.send_to_leader_by(leader, ShardRequest::Unchanged { reply_to, slot, probes }, give_up_at);
         }
         collect(env, pending, found, next)

@@ -193,10 +193,12 @@ impl Execute for ReadMembers {
 
 impl Execute for SetUserProfile {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
-        let (slot, uid) = (env.led_slot_of(&self.uid)?, self.uid.clone());
+        let slot = env.led_slot_of(&self.uid)?;
+        let uid = self.uid.clone();
         env.load(table::user_profile::get(slot, &uid)).while_leading(slot).then(move |env, old| {
             // Despite a ban, a moderator must be able to clear a field, and an app to repeat the profile at login.
-            let (old, new) = (old.unwrap_or_default(), &self.patch);
+            let old = old.unwrap_or_default();
+            let new = &self.patch;
             let fields = [(&new.name, old.name), (&new.avatar, old.avatar), (&new.extra, old.extra)];
             let adds_text = fields.iter().any(|(new, old)| new.iter().any(|new| !new.is_empty() && new != old));
             let checks_ban = adds_text && !self.by_backend;

@@ -9,7 +9,8 @@ use crate::tables::{Command, Outcome};
 impl Execute for SetSendBan {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let Self { channel, send_ban, expected_version } = self;
-        let (slot, now_ms) = (env.slot_of(&channel.id), env.ctx.now.wall.0);
+        let slot = env.slot_of(&channel.id);
+        let now_ms = env.ctx.now.wall.0;
         let command = SendBanCommand { channel: channel.clone(), send_ban, expected_version, now_ms };
         env.propose(slot, Command::SendBan(command))?.then(move |env, outcome| {
             let Outcome::SendBan(Ok(version)) = outcome else { return Err(env.unexpected_result()) };

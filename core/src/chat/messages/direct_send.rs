@@ -35,7 +35,8 @@ impl DirectSend {
     }
 
     fn finish(mut self, env: &mut CallEnv<'_>, rejection: Option<ReasonCode>) -> StepResult {
-        let (message_id, client_msg_no) = (self.event.message_id, self.event.client_msg_no.clone());
+        let message_id = self.event.message_id;
+        let client_msg_no = self.event.client_msg_no.clone();
         let reason = rejection.unwrap_or_else(|| push_to_users(env.ctx, &self.uids, &mut self.event));
         env.ctx.record_send_ack(message_id, (message_id, 0), reason, None);
         respond(SendResult { message_id, seq: 0, client_msg_no, reason })

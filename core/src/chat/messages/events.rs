@@ -52,7 +52,8 @@ fn route(env: &mut CallEnv<'_>, mut event: EventRequest, sender: &str) -> StepRe
         event.occurred_at = env.ctx.now.wall.0 as i64;
     }
     let channel = channel::stored_key(sender, &event.channel_id, event.channel_type).map_err(|_| invalid_channel())?;
-    let (leader, reply_to) = (env.ctx.leader_for_key(&channel.id), env.ctx.local_address(env.call));
+    let leader = env.ctx.leader_for_key(&channel.id);
+    let reply_to = env.ctx.local_address(env.call);
     env.ctx.send_to_leader(leader, ShardRequest::Event(Box::new(EventJob { reply_to, channel, event })));
     wait::EVENT.then(|_, response| respond(response))
 }

@@ -41,7 +41,8 @@ fn read_window(env: &mut CallEnv<'_>, channel: ChannelKey, query: MessageSync, w
             return read_window(env, channel, query, wider);
         }
         truncate_to_limit(&query, &mut read);
-        let (more, placeholders) = (has_more(&query, &read), placeholders::select(&query, &channel, &read));
+        let more = has_more(&query, &read);
+        let placeholders = placeholders::select(&query, &channel, &read);
         SummaryRead::new(env, &channel, query.actor, &read).then(env, move |_, reactions| {
             respond(MessagePage { start, end, more, placeholders, reactions, ..message_page(channel, *read) })
         })
@@ -61,14 +62,16 @@ fn wider_window(env: &CallEnv<'_>, query: &MessageSync, window: u64, response: &
 
 /// Removes the messages that a wider window has read beyond the limit of `query`.
 fn truncate_to_limit(query: &MessageSync, response: &mut ReadResponse) {
-    let (count, limit) = (response.records.len(), message_limit(query) as usize);
+    let count = response.records.len();
+    let limit = message_limit(query) as usize;
     if count <= limit {
         return;
     }
     for record in response.records.drain(if query.pull_up { limit..count } else { 0..count - limit }) {
         response.events.remove(&record.message_id);
     }
-    (response.full, response.scanned) = (true, (response.records[0].seq, response.records[limit - 1].seq));
+    response.full = true;
+    response.scanned = (response.records[0].seq, response.records[limit - 1].seq);
 }
 
 impl Execute for FindMessages {

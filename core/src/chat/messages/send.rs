@@ -102,7 +102,8 @@ fn send_to_channel(env: &mut CallEnv<'_>, channel: ChannelKey, send: SendRequest
 /// or if the message is a stream or has an audience. Otherwise it waits only until the authority has admitted
 /// the message, because no overload limit can reject the message after that.
 fn submit(env: &mut CallEnv<'_>, event: SendEvent, send: &SendRequest) -> StepResult {
-    let (message_id, client_msg_no) = (event.message_id, event.client_msg_no.clone());
+    let message_id = event.message_id;
+    let client_msg_no = event.client_msg_no.clone();
     let waits = send.wait || send.check || send.setting.stream() || !send.subscribers.is_empty();
     // The caller must learn of a rejection by an interceptor.
     let waits = waits || is_intercepted(env.ctx, &event);

@@ -26,7 +26,8 @@ impl Execute for ListMentions {
 fn scan_mentions(env: &mut CallEnv<'_>, uid: Text, after: Option<Bytes>, mut found: Vec<Candidates>) -> StepResult {
     let slot = env.slot_of(&uid);
     env.load(user_scan(env, table::NOTIFICATION_STATE, &uid, after.as_ref())?).then(move |env, page| {
-        let (mut states, next) = (page.parse(table::notification_state::Rows)?, page.next);
+        let mut states = page.parse(table::notification_state::Rows)?;
+        let next = page.next;
         states.retain(|(_, state)| state.mentioned_seq > 0);
         if states.is_empty() {
             return continue_scan(env, uid, next, found);
@@ -104,7 +105,9 @@ fn check_mentions(env: &mut CallEnv<'_>, mut mentions: Vec<Mention>, mut reads: 
 /// their ids are the same in client form.
 fn replace_missing(env: &mut CallEnv<'_>, mut rest: Vec<Mention>, mut unread: Vec<(ChannelKey, u64)>) -> StepResult {
     while let Some(Mention { candidates, exists, .. }) = rest.pop() {
-        let (uid, channel, recorded_seq) = (candidates.uid.clone(), candidates.channel.clone(), candidates.seqs[0]);
+        let uid = candidates.uid.clone();
+        let channel = candidates.channel.clone();
+        let recorded_seq = candidates.seqs[0];
         if !exists {
             return candidates.read_unread(env, move |env, messages| {
                 unread.extend(newest_mention(&uid, recorded_seq, &messages).map(|seq| (channel, seq)));

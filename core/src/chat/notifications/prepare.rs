@@ -165,18 +165,21 @@ fn select_devices(
     messages.sort_by_key(|message| message.seq != state.mentioned_seq);
     // The user may be reading the chat, so the newer messages get their full delay.
     if now_ms < state.last_due_ms && messages.iter().all(|message| message.seq > state.first_seq) {
-        (attempt.seq, messages) = (state.first_seq, Vec::new());
+        attempt.seq = state.first_seq;
+        messages = Vec::new();
     }
     for message in messages.iter_mut().filter(|message| message.payload.len() > limits::PREVIEW_PAYLOAD_MAX) {
         message.payload = Bytes::new();
     }
     let DueNotification { uid, channel, .. } = &attempt.entry;
-    let (slot, user) = (env.led_slot_of(uid)?, hash(uid));
+    let slot = env.led_slot_of(uid)?;
+    let user = hash(uid);
     let rows = (table::user_targets::get(slot, user), table::revocations::get(slot, user));
     let rows = env.load((rows, table::conversation_settings::get(slot, uid, channel)));
     rows.while_leading(slot).then(move |env, ((targets, revocations), settings)| {
         messages.retain(|message| is_wanted(env, settings, message.seq == state.mentioned_seq));
-        let (mut devices, revocations) = (Vec::new(), revocations.unwrap_or_default());
+        let mut devices = Vec::new();
+        let revocations = revocations.unwrap_or_default();
         for registration in targets.unwrap_or_default().registrations {
             let done_seq = state.done_seq_of(registration.target.id());
             if !registration.is_active(&revocations, now_ms) {

@@ -20,7 +20,8 @@ impl Execute for ReadNotifiedMembers {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let slot = env.led_slot_of(&self.channel.id)?;
         env.load(table::record::get(slot, &self.channel)).while_leading(slot).then(move |env, record| {
-            let (Self { channel, mut mentioned, mut announcers }, record) = (self, record.unwrap_or_default());
+            let Self { channel, mut mentioned, mut announcers } = self;
+            let record = record.unwrap_or_default();
             let ListHead { generation, count, .. } = *record.list(ListKind::Members);
             announcers.retain(|uid| uid.is_empty() || record.role_of(uid) != Role::Member);
             if count > u64::from(limits::MENTION_ALL_MEMBERS_MAX) {
@@ -62,7 +63,8 @@ impl Execute for QueueNotifications {
                 Some(_) => Some(new),
                 None => (new.mentioned_seq > 0).then_some(NewMessages { last_seq: 0, ..new }),
             });
-            let (conversations, due_ms) = (Vec::from_iter(needed), env.ctx.steady_ms() + u64::from(self.delay_ms));
+            let conversations = Vec::from_iter(needed);
+            let due_ms = env.ctx.steady_ms() + u64::from(self.delay_ms);
             if conversations.is_empty() {
                 return respond(());
             }
@@ -73,7 +75,8 @@ impl Execute for QueueNotifications {
 
 impl Execute for ListDueNotifications {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
-        let (slot, now_ms) = (env.led_slot(self.slot)?, env.ctx.steady_ms());
+        let slot = env.led_slot(self.slot)?;
+        let now_ms = env.ctx.steady_ms();
         let from_ms = if self.after.is_some() { 0 } else { now_ms.saturating_sub(self.overdue_ms_max) };
         let [from, to] = [from_ms, now_ms + 1].map(|due_ms| keys::notification_queue(slot, due_ms, [0; 16]));
         let scan = Scan::new((from, to), limits::DUE_NOTIFICATIONS_PAGE).after(self.after.map(|entry| entry.key(slot)));
@@ -85,7 +88,8 @@ impl Execute for ListDueNotifications {
 
 impl Execute for FinishNotification {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
-        let (slot, attempt) = (env.slot_of(&self.attempt.entry.uid), Box::new(self.attempt));
+        let slot = env.slot_of(&self.attempt.entry.uid);
+        let attempt = Box::new(self.attempt);
         let next_ms = env.ctx.steady_ms() + u64::from(self.delay_ms);
         let retry_ms = next_ms + attempt.backoff_ms.min(limits::NOTIFICATION_BACKOFF_MAX_MS);
         env.propose(slot, Command::Notifications(QueueCommand::Finish { attempt, next_ms, retry_ms }))?.then_respond(())

@@ -21,15 +21,21 @@ use wukong_proto::Text;
 impl Execute for RegisterTarget {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let Self { uid, target, login_index } = self;
-        let (slot, id, home, user) = (env.led_slot_of(&target.address)?, target.id(), env.slot_of(&uid), hash(&uid));
+        let slot = env.led_slot_of(&target.address)?;
+        let id = target.id();
+        let home = env.slot_of(&uid);
+        let user = hash(&uid);
         // IDs are random, so the following rows are a sample. Deleting its expired rows bounds their share.
         let following = keys::table_after(slot, table::TARGET_CLAIM, Some(&keys::target_claim(slot, id)));
         let rows = (table::target_claim::get(slot, id), Scan::new(following, limits::TARGET_SAMPLE_ROWS));
         env.load(rows).while_leading(slot).then(move |env, (row, sample)| {
-            let (now_ms, mut expired) = (env.ctx.steady_ms(), sample.parse(table::target_claim::Rows)?);
+            let now_ms = env.ctx.steady_ms();
+            let mut expired = sample.parse(table::target_claim::Rows)?;
             expired.retain(|(_, row)| row.expires_ms <= now_ms);
-            let (expires_ms, mut commands) = (now_ms + limits::TARGET_LIFETIME_MS, VecDeque::new());
-            let (nonce, previous) = (now_ms.rotate_left(22) ^ env.call, row.as_ref().map_or(0, |old| old.nonce));
+            let expires_ms = now_ms + limits::TARGET_LIFETIME_MS;
+            let mut commands = VecDeque::new();
+            let nonce = now_ms.rotate_left(22) ^ env.call;
+            let previous = row.as_ref().map_or(0, |old| old.nonce);
             commands.push_back((home, TargetCommand::Reserve { uid: uid.clone(), id, nonce }));
             if let Some(old) = row.filter(|old| old.user != user) {
                 let removal = TargetCommand::Remove { user: old.user, device_id: Text::EMPTY, id: Some(id) };

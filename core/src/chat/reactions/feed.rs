@@ -24,7 +24,8 @@ impl Execute for ReadReactions {
         let channel = query.locator.resolve()?;
         let slot = env.led_slot_of(&channel.id)?;
         env.load(table::generation_row::get(slot, &channel)).while_leading(slot).then(move |env, row| {
-            let (generation, limit) = (live_generation(row), query.page_size() as u32);
+            let generation = live_generation(row);
+            let limit = query.page_size() as u32;
             let feed = FeedRead::of_log(slot, (&channel, generation), table::REACTION, query.cursor, limit);
             env.load(&feed).while_leading(slot).then(move |env, rows| {
                 let last_position = rows.head.last;
@@ -42,7 +43,8 @@ impl Execute for ReadReactions {
                         read.records.clear();
                     }
                     if let Some(index) = first_unread(&entries, &read) {
-                        (page.next.position, page.more) = (entries[index].position.saturating_sub(1), true);
+                        page.next.position = entries[index].position.saturating_sub(1);
+                        page.more = true;
                         entries.truncate(index);
                     }
                     let summaries = SummaryRead::new(env, &channel, query.locator.actor, &read);

@@ -45,7 +45,9 @@ impl Execute for React {
                 check_access(&read)?;
                 let record = read.records.pop().filter(|_| !channel.id.ends_with(channel::CMD_SUFFIX));
                 let record = record.filter(can_have_reactions).ok_or(ErrorCode::MessageNotFound)?;
-                let (generation, seq, now_ms) = (live_generation(row), record.seq, env.ctx.now.wall.0);
+                let generation = live_generation(row);
+                let seq = record.seq;
+                let now_ms = env.ctx.now.wall.0;
                 let command = SetReaction { channel, generation, seq, uid, emoji, now_ms };
                 authorize_and_propose(env, actor, command, record.viewers().map(Text::from).collect())
             })
@@ -54,7 +56,8 @@ impl Execute for React {
 }
 
 fn authorize_and_propose(env: &mut CallEnv<'_>, actor: Actor, command: SetReaction, viewers: Vec<Text>) -> StepResult {
-    let (channel, seq) = (command.channel.clone(), command.seq);
+    let channel = command.channel.clone();
+    let seq = command.seq;
     let actor = env.sending_actor(actor);
     // Like an edit, a reaction needs the right to send, and no connection has checked the user's bans.
     // Clearing one is like a recall, so that the reaction of a muted user can be removed.
@@ -83,7 +86,8 @@ pub(super) struct SummaryRead {
 
 impl SummaryRead {
     pub fn new(env: &CallEnv<'_>, channel: &ChannelKey, viewer: Actor, read: &ReadResponse) -> Self {
-        let (slot, generation) = (env.slot_of(&channel.id), read.reactions_generation);
+        let slot = env.slot_of(&channel.id);
+        let generation = read.reactions_generation;
         let records = if generation == 0 { &[] } else { &read.records[..] };
         let remaining_seqs = records.iter().filter(|r| can_have_reactions(r)).map(|r| r.seq).collect();
         Self { slot, generation, viewer, remaining_seqs, found: ReactionSummaries::new() }
@@ -93,13 +97,15 @@ impl SummaryRead {
         if self.remaining_seqs.is_empty() {
             return next(env, self.found);
         }
-        let (slot, generation) = (env.led_slot(self.slot)?, self.generation);
+        let slot = env.led_slot(self.slot)?;
+        let generation = self.generation;
         let seqs = self.remaining_seqs.split_off(self.remaining_seqs.len().saturating_sub(SUMMARIES_PER_LOAD));
         let own = |seq| table::reaction::get(slot, generation, seq, self.viewer.login_uid());
         let queries = seqs.iter().map(|seq| (table::reaction_counts::get(slot, generation, *seq), own(*seq)));
         env.load(Vec::from_iter(queries)).while_leading(slot).then(move |env, rows| {
             for (seq, (counts, own)) in seqs.into_iter().zip(rows) {
-                let (counts, own) = (counts.unwrap_or_default().emojis, own.unwrap_or_default().emoji);
+                let counts = counts.unwrap_or_default().emojis;
+                let own = own.unwrap_or_default().emoji;
                 self.found.extend((!counts.is_empty()).then_some((seq, ReactionSummary { counts, own })));
             }
             self.then(env, next)

@@ -125,7 +125,8 @@ impl ReceiptQuery {
                 return self.add_members(env, candidates);
             }
             for (reader, member) in candidates.into_iter().zip(rows) {
-                let (record, entries) = (Some(record.as_ref()), Some([member, None, None].into()));
+                let record = Some(record.as_ref());
+                let entries = Some([member, None, None].into());
                 let input = AccessInput { record, entries, ..env.ctx.config.access_input(&self.channel) };
                 // A member has not read the messages up to that member's floor.
                 let seq = if self.seq == 0 { reader.read_seq } else { self.seq };

@@ -74,7 +74,8 @@ impl Delegations {
 
     /// Removes the channels that no longer wait. Returns the channels whose delegation has ended before it was done.
     pub fn check(&mut self, env: &SyncEnv) -> Vec<ChannelKey> {
-        let (now, mut ended) = (env.ctx.now.mono, Vec::new());
+        let now = env.ctx.now.mono;
+        let mut ended = Vec::new();
         let has_timed_out = self.has_timed_out(now);
         let mut channels = core::mem::take(&mut self.channels);
         channels.retain(|channel, seq_min| {

@@ -76,7 +76,8 @@ impl HeadPage {
     /// Decodes the results of [`page_queries`]. Returns `None` if a query failed or a key is corrupt.
     pub fn decode(results: Vec<QueryResult>, upto: Option<ChannelKey>) -> Option<Self> {
         let mut pages = results.into_iter().map(QueryResult::into_page);
-        let ((heads, more), (dirty, _)) = (pages.next()?.ok()?, pages.next()?.ok()?);
+        let (heads, more) = pages.next()?.ok()?;
+        let (dirty, _) = pages.next()?.ok()?;
         let dirty: Vec<ChannelKey> = dirty.iter().map(|(key, _)| keys::parse_channel(key)).collect::<Option<_>>()?;
         let decode_row = |(key, row): &(Bytes, Bytes)| {
             let channel = keys::parse_channel(key)?;

@@ -84,7 +84,8 @@ impl Jobs {
 
     /// Starts serving `request`. Returns the response if the job has already ended.
     pub fn start(&mut self, env: &mut SyncEnv, from: Requester, request: SyncRequest) -> JobResult {
-        let (slot, is_local) = (from.slot, from.node == env.ctx.config.node);
+        let slot = from.slot;
+        let is_local = from.node == env.ctx.config.node;
         let scope = SlotScope { slot, slot_count: env.ctx.config.slots, epoch: from.epoch };
         if self.active.len() >= limits::SYNC_JOBS_MAX || !is_current(env, from) || !scope.is_valid_request(&request) {
             return Some((from, SyncResponse::Unavailable));

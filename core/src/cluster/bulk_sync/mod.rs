@@ -345,7 +345,8 @@ impl BulkSync {
     /// and the leader finds the other channels by their lag.
     pub fn report_missed(&mut self, env: &mut SyncEnv, slot: SlotId, channel: &ChannelKey) {
         let (Some(leader), Some(epoch)) = (env.slots.leader(slot), env.slots.running_epoch(slot)) else { return };
-        let (now, next_report_at) = (env.ctx.now.mono, self.next_report_at.entry(slot).or_default());
+        let now = env.ctx.now.mono;
+        let next_report_at = self.next_report_at.entry(slot).or_default();
         if *next_report_at <= now {
             *next_report_at = now + limits::SYNC_MISSED_INTERVAL;
             env.send(leader.node, slot, epoch, SyncMsg::Missed(channel.clone()));

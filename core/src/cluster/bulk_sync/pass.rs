@@ -262,7 +262,8 @@ impl Pass {
     /// Lets other passes run if this one has no request to send.
     pub fn pause_if_idle(&mut self, now: Instant) {
         if self.is_running && self.awaited.is_none() && !self.has_work() {
-            (self.is_running, self.resume_at) = (false, now);
+            self.is_running = false;
+            self.resume_at = now;
         }
     }
 
@@ -272,7 +273,8 @@ impl Pass {
         if let Awaited::Written(target, parts) = awaited {
             self.copies[target as usize].extend(parts.into_iter().map(|part| part.cursor));
         }
-        (self.is_running, self.resume_at) = (false, now + self.request_backoff.on_failure());
+        self.is_running = false;
+        self.resume_at = now + self.request_backoff.on_failure();
     }
 
     /// Records that the member misses entries of `channel`.
@@ -348,7 +350,8 @@ impl Pass {
                 if let SyncRequest::GetHeads { channels, .. } = request {
                     self.rechecks.on_compared(channels.len());
                 } else {
-                    (self.is_scanning, self.after) = (upto.is_some(), upto);
+                    self.is_scanning = upto.is_some();
+                    self.after = upto;
                     self.rechecks.start_round_if_due(now, |channel| self.delegations.contains(channel));
                 }
             }
@@ -375,7 +378,8 @@ impl Pass {
         upto: Option<&ChannelKey>,
     ) {
         local.retain(|(row, _)| upto.is_none_or(|upto| key_order(&row.channel) <= key_order(upto)));
-        let (mut local, mut remote) = (local.into_iter().peekable(), remote.into_iter().peekable());
+        let mut local = local.into_iter().peekable();
+        let mut remote = remote.into_iter().peekable();
         loop {
             let order = match (local.peek(), remote.peek()) {
                 (Some((a, _)), Some(b)) => key_order(&a.channel).cmp(&key_order(&b.channel)),
@@ -428,14 +432,16 @@ impl Pass {
         // Large logs need a chunk of their own. Otherwise each chunk would carry only a few rows of each log.
         let has_fit = results.len() >= requested && results.iter().flatten().all(|part| part.is_last);
         self.chunk_channels = if has_fit { 2 * self.chunk_channels } else { requested.div_ceil(2) };
-        let (mut parts, mut sent) = (Vec::new(), Vec::new());
+        let mut parts = Vec::new();
+        let mut sent = Vec::new();
         for result in results.into_iter().take(requested) {
             let cursor = self.copies[target as usize].pop_front()?;
             self.work.cost += limits::SYNC_PART_COST;
             self.work.bytes_read += result.as_ref().map_or(0, LogPart::size) as u64;
             match result {
                 Ok(part) if self.scope.is_valid_part(&cursor, &part) => {
-                    let (bytes, has_entries) = (part.size() as u64, part.prev.index < part.last_seq);
+                    let bytes = part.size() as u64;
+                    let has_entries = part.prev.index < part.last_seq;
                     sent.push(SentPart { cursor, next: part.next_cursor(), bytes, has_entries });
                     parts.push(part);
                 }

@@ -153,7 +153,9 @@ impl ReplicaSync {
     /// Schedules a new pass for the barrier, which is due at `at`. A pass in progress is abandoned, because it has
     /// compared some channels too early. Its copies are not lost.
     pub fn request_barrier_pass(&mut self, at: Instant) {
-        (self.barrier_pass, self.active, self.next_scan_at) = (BarrierPass::Pending, None, at);
+        self.barrier_pass = BarrierPass::Pending;
+        self.active = None;
+        self.next_scan_at = at;
     }
 
     /// Records that the barrier needs no pass. The requested pass is dropped unless the member needs it to be in sync.
@@ -192,7 +194,8 @@ impl ReplicaSync {
     /// misses do not starve the last channels of the slot, but the pass no longer counts.
     pub fn mark_missed(&mut self, ctx: &Ctx, slots: &Slots) {
         if self.is_in_sync() {
-            (self.state, self.next_scan_at) = (SyncState::OutOfSync, ctx.now.mono);
+            self.state = SyncState::OutOfSync;
+            self.next_scan_at = ctx.now.mono;
         }
         self.applied_min = slots.applied_index(self.slot);
         if let Some(active) = &mut self.active {
@@ -221,7 +224,8 @@ impl ReplicaSync {
     pub fn restart(&mut self, ctx: &Ctx, slots: &Slots) {
         self.active = None;
         self.mark_missed(ctx, slots);
-        (self.next_scan_at, self.backoff) = (ctx.now.mono, Backoff::default());
+        self.next_scan_at = ctx.now.mono;
+        self.backoff = Backoff::default();
     }
 
     /// Records that the link to the member has opened or closed.
@@ -280,7 +284,8 @@ impl ReplicaSync {
             pass.check_delegated(env);
         }
         if active.deadline <= now {
-            (active.request_id, active.deadline) = (0, Instant::NEVER);
+            active.request_id = 0;
+            active.deadline = Instant::NEVER;
             pass.retry_request(now);
         }
         pass.pause_if_idle(now);
@@ -299,10 +304,12 @@ impl ReplicaSync {
         }
         let pass = &mut active.pass;
         if pass.is_scanning {
-            (active.has_scanned, self.next_scan_at) = (true, now + env.ctx.config.anti_entropy_interval);
+            active.has_scanned = true;
+            self.next_scan_at = now + env.ctx.config.anti_entropy_interval;
         } else if pass.has_failed && !pass.is_running {
             env.ctx.counters.bulk_sync.sync_passes_failed += 1;
-            (self.state, self.next_scan_at) = (SyncState::OutOfSync, now + self.backoff.on_failure());
+            self.state = SyncState::OutOfSync;
+            self.next_scan_at = now + self.backoff.on_failure();
             self.active = None;
         } else if pass.is_one_way {
             if pass.uncollected_channels().is_some() {
@@ -340,7 +347,8 @@ impl ReplicaSync {
             self.schedule_periodic_scan(ctx);
         }
         self.state = SyncState::Confirmed;
-        (self.backoff, self.progress) = (Backoff::default(), SyncProgress::new(self.member.node));
+        self.backoff = Backoff::default();
+        self.progress = SyncProgress::new(self.member.node);
     }
 
     fn schedule_periodic_scan(&mut self, ctx: &mut Ctx) {

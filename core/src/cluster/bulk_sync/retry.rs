@@ -96,7 +96,8 @@ impl Rechecks {
         } else {
             self.backoff = Backoff::default();
         }
-        (self.round, self.compared) = (core::mem::take(&mut self.deferred).into_iter().collect(), 0);
+        self.round = core::mem::take(&mut self.deferred).into_iter().collect();
+        self.compared = 0;
         self.round.sort_unstable_by(|a, b| key_order(a).cmp(&key_order(b)));
     }
 

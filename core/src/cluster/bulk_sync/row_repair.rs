@@ -170,7 +170,8 @@ impl RowRepair {
 
     /// Returns the request for the current step and its recipient, or `None` if there is no recipient.
     fn next_request(&self) -> Option<(Replica, SyncRequest)> {
-        let (target, source) = (*self.targets.last()?, self.sources.last().copied());
+        let target = *self.targets.last()?;
+        let source = self.sources.last().copied();
         Some(match self.step.clone() {
             RepairStep::Scan(cursor) => (target, SyncRequest::Verify { cursor, applied_min: 0 }),
             RepairStep::Read(channel, seq) => (source?, SyncRequest::Row(channel, RowOp::Read(seq))),
@@ -195,7 +196,8 @@ impl RowRepair {
             Some(next) => self.step = next,
             None => _ = self.targets.pop(),
         }
-        (self.request, self.due_at) = (None, if self.is_running() { env.ctx.now.mono } else { Instant::NEVER });
+        self.request = None;
+        self.due_at = if self.is_running() { env.ctx.now.mono } else { Instant::NEVER };
     }
 
     /// Returns the step that follows `step`, or `None` to continue with the next target.
@@ -365,8 +367,10 @@ impl BulkSync {
             return self.on_repair_response(env, slot, SyncResponse::Unavailable);
         };
         self.last_request_id += 1;
-        let (request_id, epoch) = (self.last_request_id, repair.epoch);
-        (repair.request, repair.due_at) = (Some((to, request_id)), env.ctx.now.mono + limits::SYNC_PROGRESS_TIMEOUT);
+        let request_id = self.last_request_id;
+        let epoch = repair.epoch;
+        repair.request = Some((to, request_id));
+        repair.due_at = env.ctx.now.mono + limits::SYNC_PROGRESS_TIMEOUT;
         self.request_from(env, (slot, to), epoch, request_id, request);
     }
 

@@ -63,7 +63,8 @@ impl BulkSync {
     }
 
     fn arm_timer(&mut self, ctx: &mut Ctx) {
-        let (now, mut at) = (ctx.now.mono, Instant::NEVER);
+        let now = ctx.now.mono;
+        let mut at = Instant::NEVER;
         for replica in self.replicas.values() {
             at = at.min(now + limits::SYNC_CHECK_INTERVAL);
             // A replica that is already due waits for another pass or for its node.
@@ -86,8 +87,10 @@ impl BulkSync {
         let Some(replica) = self.replicas.get_mut(&id) else { return };
         let Some(active) = &mut replica.active else { return };
         self.last_request_id += 1;
-        let (request_id, epoch) = (self.last_request_id, replica.epoch);
-        (active.request_id, active.deadline) = (request_id, env.ctx.now.mono + limits::SYNC_PROGRESS_TIMEOUT);
+        let request_id = self.last_request_id;
+        let epoch = replica.epoch;
+        active.request_id = request_id;
+        active.deadline = env.ctx.now.mono + limits::SYNC_PROGRESS_TIMEOUT;
         let to = match side {
             Side::Member => member,
             Side::Leader => env.ctx.replica(),

@@ -117,11 +117,14 @@ impl Verification {
         }
         if has_advanced {
             self.used.insert(reader.node);
-            (self.corrupt, self.tried) = Default::default();
+            self.corrupt.clear();
+            self.tried.clear();
         }
         let Some(next) = next else {
-            (self.result, self.due_at) = (Some(true), now + limits::VERIFY_REPEAT_INTERVAL);
-            (self.cursor, self.reader) = (self.scope.first_cursor(), None);
+            self.result = Some(true);
+            self.due_at = now + limits::VERIFY_REPEAT_INTERVAL;
+            self.cursor = self.scope.first_cursor();
+            self.reader = None;
             return;
         };
         self.cursor = next;
@@ -155,7 +158,8 @@ impl BulkSync {
 
     /// Returns a remaining replica that has all committed data and has not been tried. The leader comes first.
     fn choose_reader(&self, env: &SyncEnv, slot: SlotId, verification: &Verification) -> Option<Replica> {
-        let (me, voters) = (env.ctx.replica(), &env.slots.membership(slot)?.voters);
+        let me = env.ctx.replica();
+        let voters = &env.slots.membership(slot)?.voters;
         if !missing_for_majority(voters, |voter| self.unresolved_channels(env.ctx, slot, voter)).is_empty() {
             return None;
         }
@@ -183,7 +187,8 @@ impl BulkSync {
     }
 
     fn request_page(&mut self, env: &mut SyncEnv, slot: SlotId) {
-        let (now, candidate) = (env.ctx.now.mono, self.choose_reader(env, slot, &self.verifications[&slot]));
+        let now = env.ctx.now.mono;
+        let candidate = self.choose_reader(env, slot, &self.verifications[&slot]);
         let Some(verification) = self.verifications.get_mut(&slot) else { return };
         if verification.request_id.is_some() {
             return verification.drop_reader();
@@ -196,8 +201,10 @@ impl BulkSync {
             return;
         };
         self.last_request_id += 1;
-        let (request_id, epoch) = (self.last_request_id, verification.scope.epoch);
-        (verification.request_id, verification.due_at) = (Some(request_id), now + limits::SYNC_PROGRESS_TIMEOUT);
+        let request_id = self.last_request_id;
+        let epoch = verification.scope.epoch;
+        verification.request_id = Some(request_id);
+        verification.due_at = now + limits::SYNC_PROGRESS_TIMEOUT;
         let request = SyncRequest::Verify { cursor: verification.cursor.clone(), applied_min };
         self.request_from(env, (slot, reader), epoch, request_id, request);
     }
@@ -206,7 +213,8 @@ impl BulkSync {
     pub(super) fn on_verify_response(&mut self, ctx: &mut Ctx, request_id: u64, response: SyncResponse) {
         let waiting = self.verifications.values_mut().find(|v| v.request_id == Some(request_id));
         let Some(verification) = waiting else { return };
-        (verification.request_id, verification.due_at) = (None, ctx.now.mono);
+        verification.request_id = None;
+        verification.due_at = ctx.now.mono;
         let (SyncResponse::Verified { next, is_corrupt, cost }, Some((reader, _))) = (response, verification.reader)
         else {
             return verification.drop_reader();

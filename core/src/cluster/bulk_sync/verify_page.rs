@@ -58,7 +58,8 @@ const fn cursor_after(section: VerifySection) -> VerifyCursor {
 }
 
 fn page_query(ctx: &Ctx, (family, from, to): (Family, Bytes, Bytes), reverse: bool) -> Query {
-    let (rows_max, bytes_max) = (limits::VERIFY_PAGE_ROWS, ctx.config.page_sizes.sync_bytes);
+    let rows_max = limits::VERIFY_PAGE_ROWS;
+    let bytes_max = ctx.config.page_sizes.sync_bytes;
     Query::Range { family, from, to, rows_max, bytes_max, reverse }
 }
 
@@ -82,15 +83,16 @@ impl PageVerifier {
                 let page = |table: u8, key: fn(SlotId, &ChannelKey) -> Bytes| {
                     let from = from.as_ref().map_or_else(|| keys::singleton(slot, table), |channel| key(slot, channel));
                     // The additional row is the start of the next page.
-                    let (range, rows_max) =
-                        ((from, keys::table_end(slot, table)), ctx.config.page_sizes.sync_channels + 1);
+                    let range = (from, keys::table_end(slot, table));
+                    let rows_max = ctx.config.page_sizes.sync_channels + 1;
                     Query::page(Family::Raft, range, rows_max, limits::SYNC_CHUNK_BYTES as u32)
                 };
                 // Each dirty row has a head row, so the page of dirty rows covers at least the same channels.
                 vec![page(keys::table::HEAD, keys::head), page(keys::table::DIRTY, keys::dirty)]
             }
         };
-        let (cursor, logs) = (Some(cursor), VecDeque::new());
+        let cursor = Some(cursor);
+        let logs = VecDeque::new();
         (Self { slot, cursor, logs, dirty: None, next_channel: None, read_to: 0, cost: 0 }, queries)
     }
 
@@ -160,7 +162,8 @@ impl PageVerifier {
 
     /// Returns the queries for the generation row and the seqs `first..=last` of the first of `logs`.
     fn log_queries(&mut self, ctx: &Ctx, first: u64, last: u64) -> Vec<Query> {
-        (self.read_to, self.cost) = (last, self.cost + limits::VERIFY_LOAD_COST);
+        self.read_to = last;
+        self.cost += limits::VERIFY_LOAD_COST;
         let (channel, head) = &self.logs[0];
         let mut queries = vec![Query::Get { family: Family::Meta, key: keys::generation_row(self.slot, channel) }];
         queries.extend(head.as_ref().map(|head| {
@@ -189,7 +192,8 @@ impl PageVerifier {
                 return Ok(Some(queries));
             }
             if let Some(deleted_to) = deleted_run_end(deletions, first, distributed) {
-                (self.read_to, page) = (deleted_to, Some(QueryResult::Page { rows: Vec::new(), more: false }));
+                self.read_to = deleted_to;
+                page = Some(QueryResult::Page { rows: Vec::new(), more: false });
             }
         }
         let page = self.check_page(page);

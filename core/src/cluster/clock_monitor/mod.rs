@@ -180,7 +180,8 @@ impl ClockMonitor {
     pub fn on_msg(&mut self, ctx: &mut Router, from: ShardAddr, msg: ClockMsg) {
         match msg {
             ClockMsg::Probe { sent_at_ms } => {
-                let (system, clock) = (ctx.system_now(), self.published);
+                let system = ctx.system_now();
+                let clock = self.published;
                 let wall = clock.wall(system);
                 let reading = ClockReading {
                     system_ms: system.wall.0,
@@ -220,7 +221,8 @@ impl ClockMonitor {
         let Some(trust) = &mut self.trust else { return };
         let system = ctx.system_now();
         let counted = ctx.members.counted();
-        let (peers, nodes) = (self.peers.readings(system, counted), counted.len());
+        let peers = self.peers.readings(system, counted);
+        let nodes = counted.len();
         let is_counted = counted.contains(&ctx.replica());
         // Slots that have a quorum must not wait for the clocks of nodes that are down.
         let must_estimate = is_counted
@@ -272,9 +274,11 @@ impl ClockMonitor {
             self.row.lease_ends_ms[usize::from(lease.index)] = end_ms;
             IdLease { end_ms, ..lease }
         });
-        (self.row.steady_ms, self.row.jump_ms) = (if is_checked { steady_ms.max(1) } else { 0 }, jump_ms);
+        self.row.steady_ms = if is_checked { steady_ms.max(1) } else { 0 };
+        self.row.jump_ms = jump_ms;
         self.row.downtime = trust.downtime;
-        (self.saved_at_ms, self.saving) = (Some(steady_ms), Some(PendingSave { id_lease, confirms_jump }));
+        self.saved_at_ms = Some(steady_ms);
+        self.saving = Some(PendingSave { id_lease, confirms_jump });
         ctx.batch().put_with(Family::Raft, &keys::singleton(NODE_SLOT, table::CLOCK), |out| self.row.encode(out));
         ctx.persist(ClockPersist::StoredTime, PersistClass::Sync);
     }

@@ -91,7 +91,8 @@ impl ClockTrust {
 
     fn update_clocks(&mut self, system: Now, witnesses: Witnesses<'_>) {
         let Witnesses { peers, nodes, is_counted, .. } = witnesses;
-        let (own_ms, is_cluster) = (system.wall.0, nodes > 1 || !is_counted);
+        let own_ms = system.wall.0;
+        let is_cluster = nodes > 1 || !is_counted;
         let times = system_times(is_counted.then_some(own_ms), peers);
         let Some(reference_ms) = majority_time(own_ms, &times, witnesses.majority()) else {
             return self.decide_without_majority(system, witnesses, &times);
@@ -107,7 +108,8 @@ impl ClockTrust {
             // confirmed the reference time by itself, it would end their suspension after a jump.
             let stored_times = peers.iter().filter(|peer| peer.is_set).map(|peer| peer.steady_ms);
             let Some(stored_ms) = stored_times.max() else { return };
-            (self.steady, self.origin) = (SteadyClock::new(system.mono, stored_ms), Origin::Stored);
+            self.steady = SteadyClock::new(system.mono, stored_ms);
+            self.origin = Origin::Stored;
             self.status.jump_ms = reference_ms.saturating_sub(stored_ms);
         }
         self.start_steady(system.mono, reference_ms, is_cluster);
@@ -125,7 +127,8 @@ impl ClockTrust {
 
     /// Sets the steady clock to a trusted time.
     pub const fn accept(&mut self, mono: Instant, time_ms: u64) {
-        (self.steady, self.origin) = (SteadyClock::new(mono, time_ms), Origin::Confirmed);
+        self.steady = SteadyClock::new(mono, time_ms);
+        self.origin = Origin::Confirmed;
     }
 
     /// Moves the steady clock a small step toward the wall time. Over hours, the steps absorb a small jump.
@@ -148,7 +151,8 @@ impl ClockTrust {
     /// Aligns the steady clock with those of the other nodes. A node that was down for long therefore needs no
     /// confirmation, and a restart does not end the suspension after a jump of all clocks.
     fn follow_peers(&mut self, mono: Instant, reference_ms: u64, peers: &[ClockReading]) {
-        let (steady_ms, is_confirmed) = (self.steady.at(mono), self.origin == Origin::Confirmed);
+        let steady_ms = self.steady.at(mono);
+        let is_confirmed = self.origin == Origin::Confirmed;
         let is_current = |time_ms: u64| time_ms.abs_diff(reference_ms) <= CLOCK_OFFSET_MAX_MS;
         let confirmed_times = || peers.iter().filter(|peer| peer.is_confirmed).map(|peer| peer.steady_ms);
         if is_confirmed && is_current(steady_ms) {
@@ -199,7 +203,8 @@ impl ClockTrust {
             _ if is_cluster => self.accept(mono, if ahead_ms > CLOCK_JUMP_MAX_MS { stored_ms } else { reference_ms }),
             // The system clock is behind the stored time. Run at half speed until the system clock has caught up.
             _ if ahead_ms <= CLOCK_DOWNTIME_MAX_MS => {
-                (self.steady, self.origin) = (SteadyClock::slowed(mono, stored_ms, ahead_ms), Origin::Confirmed);
+                self.steady = SteadyClock::slowed(mono, stored_ms, ahead_ms);
+                self.origin = Origin::Confirmed;
             }
             // The system clock is far behind, and will probably be corrected.
             _ => {}
@@ -232,7 +237,8 @@ impl ClockTrust {
                 if has_stored_time {
                     self.follow_stored_times(mono, wall_ms, peers);
                 } else {
-                    (self.steady, self.origin) = (SteadyClock::new(mono, steady_ms), Origin::Nothing);
+                    self.steady = SteadyClock::new(mono, steady_ms);
+                    self.origin = Origin::Nothing;
                 }
             } else if self.status.state == ClockState::Starting {
                 return;

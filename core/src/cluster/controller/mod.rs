@@ -115,7 +115,8 @@ impl Controller {
             return respond(ctx, call, ApiResponse::Refused(Refusal::Busy));
         }
         self.last_number += 1;
-        let (deadline, phase) = (ctx.now.mono + limits::REQUEST_TIMEOUT, RequestPhase::Confirming(request));
+        let deadline = ctx.now.mono + limits::REQUEST_TIMEOUT;
+        let phase = RequestPhase::Confirming(request);
         self.requests.insert(self.last_number, PendingRequest { call, deadline, phase });
         slots.confirm(self.slot, SlotWaiter::Controller(self.last_number));
     }

@@ -65,7 +65,8 @@ impl Reports {
     pub fn refresh(&mut self, ctx: &Router) {
         self.0.retain(|store, _| ctx.config.admitted_nodes().any(|record| record.replica == *store));
         for record in ctx.config.admitted_nodes() {
-            let (store, reports) = (record.replica, self.0.entry(record.replica).or_default());
+            let store = record.replica;
+            let reports = self.0.entry(record.replica).or_default();
             let peer = ctx.peer(store.node).filter(|peer| peer.store == store.store);
             let shard_count = if store == ctx.replica() { Some(ctx.config.shards) } else { peer.map(|p| p.shards) };
             reports.shard_count = shard_count.unwrap_or(0);

@@ -154,7 +154,8 @@ impl HealthMonitor {
         for (slot, leaderless_ticks) in &mut self.yielded {
             count_ticks(leaderless_ticks, !has_leader(ctx, slots, *slot));
         }
-        let (own, members) = (self.published_health(ctx), ctx.members.serving());
+        let own = self.published_health(ctx);
+        let members = ctx.members.serving();
         count_ticks(&mut self.connected_ticks, has_started && !is_isolated(ctx, &self.peers));
         count_ticks(&mut self.link_down_ticks, self.peers.is_weaker_end_of_cut_link(&own, members));
         if self.link_down_ticks > 0 && self.peers.links.has_unreliable_link() && self.own_health(ctx).links == 0 {
@@ -167,7 +168,8 @@ impl HealthMonitor {
             self.connected_ticks = self.connected_ticks.min(limits::STABLE_TICKS - 1);
         }
         self.detect(ctx);
-        let (me, condition) = (ctx.me(), self.detected.condition);
+        let me = ctx.me();
+        let condition = self.detected.condition;
         self.shards[usize::from(me.id().0)] = ShardHeartbeat { condition, age: 0 };
         for to in ctx.local_shards().filter(|to| *to != me) {
             ctx.notify(to, Notification::Health(HealthMsg::Shard(condition)));
@@ -287,7 +289,8 @@ impl HealthMonitor {
     /// Applies the rule to the current heartbeats and reports. The reporter also publishes the changes.
     fn update(&mut self, ctx: &mut Router, slots: &Slots) {
         self.peers.update_minority(ctx);
-        let (own, admitted) = (self.own_health(ctx), ctx.members.admitted());
+        let own = self.own_health(ctx);
+        let admitted = ctx.members.admitted();
         let previous = core::mem::take(&mut self.yielded);
         if own.condition.fitness() != Fitness::Healthy {
             let yielded = (0..ctx.config.slots).map(SlotId).chain(ctx.config.cluster_slot()).filter(|slot| {

@@ -62,7 +62,8 @@ impl PeerReports {
     /// Determines which quorums this node reaches over its working links.
     pub fn update_minority(&mut self, ctx: &Ctx) {
         let Some(topology) = &ctx.config.topology else { return };
-        let (me, serving) = (ctx.config.node, ctx.members.serving());
+        let me = ctx.config.node;
+        let serving = ctx.members.serving();
         let reaches = |store: Replica| store.node == me || self.has_working_link(me, store.node);
         let has_majority = 2 * serving.iter().filter(|store| reaches(**store)).count() > serving.len();
         let has_all_quorums = topology.reaches_all_slots(reaches);

@@ -89,8 +89,10 @@ impl Mover {
     ///
     /// The other holders then delete their replicas, so the leader must know them, and must have verified the members.
     pub fn reached_target(&self, env: MoveEnv, slot: SlotId) -> Option<u64> {
-        let (slots, placement) = (env.slots, env.ctx.config.topology.as_ref()?.placement(slot)?);
-        let (target, group) = (self.led_slot(slots, slot)?.target.as_ref()?, slots.group(slot)?);
+        let slots = env.slots;
+        let placement = env.ctx.config.topology.as_ref()?.placement(slot)?;
+        let target = self.led_slot(slots, slot)?.target.as_ref()?;
+        let group = slots.group(slot)?;
         let config = group.membership();
         let is_reached =
             group.is_config_committed() && !config.is_joint() && plan::next_change(config, target).is_none();
@@ -144,7 +146,8 @@ impl Mover {
         let Some(led) = self.led.get_mut(&load.slot).filter(|led| led.epoch == load.epoch) else { return };
         let row = unless_transient_error(results).map(|mut results| QueryResult::decode_row(results.pop()));
         if let Some(Ok(target)) = row {
-            (led.is_loaded, led.target) = (true, target);
+            led.is_loaded = true;
+            led.target = target;
         } else {
             if matches!(row, Some(Err(CorruptRow))) {
                 // The node gives up its leaderships, so that a replica with an intact row continues.

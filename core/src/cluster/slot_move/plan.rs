@@ -101,8 +101,10 @@ impl<'a> MoveEnv<'a> {
 impl Mover {
     /// Returns the next action for `slot`, or `None` if this shard does not lead it or the slot is not moving.
     pub fn next_action(&self, env: MoveEnv, slot: SlotId) -> Option<MoveAction> {
-        let (led, group) = (self.led_slot(env.slots, slot)?, env.slots.group(slot)?);
-        let (config, newer) = (group.membership(), env.newer_target(slot, led));
+        let led = self.led_slot(env.slots, slot)?;
+        let group = env.slots.group(slot)?;
+        let config = group.membership();
+        let newer = env.newer_target(slot, led);
         if let Some(target) = newer.filter(|target| target.version > led.proposed_version) {
             return Some(MoveAction::SetTarget(target.clone()));
         }
@@ -144,7 +146,8 @@ impl Mover {
     /// Returns the progress of the move of `slot`, or `None` if [`Self::next_action`] has no action for it.
     /// `is_transferring` is `true` during a transfer of the slot's leadership.
     pub fn progress(&self, env: MoveEnv, slot: SlotId, is_transferring: bool) -> Option<MoveProgress> {
-        let (action, led) = (self.next_action(env, slot)?, self.led_slot(env.slots, slot)?);
+        let action = self.next_action(env, slot)?;
+        let led = self.led_slot(env.slots, slot)?;
         let (stage, members) = match action {
             _ if is_transferring => (MoveStage::Transferring, Vec::new()),
             MoveAction::AwaitMembers(stage, members) => (stage, members),

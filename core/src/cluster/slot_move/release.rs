@@ -10,8 +10,10 @@ use crate::store::topology::VerifyResult;
 impl Mover {
     /// Returns the verification that the next step of `slot` needs, if any.
     pub fn verify_scope(&self, env: MoveEnv, slot: SlotId) -> Option<VerifyScope> {
-        let (led, topology) = (self.led_slot(env.slots, slot)?, env.ctx.config.topology.as_ref()?);
-        let (placement, config) = (topology.placement(slot)?, env.slots.membership(slot)?);
+        let led = self.led_slot(env.slots, slot)?;
+        let topology = env.ctx.config.topology.as_ref()?;
+        let placement = topology.placement(slot)?;
+        let config = env.slots.membership(slot)?;
         let scope = |voters: &[Replica], target_version, without: Option<Replica>| VerifyScope {
             replicas: voters.iter().copied().filter(|v| topology.admits(*v) && Some(*v) != without).collect(),
             epoch: led.epoch,

@@ -14,7 +14,8 @@ impl Mover {
     pub fn check_action(&self, env: MoveEnv, slot: SlotId, action: Option<&MoveAction>) {
         let MoveEnv { ctx, slots, bulk_sync } = env;
         let (Some(led), Some(group)) = (self.led.get(&slot), slots.group(slot)) else { return };
-        let (config, target) = (group.membership(), led.target.clone().unwrap_or_default());
+        let config = group.membership();
+        let target = led.target.clone().unwrap_or_default();
         let is_committed = group.is_epoch_committed() && group.config_index() <= group.hw();
         if self.reached_target(env, slot).is_some() {
             let is_final = is_committed && config.voters_out.is_empty() && is_same_set(&config.voters, &target.voters);

@@ -174,7 +174,10 @@ impl StoreCheck {
             let wait_until = ctx.now.mono + ctx.config.store_check_wait;
             ctx.arm(StoreCheckTimer::Wait, &mut self.wait_timer, wait_until);
         }
-        let (is_compared, has_passed, has_peer_passed, is_open) = (false, false, false, false);
+        let is_compared = false;
+        let has_passed = false;
+        let has_peer_passed = false;
+        let is_open = false;
         let link =
             LinkCheck { peer, received: None, is_compared, has_passed, has_peer_passed, is_open, plugin_version: 0 };
         self.links.insert(peer.node, link);
@@ -229,7 +232,8 @@ impl StoreCheck {
             CheckMsg::PluginVersion(version) => link.plugin_version = version,
             CheckMsg::Passed => link.has_peer_passed = true,
             CheckMsg::RolledBack => {
-                (link.has_peer_passed, link.is_open) = (false, false);
+                link.has_peer_passed = false;
+                link.is_open = false;
                 notify_shards(ctx, CheckEvent::Failed(node));
                 ctx.observe(Observation::PeerRolledBack { node });
             }
@@ -350,7 +354,8 @@ impl StoreCheck {
         let key = keys::singleton(NODE_SLOT, table::STORE_VERSIONS);
         ctx.batch().put_with(Family::Raft, &key, |out| versions.encode(out));
         ctx.persist(StoreCheckPersist(Box::new(versions.clone())), PersistClass::Sync);
-        (self.has_changed, self.is_saving) = (false, true);
+        self.has_changed = false;
+        self.is_saving = true;
     }
 
     /// Reports the versions that have become durable.

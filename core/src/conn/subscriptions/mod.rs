@@ -106,7 +106,8 @@ impl Conns {
         ctx.counters.conn.subs += 1;
         // A SUB causes reads at the channel authority, so it counts as a message for the user's rate limit.
         conn.usage.add(ctx, id, &conn.uid, sub.param.len());
-        let (uid, is_kicked) = (conn.uid.clone(), conn.state != ConnState::Active);
+        let uid = conn.uid.clone();
+        let is_kicked = conn.state != ConnState::Active;
         self.renew_pause(ctx, id);
         let channel_id = Text::from(sub.channel_id.split('?').next().unwrap_or_default());
         let key = ChannelKey { id: channel_id, kind: sub.channel_type };

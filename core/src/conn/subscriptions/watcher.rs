@@ -154,12 +154,14 @@ impl Watcher {
         }
         let missed_to = self.fetched.front().map_or(self.target, |delivery| delivery.seq() - 1);
         if self.position < missed_to {
-            let (start, end) = (self.position + 1, missed_to.saturating_add(1));
+            let start = self.position + 1;
+            let end = missed_to.saturating_add(1);
             let limit = u64::from(ctx.config.page_sizes.catch_up);
             let window = ReadKind::Window { start, end, limit, pull_up: true, bytes: limits::PAGE_BYTES };
             self.read(ctx, Wait::Page(missed_to), window);
         } else if core::mem::take(&mut self.needs_fetch) {
-            (self.route, self.ready) = (self.current_route(ctx), VecDeque::new());
+            self.route = self.current_route(ctx);
+            self.ready = VecDeque::new();
             let fetch = WatchOp::Fetch { owner: ctx.me(), cursor: self.cursor };
             self.request(ctx, Wait::Batch, fetch);
         }
@@ -179,7 +181,8 @@ impl Watcher {
     }
 
     fn read(&mut self, ctx: &mut Router, wait: Wait, kind: ReadKind) {
-        let (reply_to, channel) = (ctx.local_address(Reader::Watcher { watcher: self.id }), self.channel.clone());
+        let reply_to = ctx.local_address(Reader::Watcher { watcher: self.id });
+        let channel = self.channel.clone();
         let job = ReadJob::new(reply_to, channel, kind);
         self.send(ctx, wait, ShardRequest::Read(Box::new(job)));
     }
@@ -197,7 +200,8 @@ impl Watcher {
 
     fn on_batch(&mut self, ctx: &mut Ctx, batch: WatchBatch) {
         ctx.counters.conn.subscription_resyncs += u64::from(batch.is_new && self.cursor.is_some());
-        (self.cursor, self.is_new_watch) = (Some(batch.cursor), batch.is_new);
+        self.cursor = Some(batch.cursor);
+        self.is_new_watch = batch.is_new;
         // A new leader pushes the messages of its predecessor without queuing them in the watch.
         self.target = self.target.max(batch.distributed);
         self.fetched = batch.deliveries.into_iter().collect();
@@ -244,7 +248,8 @@ impl Watcher {
     ) -> Option<(Arc<Delivery>, Vec<ConnId>, usize)> {
         let delivery = Arc::clone(self.ready.front()?);
         let cost = crate::pusher::delivery_events(&delivery);
-        let (mut conns, mut events) = (Vec::new(), 0);
+        let mut conns = Vec::new();
+        let mut events = 0;
         for (conn, subscriber) in self.subscribers.range_mut(self.next_conn..) {
             if events >= ctx.config.page_sizes.drain as usize {
                 self.next_conn = *conn;
@@ -253,7 +258,8 @@ impl Watcher {
             events += cost;
             if subscriber.state == SubscriberState::Active && presence.may_have_missed_kick(ctx, subscriber.slot, *conn)
             {
-                (self.next_conn, self.wait) = (*conn, Some(Wait::Lease));
+                self.next_conn = *conn;
+                self.wait = Some(Wait::Lease);
                 return Some((delivery, conns, events));
             }
             if subscriber.accept_watched(delivery.seq()) && delivery.origin != Some(ctx.local_address(*conn)) {

@@ -73,7 +73,8 @@ impl StoredEntries {
     /// Records that the entry at log `index` left memory with unrecorded parts for `targets`.
     pub fn on_evicted(&mut self, index: u64, targets: impl Iterator<Item = SlotId>) {
         let range = self.evicted.get_or_insert(EvictedRange { first: index, last: index, targets: BTreeMap::new() });
-        (range.first, range.last) = (range.first.min(index), range.last.max(index));
+        range.first = range.first.min(index);
+        range.last = range.last.max(index);
         for target in targets {
             range.targets.entry(target).and_modify(|first| *first = index.min(*first)).or_insert(index);
         }
@@ -133,7 +134,8 @@ impl StoredEntries {
     /// Schedules a retry of the page in flight.
     pub fn on_load_failed(&mut self, now: Instant) {
         if let Some(pass) = &mut self.pass {
-            (pass.load_id, pass.retry_at) = (None, now + limits::READ_RETRY_INTERVAL);
+            pass.load_id = None;
+            pass.retry_at = now + limits::READ_RETRY_INTERVAL;
         }
     }
 

@@ -68,7 +68,8 @@ impl TargetQueues {
         target: SlotId,
         is_in_order: impl Fn(OutboxPartId) -> bool,
     ) -> Option<OutboxPartId> {
-        let (now, queue) = (ctx.now.mono, self.queues.get_mut(&target)?);
+        let now = ctx.now.mono;
+        let queue = self.queues.get_mut(&target)?;
         let in_flight_max = if queue.backoff.is_zero() { ctx.config.page_sizes.outbox_in_flight } else { 1 };
         if queue.in_flight >= in_flight_max || now < queue.retry_at || !has_leader(ctx, target) {
             return None;
@@ -89,7 +90,8 @@ impl TargetQueues {
         queue.in_flight -= 1;
         queue.progress_at = now;
         if is_recorded {
-            (queue.backoff, queue.retry_at) = (Duration::ZERO, now);
+            queue.backoff = Duration::ZERO;
+            queue.retry_at = now;
         } else if now >= queue.retry_at {
             // Requests that fail together count as one failure.
             queue.backoff = (queue.backoff * 2).clamp(limits::OUTBOX_TICK, limits::OUTBOX_BACKOFF_MAX);

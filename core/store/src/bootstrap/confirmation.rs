@@ -41,7 +41,8 @@ pub(super) fn required_confirmation(
     options: &BootstrapOptions,
     peers: PeerContact,
 ) -> Option<StartObstacle> {
-    let (me, names_no_peers) = (local.member.replica(), peers == PeerContact::NoPeers);
+    let me = local.member.replica();
+    let names_no_peers = peers == PeerContact::NoPeers;
     if let Some((_, topology)) = local.cluster() {
         // Any other member needs a link to commit an entry, and a link needs the store check.
         let commits_alone = topology.admits(me) && topology.has_only_voter(me);

@@ -91,7 +91,8 @@ impl CopyCheck {
         local: &NodeInfo,
         confirmation: Option<StartObstacle>,
     ) -> Option<StartObstacle> {
-        let (me, (_, topology)) = (local.member.replica(), local.cluster()?);
+        let me = local.member.replica();
+        let (_, topology) = local.cluster()?;
         let mut reports = self.link_reports.iter();
         if let Some((witness, _)) = reports.find(|(_, (_, last_at))| now < *last_at + limits::BOOTSTRAP_NODE_TIMEOUT) {
             return Some(StartObstacle::StoreLinked(*witness));

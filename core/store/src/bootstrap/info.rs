@@ -149,7 +149,8 @@ impl NodeInfo {
 
     /// Takes the feature level from `member`, a node of the same cluster. Fails if this node does not support it.
     pub(super) fn adopt_level(&mut self, member: &Self) -> Result<(), ClusterJoinError> {
-        let (supported, stored) = (self.supported_level, member.feature_level);
+        let supported = self.supported_level;
+        let stored = member.feature_level;
         if supported < stored {
             return Err(ClusterJoinError::UnsupportedLevel { supported, stored });
         }
@@ -175,7 +176,8 @@ impl NodeInfo {
             return Ok(false);
         }
         // The first leader of the cluster slot stores its own settings, so all nodes must start with the same ones.
-        let (local, remote) = (self.settings_revision, bootstrap_node.settings_revision);
+        let local = self.settings_revision;
+        let remote = bootstrap_node.settings_revision;
         if local != remote {
             return Err(ClusterJoinError::RevisionMismatch { node: bootstrap_node.member.node, local, remote });
         }

@@ -40,7 +40,8 @@ impl JoinRequest {
         // The controller rejects a retired store, so nothing may be replaced in its favor.
         match predecessor.filter(|old| *old != replica && topology.retire_reason(replica).is_none()) {
             None => {
-                let (addr, zone) = (self.info.member.addr.clone(), self.zone.clone());
+                let addr = self.info.member.addr.clone();
+                let zone = self.zone.clone();
                 JoinStep::Change(ClusterChange::Join { replica, addr, zone })
             }
             Some(old) if is_running(old) => JoinStep::IdInUse(old),

@@ -129,9 +129,15 @@ impl RowFormat for ChannelHead {
     }
 
     fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
-        let (channel_no, generation, epoch) = (ChannelNo(r.u64()?), r.u64()?, Epoch(r.u64()?));
-        let (end, hw, distributed) = (Position { epoch: Epoch(r.u64()?), index: r.u64()? }, r.u64()?, r.u64()?);
-        let (audience_to, expiring_to, silent_len) = (r.u64()?, r.u64()?, r.u32()? as usize);
+        let channel_no = ChannelNo(r.u64()?);
+        let generation = r.u64()?;
+        let epoch = Epoch(r.u64()?);
+        let end = Position { epoch: Epoch(r.u64()?), index: r.u64()? };
+        let hw = r.u64()?;
+        let distributed = r.u64()?;
+        let audience_to = r.u64()?;
+        let expiring_to = r.u64()?;
+        let silent_len = r.u32()? as usize;
         let silent = SeqSet::unpack(r.take(silent_len)?).ok_or(CorruptRow)?;
         Ok(Self { channel_no, generation, epoch, end, hw, distributed, audience_to, expiring_to, silent })
     }

@@ -107,7 +107,8 @@ impl SeqSet {
     pub fn difference(&self, other: &Self, last: u64) -> Self {
         let mut runs = Vec::new();
         for run in &self.0 {
-            let (mut from, end) = (other.first_outside(run.start), run.end.min(last.saturating_add(1)));
+            let mut from = other.first_outside(run.start);
+            let end = run.end.min(last.saturating_add(1));
             while from < end {
                 let to = other.first_inside(from).min(end);
                 runs.push(from..to);
@@ -157,7 +158,8 @@ impl SeqSet {
     /// Decodes the body of a row. Returns `None` if it is invalid.
     #[must_use]
     pub fn unpack(packed: &[u8]) -> Option<Self> {
-        let (mut rest, mut end) = (packed, 0_u64);
+        let mut rest = packed;
+        let mut end = 0_u64;
         let mut next = || {
             end = end.checked_add(decode_varint(&mut rest).ok()?)?;
             Some(end)

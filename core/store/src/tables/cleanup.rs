@@ -105,7 +105,8 @@ impl Table {
     /// Returns the start of the keys of a channel log, or of its message at `seq`.
     #[must_use]
     pub fn log_prefix(&self, slot: SlotId, channel: &ChannelKey, generation: u64, seq: Option<u64>) -> Bytes {
-        let (channel, generation) = (Some(channel.clone()), Some(generation));
+        let channel = Some(channel.clone());
+        let generation = Some(generation);
         self.prefix(slot, &Names { channel, generation, seq, ..Names::default() })
     }
 

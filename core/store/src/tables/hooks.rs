@@ -214,7 +214,8 @@ impl SlotCommand for HookCommand {
     }
 
     fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
-        let (mut rows, mut applier) = (rows.iter(), HookApplier::new(slot, index, self.now_ms));
+        let mut rows = rows.iter();
+        let mut applier = HookApplier::new(slot, index, self.now_ms);
         for change in &self.changes {
             // A row that an earlier change in this command wrote takes precedence over the row that was read.
             let mut latest_row = |key: Bytes| {
@@ -466,8 +467,8 @@ impl HookApplier {
                 lines.push(StatusLine { total_online_count, ..oldest });
             }
         }
-        let (pending_to, subject) =
-            (delivered_to + lines.len() as u64, TaskSubject::Status { uid: uid.clone(), lines });
+        let pending_to = delivered_to + lines.len() as u64;
+        let subject = TaskSubject::Status { uid: uid.clone(), lines };
         self.set(feed, task_row.key, Some(HookTask { feed, delivered_to, pending_to, since_ms: self.now_ms, subject }));
         Ok(())
     }
@@ -487,7 +488,8 @@ fn update_reported(
 ) -> Vec<StatusLine> {
     let ended =
         if core::mem::replace(&mut reported.epoch, epoch) == epoch { Vec::new() } else { reported.conns.clone() };
-    let (conns, mut lines) = (&mut reported.conns, Vec::new());
+    let conns = &mut reported.conns;
+    let mut lines = Vec::new();
     let ended = ended.into_iter().filter(|conn| !alive.contains(conn)).map(|conn| (conn, false));
     for (conn, online) in ended.chain(alive.iter().map(|conn| (*conn, true))).chain(update) {
         match (conns.iter().position(|c| *c == conn), online) {

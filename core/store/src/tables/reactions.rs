@@ -99,7 +99,8 @@ impl SetAttribute for Box<SetReaction> {
     }
 
     fn change(&self, at: (SlotId, u64), row: &mut Reaction, others: &ReadRows) -> Result<ApplyResult, CorruptRow> {
-        let (&SetReaction { ref channel, generation, seq, ref emoji, .. }, (slot, _)) = (&**self, at);
+        let &SetReaction { ref channel, generation, seq, ref emoji, .. } = &**self;
+        let (slot, _) = at;
         let [generation_row, deletions, counts] = others else { return Err(CorruptRow) };
         let refuse = |code| Ok(ApplyResult::new(Outcome::Updated(Err(code)), Vec::new()));
         let Some(generation_row) = log_of_message((generation, seq), generation_row, deletions)? else {
@@ -115,7 +116,8 @@ impl SetAttribute for Box<SetReaction> {
         if counts.users > REACTING_USERS_MAX || counts.emojis.len() > EMOJIS_MAX {
             return refuse(ErrorCode::TooManyReactions);
         }
-        (row.emoji, row.updated_at_ms) = (emoji.clone(), self.now_ms);
+        row.emoji = emoji.clone();
+        row.updated_at_ms = self.now_ms;
         let mut written = vec![table::reaction_counts::put(slot, generation, seq, &counts)];
         let deletions = decode::<Deletions>(deletions)?.unwrap_or_else(|| Deletions::empty(channel));
         if deletions.has_reactions {
@@ -126,7 +128,9 @@ impl SetAttribute for Box<SetReaction> {
         let generation_row = GenerationRow { has_deletions: true, ..generation_row };
         written.push(table::deletions::put(slot, generation, &deletions));
         written.push(table::generation_row::put(slot, channel, &generation_row));
-        let (channel, seqs, queued_ids) = (channel.clone(), SeqSet::default(), Vec::new());
+        let channel = channel.clone();
+        let seqs = SeqSet::default();
+        let queued_ids = Vec::new();
         let applied_change = Some(AppliedChange::Deletions { channel, generation, seqs, queued_ids });
         Ok(ApplyResult { applied_change, ..ApplyResult::done(written) })
     }
@@ -147,11 +151,13 @@ pub(super) fn dependent_keys(slot: SlotId, erased: &[Bytes]) -> BTreeSet<Bytes> 
 ///
 /// A feed entry would have to name the erased user, so the feed's cursors become invalid instead.
 pub(super) fn uncount((slot, index): (SlotId, u64), keys: &[Bytes], rows: &ReadRows) -> BTreeMap<Bytes, Option<Bytes>> {
-    let (stored, mut written) = (BTreeMap::from_iter(keys.iter().zip(rows)), BTreeMap::new());
+    let stored = BTreeMap::from_iter(keys.iter().zip(rows));
+    let mut written = BTreeMap::new();
     for (key, row) in &stored {
         let Some(([counts_key, head_key], row)) = dependents(slot, key).zip(row.as_ref()) else { continue };
         let current = |key: &Bytes| written.get(key).or_else(|| stored.get(key).copied()).cloned().flatten();
-        let (counts, head) = (decode::<ReactionCounts>(&current(&counts_key)), decode(&current(&head_key)));
+        let counts = decode::<ReactionCounts>(&current(&counts_key));
+        let head = decode(&current(&head_key));
         // A corrupt row must not prevent an erasure.
         if let Ok(Some(mut counts)) = counts {
             counts.users = counts.users.saturating_sub(1);

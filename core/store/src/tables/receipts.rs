@@ -80,7 +80,8 @@ impl ReadCounts {
     fn add_reader(&mut self, from: u64, to: u64, members: u64) -> SeqSet {
         self.split_after(from);
         self.split_after(to);
-        let (mut notified, mut previous_end) = (Vec::new(), self.floor);
+        let mut notified = Vec::new();
+        let mut previous_end = self.floor;
         for range in &mut self.ranges {
             if from < range.to && range.to <= to && range.add_reader(members) {
                 notified.push(previous_end + 1..range.to.saturating_add(1));
@@ -150,7 +151,9 @@ impl SetAttribute for AdvanceReceipt {
     }
 
     fn change(&self, at: (SlotId, u64), row: &mut ReceiptRow, others: &ReadRows) -> Result<ApplyResult, CorruptRow> {
-        let ((slot, _), receipt, previous_seq) = (at, self.receipt, row.read_seq);
+        let (slot, _) = at;
+        let receipt = self.receipt;
+        let previous_seq = row.read_seq;
         if receipt.read_seq <= previous_seq {
             return Ok(ApplyResult::done(Vec::new()));
         }

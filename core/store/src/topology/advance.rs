@@ -57,11 +57,13 @@ impl Topology {
             }
         }
         let nodes = |stores: &[Replica]| stores.iter().map(|store| store.node).collect::<Vec<_>>();
-        let (mut topology, mut moves) = (Self { is_paused: false, ..self.clone() }, Vec::new());
+        let mut topology = Self { is_paused: false, ..self.clone() };
+        let mut moves = Vec::new();
         for _ in 0..limits::DRY_RUN_ROUNDS_PER_SLOT * self.slots.len() {
             conditions.slots.clear();
             for (slot, placement) in topology.placements().filter(|(_, placement)| placement.is_moving()) {
-                let (from, target) = (&placement.moving_from, &placement.target);
+                let from = &placement.moving_from;
+                let target = &placement.target;
                 if topology.can_finish_move(placement, &conditions) {
                     let reached = SlotCondition { reached_target: Some(target.version), ..SlotCondition::default() };
                     conditions.slots.insert(slot, reached);

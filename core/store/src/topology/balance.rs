@@ -66,7 +66,8 @@ impl Topology {
         conditions: &ClusterConditions,
         can_receive: impl Fn(Replica) -> bool,
     ) -> Option<VoterSwap> {
-        let (counts, mut swaps) = (self.replica_counts(), Vec::new());
+        let counts = self.replica_counts();
+        let mut swaps = Vec::new();
         // A single replica that waits for two more nodes stays. If it moved, the cluster would depend on two nodes.
         let may_move = |p: &SlotPlacement| !p.is_pinned && (p.target.voters.len() > 1 || self.replication_factor == 1);
         for (slot, placement) in self.placements().filter(|(_, p)| !p.is_moving() && may_move(p)) {

@@ -131,7 +131,8 @@ impl Topology {
             if record.replica != replica || record.state != NodeState::Joining {
                 return Err(ChangeError::AlreadyMember(record.replica.node));
             }
-            (record.addr, record.zone) = (addr.into(), zone.into());
+            record.addr = addr.into();
+            record.zone = zone.into();
             return Ok(());
         }
         let ordinal = match self.node(node) {
@@ -273,7 +274,8 @@ impl Topology {
     }
 
     fn set_replication_factor(&mut self, to: u8, is_confirmed: bool, conditions: &ClusterConditions) -> ChangeResult {
-        let (from, remaining) = (self.replication_factor, self.staying_count());
+        let from = self.replication_factor;
+        let remaining = self.staying_count();
         if !limits::REPLICATION_FACTORS.contains(&to) {
             return Err(ChangeError::InvalidReplicationFactor(to));
         } else if to == from {

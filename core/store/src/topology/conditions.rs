@@ -133,7 +133,8 @@ impl Topology {
         without: Option<Replica>,
         conditions: &ClusterConditions,
     ) -> Option<bool> {
-        let (result, voters) = (conditions.slots.get(&slot)?.verified.as_ref()?, &self.placement(slot)?.target.voters);
+        let result = conditions.slots.get(&slot)?.verified.as_ref()?;
+        let voters = &self.placement(slot)?.target.voters;
         let remaining = Vec::from_iter(voters.iter().copied().filter(|v| self.admits(*v) && Some(*v) != without));
         is_same_set(&result.replicas, &remaining).then_some(result.is_readable)
     }

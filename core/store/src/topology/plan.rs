@@ -106,7 +106,8 @@ impl Topology {
     /// a holder without known corruption, so the planner does not alternate between corrupt nodes.
     fn replace_unreadable_target(&self, slot: SlotId, conditions: &ClusterConditions) -> Option<Vec<Replica>> {
         let placement = self.placement(slot).filter(|_| self.is_readable(slot, None, conditions) == Some(false))?;
-        let (from, target) = (&placement.moving_from, &placement.target.voters);
+        let from = &placement.moving_from;
+        let target = &placement.target.voters;
         let chosen = if self.is_paused { None } else { self.choose_voters(slot, from, conditions) };
         let is_better =
             |v: &Replica| placement.holders.contains(v) && !target.contains(v) && !conditions.is_corrupt(*v);
@@ -196,10 +197,12 @@ impl Topology {
         let candidates = self.candidates(placement, current).filter(|store| conditions.can_receive(*store));
         pool.extend(candidates.map(|store| (VoterRank::Candidate, store)));
         let available = pool.iter().filter(|(rank, _)| *rank <= VoterRank::Candidate).count();
-        let (counts, mut chosen) = (self.replica_counts(), Vec::new());
+        let counts = self.replica_counts();
+        let mut chosen = Vec::new();
         for _ in 0..self.voter_count(slot, current.len(), available) {
             let (_, best) = pool.iter().copied().min_by_key(|(rank, store)| {
-                let (is_live, has_replica) = (self.is_live(*store, conditions), placement.holders.contains(store));
+                let is_live = self.is_live(*store, conditions);
+                let has_replica = placement.holders.contains(store);
                 let is_corrupt = self.state_of(*store) == Some(NodeState::Repairing) || conditions.is_corrupt(*store);
                 (*rank, !is_live, is_corrupt, self.count_in_zone(*store, &chosen), !has_replica, counts.get(*store))
             })?;

@@ -203,7 +203,8 @@ impl Topology {
     fn pending_node_work(&self, conditions: &ClusterConditions) -> Vec<(PendingWork, Option<Blocker>)> {
         let mut pending = Vec::new();
         for record in &self.nodes {
-            let (replica, node) = (record.replica, record.replica.node);
+            let replica = record.replica;
+            let node = record.replica.node;
             pending.extend(match record.state {
                 NodeState::Active => None,
                 NodeState::Joining => Some((PendingWork::Join(node), join_blocker(replica, conditions))),
@@ -293,7 +294,9 @@ impl Topology {
     }
 
     fn warnings(&self, conditions: &ClusterConditions) -> Vec<Warning> {
-        let (mut warnings, replication_factor, nodes) = (Vec::new(), self.replication_factor, self.staying_count());
+        let mut warnings = Vec::new();
+        let replication_factor = self.replication_factor;
+        let nodes = self.staying_count();
         if nodes < usize::from(replication_factor) {
             warnings.push(Warning::TooFewNodes { replication_factor, nodes });
         }

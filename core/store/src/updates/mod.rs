@@ -105,7 +105,8 @@ impl UpdateRow {
         }
         let extras = Arc::make_mut(record.extras.get_or_insert_default());
         // The hash belongs to the replaced payload. A read must not depend on whether the log row is redacted yet.
-        (extras.revision, extras.sent_hash) = (Some(self.revision), None);
+        extras.revision = Some(self.revision);
+        extras.sent_hash = None;
         record.payload = self.payload.clone();
         if self.revision.is_recalled {
             record.payload = Bytes::from_static(RECALLED_PAYLOAD);

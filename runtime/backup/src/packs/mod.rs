@@ -69,7 +69,8 @@ impl Packer<'_, '_> {
             // Do not reuse the small packs, so that their messages are merged into new packs.
             previous_packs.retain(|pack| !is_small(pack));
         }
-        let (mut packs, mut coverage) = (Vec::new(), BTreeMap::<u64, PreviousCoverage>::new());
+        let mut packs = Vec::new();
+        let mut coverage = BTreeMap::<u64, PreviousCoverage>::new();
         for pack in previous_packs {
             let Some(runs) = self.writer.get_previous::<Vec<MessageRun>>(&pack.runs)? else { continue };
             let is_reused = match self.are_unchanged(&runs) {
@@ -132,7 +133,8 @@ impl Packer<'_, '_> {
     /// once one of its messages is deleted. If old and new messages were mixed, each backup would have to rewrite all
     /// packs.
     fn find_gaps(&self, mut coverage: BTreeMap<u64, PreviousCoverage>) -> [Vec<Gap>; 2] {
-        let (mut old, mut new) = (Vec::new(), Vec::new());
+        let mut old = Vec::new();
+        let mut new = Vec::new();
         for (&generation, channel) in self.channels {
             let PreviousCoverage { reused: mut covered, last_seq } = coverage.remove(&generation).unwrap_or_default();
             covered.extend(channel.holes.iter().cloned().map(RangeInclusive::into_inner));
@@ -150,10 +152,14 @@ impl Packer<'_, '_> {
 
     /// Reads the messages in `gaps` from the server and appends them to `packs` as new packs.
     fn pack_gaps(&mut self, gaps: &[Gap], packs: &mut Vec<Pack>) -> Result<()> {
-        let (source, channels, slot) = (self.source, self.channels, self.slot);
+        let source = self.source;
+        let channels = self.channels;
+        let slot = self.slot;
         let range = |(generation, seqs): &Gap| channels[generation].log_range(slot, seqs.clone(), ReadMode::Rows);
         let mut reader = None;
-        let (mut messages, mut runs, mut digest) = (Vec::new(), Vec::new(), Sha256::new());
+        let mut messages = Vec::new();
+        let mut runs = Vec::new();
+        let mut digest = Sha256::new();
         for (index, (generation, seqs)) in gaps.iter().enumerate() {
             reader.get_or_insert_with(|| source.read(gaps[index..].iter().map(range)));
             let mut first = *seqs.start();

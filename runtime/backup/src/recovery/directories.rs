@@ -18,7 +18,8 @@ use wukong_util::clock::wall_ms;
 /// Opens the directories at `paths`. The first one provides the plugin configurations.
 pub fn open(paths: &[PathBuf]) -> Result<Source<'static>> {
     let Some(first_path) = paths.first().filter(|_| paths.len() <= limits::STORES_MAX) else {
-        let (count, max) = (paths.len(), limits::STORES_MAX);
+        let count = paths.len();
+        let max = limits::STORES_MAX;
         return Err(Error::Usage(format!("{count} data directories were specified. Specify 1 to {max}")));
     };
     let mut opened: Vec<(&PathBuf, StoppedStore)> = Vec::new();
@@ -86,7 +87,8 @@ fn find_outdated(opened: &[(&PathBuf, StoppedStore)]) -> Vec<Replica> {
 
 /// Returns the store versions, which are empty on a standalone node, or `None` if they are corrupt.
 fn read_versions(store: &StoppedStore) -> Option<StoreVersions> {
-    let (key, mut versions) = (keys::singleton(NODE_SLOT, table::STORE_VERSIONS), Some(StoreVersions::default()));
+    let key = keys::singleton(NODE_SLOT, table::STORE_VERSIONS);
+    let mut versions = Some(StoreVersions::default());
     let scan = store.snapshot().scan(Family::Raft, (&key, &keys::after(&key)), false, |_, value| {
         versions = StoreVersions::decode(&Bytes::copy_from_slice(value)).ok();
         false

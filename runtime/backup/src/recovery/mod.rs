@@ -194,7 +194,8 @@ impl Recovery<'_> {
 
     /// Copies the slot from its replicas. Corrupt rows are skipped only if that is necessary and a loss is accepted.
     fn copy_readable_rows(&self, replicas: &ReplicaSet) -> Result<CopiedSlot> {
-        let (slot, copy) = (replicas.slot, |subset: &ReplicaSet| self.copy_from_replicas(subset, &[]));
+        let slot = replicas.slot;
+        let copy = |subset: &ReplicaSet| self.copy_from_replicas(subset, &[]);
         let intact = if replicas.has_quorum() {
             replicas.read_intact(true, copy).map(|(_, copied)| copied)
         } else if replicas.has_corrupt_replica() {
@@ -217,7 +218,9 @@ impl Recovery<'_> {
     /// Copies the readable rows of all stores and of the last backup. `salvaged` has the `intact` replicas and those
     /// whose Raft state is corrupt.
     fn merge_copies(&self, intact: &ReplicaSet, salvaged: &ReplicaSet) -> Result<CopiedSlot> {
-        let (slot, mut packs, mut backup) = (intact.slot, Vec::new(), None);
+        let slot = intact.slot;
+        let mut packs = Vec::new();
+        let mut backup = None;
         let end = |set: &ReplicaSet| set.best().map(|best| best.end.index);
         let mut lossy = LossySlot { origins: salvaged.table_origins(self.source)?, ..LossySlot::default() };
         if let Some(manifest) = &self.last_backup {
@@ -254,7 +257,9 @@ impl Recovery<'_> {
 
     /// Copies the messages of `replicas`. A message that none of them can read is searched in `backup_packs`.
     fn copy_from_replicas(&self, replicas: &ReplicaSet, backup_packs: &[Pack]) -> Result<CopiedSlot> {
-        let (source, writer, slot) = (self.source, self.writer, replicas.slot);
+        let source = self.source;
+        let writer = self.writer;
+        let slot = replicas.slot;
         // The rows are read now too, so that the second phase meets no corruption.
         let (end, channels) = scan_slot(source, replicas, &[], |_| Ok(()))?;
         let mut finder = MessageFinder::new(source, self.repository, replicas, backup_packs)?;
@@ -268,7 +273,8 @@ impl Recovery<'_> {
                 )
             }))
         };
-        let (lost, pruned) = (deletions(finder.lost), deletions(finder.pruned));
+        let lost = deletions(finder.lost);
+        let pruned = deletions(finder.pruned);
         let minority = (!replicas.has_quorum()).then(|| self.describe_minority(replicas, end)).transpose()?;
         let corruption = source.lossy_slot(slot).map(|_| CORRUPT_ROWS_PROBLEM.to_owned());
         let problem = minority.into_iter().chain(corruption).reduce(|a, b| format!("{a}; {b}"));
@@ -352,18 +358,18 @@ impl Recovery<'_> {
         copied: &CopiedSlot,
         ends: &LogEnds,
     ) -> Result<(SlotBackup, BTreeMap<ChannelKey, u64>)> {
-        let (mut chunker, mut clamp) = (TableChunker::new(self.writer), Clamp::new(ends, slot));
+        let mut chunker = TableChunker::new(self.writer);
+        let mut clamp = Clamp::new(ends, slot);
         let visit = |row: Row| clamp.apply(row)?.map_or(Ok(()), |row| chunker.add(&row));
         match &copied.origin {
             SlotOrigin::Replicas { replicas, lost, pruned } => {
                 let deletes = lost.clone().into_iter().chain(pruned.clone()).map(|(generation, deletions)| {
-                    let (reported_ids, queued_ids, senders) = Default::default();
                     Command::Delete(Box::new(DeleteCommand {
                         generation,
                         deletions,
-                        reported_ids,
-                        queued_ids,
-                        senders,
+                        reported_ids: Vec::new(),
+                        queued_ids: Vec::new(),
+                        senders: Vec::new(),
                     }))
                 });
                 scan_slot(self.source, replicas, &Vec::from_iter(deletes), visit)?;
@@ -371,7 +377,8 @@ impl Recovery<'_> {
             SlotOrigin::LastBackup(catalog) => self.scan_backup(catalog, visit)?,
             SlotOrigin::Empty => {}
         }
-        let (Position { epoch, index }, tables) = (copied.end, chunker.finish()?);
+        let Position { epoch, index } = copied.end;
+        let tables = chunker.finish()?;
         let mut catalog =
             Catalog { epoch, applied: index, messages: copied.messages, tables, packs: copied.packs.clone() };
         if copied.problem.is_some() {

@@ -53,7 +53,8 @@ impl RecoveryReport {
             return "The directories include a majority of every slot, so no acknowledged data is missing.".to_owned();
         }
         let mut lines = Vec::from_iter(self.channels.iter().map(|(channel, (last_seq, reached))| {
-            let (id, kind) = (channel.id.escape_debug(), channel.kind);
+            let id = channel.id.escape_debug();
+            let kind = channel.kind;
             format!("Channel {id} (type {kind}): lost seqs {}-{reached}, and possibly later ones.", last_seq + 1)
         }));
         for Deletions { channel, seqs, .. } in &self.corrupt_messages {

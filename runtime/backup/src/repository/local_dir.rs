@@ -59,7 +59,8 @@ impl FileStore for LocalDir {
             let missing_dirs = Vec::from_iter(parent(path).ancestors().take_while(|dir| !dir.exists()));
             fs::create_dir_all(parent(path))?;
             // Prune recognizes the temporary file of a killed process by its prefix, which is the name of the object.
-            let (mut builder, prefix) = (tempfile::Builder::new(), path.with_extension("tmp"));
+            let mut builder = tempfile::Builder::new();
+            let prefix = path.with_extension("tmp");
             builder.prefix(prefix.file_name().unwrap_or_default()).permissions(Permissions::from_mode(0o666));
             let mut file = builder.tempfile_in(parent(path))?;
             file.as_file_mut().write_all(&content)?;

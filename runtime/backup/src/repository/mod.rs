@@ -106,7 +106,8 @@ impl Catalog {
     /// Other slots store indexes of this log as versions, and ignore changes with a lower version. The last index is
     /// unknown, but the time in milliseconds is higher than any real index.
     pub fn skip_lost_entries(&mut self, taken_ms: u64) {
-        (self.epoch, self.applied) = (self.epoch.max(Epoch(1)), self.applied.max(taken_ms));
+        self.epoch = self.epoch.max(Epoch(1));
+        self.applied = self.applied.max(taken_ms);
     }
 }
 
@@ -274,7 +275,8 @@ impl Repository {
             selector.is_none_or(|selector| selector == name || selector.parse().ok() == backup_number(name))
         };
         self.backup_names()?.into_iter().rfind(is_match).ok_or_else(|| {
-            let (location, description) = (&self.location, selector.unwrap_or("that is complete"));
+            let location = &self.location;
+            let description = selector.unwrap_or("that is complete");
             Error::Usage(format!(
                 "{location} has no backup {description}. Run `wukongim backup list` to see the available backups"
             ))

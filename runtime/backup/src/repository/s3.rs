@@ -137,7 +137,9 @@ impl FileStore for S3 {
     }
 
     fn list(&self, dir: &str) -> Result<BTreeMap<String, u64>> {
-        let (prefix, mut names, mut next_token) = (self.key(dir) + "/", BTreeMap::new(), None::<String>);
+        let prefix = self.key(dir) + "/";
+        let mut names = BTreeMap::new();
+        let mut next_token = None::<String>;
         for _ in 0..limits::DIR_ENTRIES_MAX / limits::S3_LIST_PAGE_KEYS {
             let mut action = self.bucket.list_objects_v2(Some(&self.credentials));
             action.with_prefix(prefix.as_str());

@@ -232,13 +232,15 @@ impl<'a> BackupWriter<'a> {
 
     /// Writes `stored` as the file of `object` in `dir`, and then deletes the object's previous files.
     fn write_file(&self, dir: &'static str, object: &Object, stored: Bytes) -> Result<()> {
-        let (Repository { files, cache, .. }, bytes) = (self.repository, object.unpacked.max(stored.len()));
+        let Repository { files, cache, .. } = self.repository;
+        let bytes = object.unpacked.max(stored.len());
         if bytes > limits::FILE_BYTES_MAX {
             return Err(Error::Rejected(format!(
                 "an object of {bytes} bytes exceeds the maximum size that a restore can read"
             )));
         }
-        let (name, previous) = (object.file_name(&stored), self.repository.files_of(dir, object)?);
+        let name = object.file_name(&stored);
+        let previous = self.repository.files_of(dir, object)?;
         if self.read_back.is_some() && !previous.is_empty() {
             print_notice(&format!("{}/{dir}/{} is corrupt; writing it again", self.repository.location, object.name));
         }
@@ -262,7 +264,8 @@ impl<'a> BackupWriter<'a> {
 
     /// Stores the catalog of a finished slot, and records it so that the next backup can reuse its packs.
     pub fn put_catalog(&self, slot: SlotId, catalog: &Catalog) -> Result<Object> {
-        let (object, mut latest_catalogs) = (self.put_unencrypted(catalog)?, lock(&self.latest_catalogs));
+        let object = self.put_unencrypted(catalog)?;
+        let mut latest_catalogs = lock(&self.latest_catalogs);
         if !catalog.packs.is_empty() && latest_catalogs.insert(slot.0, object.clone()).as_ref() != Some(&object) {
             self.write_lock.check()?;
             let text = serde_json::to_vec(&*latest_catalogs)?;

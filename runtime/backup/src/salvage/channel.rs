@@ -104,8 +104,8 @@ impl ChannelSalvage {
             deletions.unswept.clone_from(&deletions.seqs);
         }
         // Reads look for edits and recalls only in a log that has a `Deletions` row.
-        let (channel_no, has_deletions) =
-            (ChannelNo(generation), deletions.seqs.last() > 0 || self.has_updates || deletions.has_reactions);
+        let channel_no = ChannelNo(generation);
+        let has_deletions = deletions.seqs.last() > 0 || self.has_updates || deletions.has_reactions;
         let mut put = |family: Family, key: &[u8], value: Bytes| {
             rows.insert((family as u8, Bytes::copy_from_slice(key)), value);
         };

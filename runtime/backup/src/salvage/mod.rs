@@ -42,7 +42,8 @@ pub fn salvage(repository: &Repository, manifest: &Manifest, dir: &Path) -> Resu
     salvaged.plugins.take_if(|_| are_plugins_lost);
     salvaged.messages = slots.iter().map(|slot| slot.messages).sum();
     let in_lost_catalogs = manifest.messages.saturating_sub(slots.iter().map(|slot| slot.original_messages).sum());
-    let (mut losses, mut unknown_to) = (Vec::new(), 0);
+    let mut losses = Vec::new();
+    let mut unknown_to = 0;
     for (index, (reference, slot)) in salvaged.slots.iter_mut().zip(slots).enumerate() {
         let Some((catalog, loss)) = slot.replacement else { continue };
         *reference = repository.put_in_memory(&postcard::to_allocvec(&catalog)?);

@@ -78,7 +78,8 @@ impl SlotLoss {
                 (channel.may_be_deleted, " (includes messages that were or may have been deleted)"),
             ];
             let notes = String::from_iter(notes.iter().filter(|(applies, _)| *applies).map(|(_, note)| *note));
-            let (id, kind) = (channel.channel_id.escape_debug(), channel.channel_type);
+            let id = channel.channel_id.escape_debug();
+            let kind = channel.channel_type;
             lines.push(format!("Channel {id} (type {kind}): lost seqs {}{notes}.", ranges.join(", ")));
         }
         if let more @ 1.. = self.channels.len().saturating_sub(LISTED_MAX) {
@@ -125,7 +126,8 @@ impl LossReport {
             lines.push("The file PLUGINS is lost. Check the plugin configurations and bots.".to_owned());
         }
         if self.slots.iter().any(|slot| slot.has_unknown_channels) {
-            let (start, last) = (self.new_channels_start_above, self.unknown_channels_last_seq);
+            let start = self.new_channels_start_above;
+            let last = self.unknown_channels_last_seq;
             lines.push(format!(
                 "Lost channels reached seq {last} as far as is known, and new channels start above seq {start}. If a \
                  client has a higher seq of a lost channel, the client must discard that channel's messages."

@@ -40,7 +40,9 @@ pub struct SlotSalvage<'a> {
 impl<'a> SlotSalvage<'a> {
     /// Returns the catalog of the data in `original` that can be restored, and a description of the rest.
     pub fn run(repository: &'a Repository, slot: SlotId, original: &Catalog) -> Result<(Catalog, SlotLoss)> {
-        let (rows, channels, lost_ranges) = Default::default();
+        let rows = TableRows::default();
+        let channels = BTreeMap::new();
+        let lost_ranges = Vec::new();
         let mut salvage = Self { repository, slot, rows, channels, lost_ranges, listed_messages: 0, messages: 0 };
         salvage.read_tables(&original.tables)?;
         salvage.distrust_lost_rows();
@@ -58,12 +60,14 @@ impl<'a> SlotSalvage<'a> {
     }
 
     fn read_tables(&mut self, objects: &[Object]) -> Result<()> {
-        let (mut position, mut is_after_loss) = (Bytes::new(), false);
+        let mut position = Bytes::new();
+        let mut is_after_loss = false;
         // The generation of the last head row. A dirty flag directly follows the head row of its channel.
         let mut last_head = None;
         for object in objects {
             let Some(mut encoded) = self.repository.try_get(object)? else {
-                (is_after_loss, last_head) = (true, None);
+                is_after_loss = true;
+                last_head = None;
                 continue;
             };
             while !encoded.is_empty() {
@@ -84,13 +88,15 @@ impl<'a> SlotSalvage<'a> {
             (Family::Meta, table::GENERATION) => {
                 let generation_row: GenerationRow = row.decode().ok()?;
                 let channel = self.channels.entry(generation_row.generation).or_default();
-                (channel.key, channel.generation_row) = (Some(keys::parse_channel(&row.key)?), Some(generation_row));
+                channel.key = Some(keys::parse_channel(&row.key)?);
+                channel.generation_row = Some(generation_row);
             }
             (Family::Meta, _) => drop(self.rows.insert((Family::Meta as u8, row.key.clone()), row.value.clone())),
             (Family::Raft, table::HEAD) => {
                 let head: ChannelHead = row.decode().ok()?;
                 let channel = self.channels.entry(*last_head.insert(head.generation)).or_default();
-                (channel.key, channel.head) = (Some(keys::parse_channel(&row.key)?), Some(head));
+                channel.key = Some(keys::parse_channel(&row.key)?);
+                channel.head = Some(head);
             }
             (Family::Raft, table::DIRTY) => {
                 if let Some(generation) = last_head {
@@ -148,7 +154,9 @@ impl<'a> SlotSalvage<'a> {
             return Ok(None);
         };
         // The key of a message contains its channel and seq, so the pack's runs are not needed.
-        let (mut kept, mut runs, encoded_len) = (Vec::new(), Vec::<MessageRun>::new(), encoded.len());
+        let mut kept = Vec::new();
+        let mut runs = Vec::<MessageRun>::new();
+        let encoded_len = encoded.len();
         while !encoded.is_empty() {
             let row = Row::split_from(&mut encoded)?;
             let record = Record::decode(row.key_suffix()?, &row.value).ok();
@@ -224,7 +232,8 @@ impl<'a> SlotSalvage<'a> {
 
     /// Returns in-memory objects that hold `rows`.
     fn encode_tables(&self) -> Vec<Object> {
-        let (mut objects, mut encoded) = (Vec::new(), Vec::new());
+        let mut objects = Vec::new();
+        let mut encoded = Vec::new();
         for (index, ((family, key), value)) in self.rows.iter().enumerate() {
             rows::encode_row(&mut encoded, Family::ALL[usize::from(*family)], key, value);
             if encoded.len() >= limits::OBJECT_BYTES || index + 1 == self.rows.len() {

@@ -191,7 +191,8 @@ pub fn msg_no_or_generate(client_msg_no: &str) -> Text {
 /// Creates the JSON form of `page`.
 #[must_use]
 pub fn page_json(page: &MessagePage) -> Page<'_> {
-    let (id, channel_type) = (page.channel_id.as_str(), page.channel_type);
+    let id = page.channel_id.as_str();
+    let channel_type = page.channel_type;
     let items = placeholder::merge(&page.messages, |record| record.seq, &page.placeholders);
     let messages = items.into_iter().map(|item| match item {
         PageItem::Message(record) => reactions::with_reactions(
@@ -233,8 +234,10 @@ pub fn encode_conversation(
     }
     let message_bytes = recents.iter().map(|record| FIELDS_BYTES + record.payload.len() * 4 / 3);
     let mut text = Vec::with_capacity(FIELDS_BYTES + message_bytes.sum::<usize>());
-    let (out, newest) = (&mut text, recents.first());
-    let (timestamp, version) = (newest.map_or(0, |r| i64::from(r.timestamp())), conversation.version);
+    let out = &mut text;
+    let newest = recents.first();
+    let timestamp = newest.map_or(0, |r| i64::from(r.timestamp()));
+    let version = conversation.version;
     write_string_field(out, r#"{"channel_id":"#, channel_id.as_bytes())?;
     write_field(out, r#","channel_type":"#, channel_type)?;
     write_field(out, r#","unread":"#, unread)?;
@@ -257,7 +260,8 @@ pub fn encode_conversation(
 
 fn conversation_json(conversation: &Conversation) -> ConversationItem<'_> {
     let newest = conversation.recents.first();
-    let (timestamp, version) = (newest.map_or(0, |r| i64::from(r.timestamp())), conversation.version);
+    let timestamp = newest.map_or(0, |r| i64::from(r.timestamp()));
+    let version = conversation.version;
     ConversationItem {
         channel_id: conversation.channel_id.as_str().into(),
         channel_type: conversation.channel_type,

@@ -47,7 +47,8 @@ impl BadgeCache {
         }
         let permits = self.permits.clone();
         let start = move || {
-            let ((sender, total), deadline) = (watch::channel(None), Instant::now() + BADGE_WAIT);
+            let (sender, total) = watch::channel(None);
+            let deadline = Instant::now() + BADGE_WAIT;
             tokio::spawn(async move {
                 if let Ok(Ok(_permit)) = timeout_at(deadline, permits.acquire_owned()).await {
                     sender.send_replace(count.await);

@@ -61,7 +61,8 @@ impl Notifier {
                 self.core.request(ReadProfile { viewer: Actor::Backend, channel: channel.clone() }, TIMEOUT).await;
             *name = view.map(|view| view.profile.name).unwrap_or_default();
         }
-        let (core, request) = (self.core.clone(), CountUnread { uid: entry.uid.clone(), include_muted: false });
+        let core = self.core.clone();
+        let request = CountUnread { uid: entry.uid.clone(), include_muted: false };
         let count = async move { core.request(request, TIMEOUT).await.ok().map(|total| total.unread) };
         let badge = lock(&self.badges).get_or_start(&entry.uid, count);
         Details { badge: badge.wait().await, names }
@@ -74,7 +75,8 @@ impl Details {
     }
 
     pub fn content(&self, entry: &DueNotification, device: &DeviceNotification) -> Content {
-        let (DueNotification { uid, channel, .. }, message) = (entry, &device.message);
+        let DueNotification { uid, channel, .. } = entry;
+        let message = &device.message;
         let peer = kind::counterpart(channel, uid).filter(|_| channel.kind == channel_type::PERSON);
         let plain = Content {
             uid: uid.clone(),

@@ -19,7 +19,8 @@ pub(super) async fn send(
     target: &NotificationTarget,
     content: &Content,
 ) -> Result<(), SendError> {
-    let (id, data) = (content.collapse_id(target), json!(Content { title: None, body: None, ..content.clone() }));
+    let id = content.collapse_id(target);
+    let data = json!(Content { title: None, body: None, ..content.clone() });
     let mut notification = match target.platform {
         Platform::Ios => json!({
             "platform": 1, "data": data, "topic": topic, "badge": content.badge, "collapse_id": id, "thread-id": id,

@@ -68,7 +68,8 @@ impl NotificationSettings {
     }
 
     fn services(&self, webhooks: &webhook::Settings, concurrency: usize) -> Result<Vec<PushService>, SetupError> {
-        let (mut services, mut shared) = (Vec::new(), None::<Client>);
+        let mut services = Vec::new();
+        let mut shared = None::<Client>;
         let trusted = |address: &Address| webhook::client_for(address, webhooks, concurrency, TIMEOUT);
         for host in self.hosts() {
             let origin =

@@ -59,7 +59,8 @@ impl PushServiceStatus {
         self.expired += other.expired;
         self.failing |= other.failing;
         if other.last_error_at > self.last_error_at {
-            (self.last_error, self.last_error_at) = (other.last_error, other.last_error_at);
+            self.last_error = other.last_error;
+            self.last_error_at = other.last_error_at;
         }
     }
 }

@@ -50,7 +50,8 @@ impl Notifier {
     }
 
     async fn queue_items(&self, items: &[HookItem]) -> Result<(), Refusal> {
-        let (groups, mut recipients) = (ChannelMessages::from_items(items), Recipients::default());
+        let groups = ChannelMessages::from_items(items);
+        let mut recipients = Recipients::default();
         let mut lists =
             concurrent::stream(
                 &groups,
@@ -126,7 +127,8 @@ impl Notifier {
     async fn notify_devices(&self, entry: &DueNotification) -> Result<NotificationAttempt, Refusal> {
         let request = PrepareNotification { entry: entry.clone() };
         let mut prepared = self.core.request(request.clone(), TIMEOUT).await?;
-        let (prepared_at, mut details) = (Instant::now(), Details::default());
+        let prepared_at = Instant::now();
+        let mut details = Details::default();
         let can_send = prepared
             .devices
             .iter()
@@ -163,7 +165,8 @@ impl Notifier {
         device: &DeviceNotification,
         details: &Details,
     ) -> Option<Result<(), SendError>> {
-        let (target, settings) = (&device.registration.target, &self.settings);
+        let target = &device.registration.target;
+        let settings = &self.settings;
         let service = self.service_of(target)?;
         let _permit = service.acquire().await?;
         let content = details.content(entry, device);

@@ -47,7 +47,8 @@ pub(super) struct VapidKey {
 impl VapidKey {
     /// Reads the key from its setting group, which all nodes and backups share. The first call creates it.
     pub async fn load(core: &Arc<dyn ShardApi>) -> Result<Self, Refusal> {
-        let (group, algorithm) = (SettingGroup { core, name: "web-push".into() }, &ECDSA_P256_SHA256_FIXED_SIGNING);
+        let group = SettingGroup { core, name: "web-push".into() };
+        let algorithm = &ECDSA_P256_SHA256_FIXED_SIGNING;
         let (version, mut values) = group.read(None).await?;
         if values.is_empty() {
             let key = EcdsaKeyPair::generate_pkcs8(algorithm, &SystemRandom::new()).map_err(|_| Refusal::Busy)?;

@@ -120,8 +120,9 @@ fn send_packet(message: &SendCheck) -> SendPacket {
     let mut conn = Conn { uid: message.from_uid.to_string(), ..Conn::default() };
     if let Some(device) = &message.device {
         conn.conn_id = connection_id(device.conn) as i64;
-        (conn.device_id, conn.device_flag, conn.device_level) =
-            (device.id.to_string(), device.flag.into(), device.level.into());
+        conn.device_id = device.id.to_string();
+        conn.device_flag = device.flag.into();
+        conn.device_level = device.level.into();
     }
     SendPacket {
         from_uid: message.from_uid.to_string(),

@@ -90,18 +90,16 @@ impl Drop for PendingRequestGuard<'_> {
 impl PluginConn {
     pub fn new(plugin_no: String) -> (Self, mpsc::Receiver<QueuedFrame>) {
         let (write_queue, queued_frames) = mpsc::channel(limits::WRITE_QUEUE_MAX);
-        let (last_send_response_at, requests, close_reason, ready, stop_requested, failure_reported) =
-            Default::default();
         (
             Self {
                 plugin_no,
-                last_send_response_at,
+                last_send_response_at: Mutex::default(),
                 write_queue,
-                requests,
-                close_reason,
-                ready,
-                stop_requested,
-                failure_reported,
+                requests: Mutex::default(),
+                close_reason: watch::Sender::default(),
+                ready: AtomicBool::new(false),
+                stop_requested: watch::Sender::default(),
+                failure_reported: AtomicBool::new(false),
             },
             queued_frames,
         )

@@ -88,7 +88,8 @@ fn parse(kind: u8, mut body: &[u8]) -> Option<Frame> {
         CONNECT => Frame::Connect { id, uid: read_string(body)? },
         REQUEST => Frame::Request(Request { id, path: read_string(body)?, body: read_content(body)? }),
         RESPONSE => {
-            let (status, _timestamp) = (body.try_get_u8().ok()?, body.try_get_i64_le().ok()?);
+            let status = body.try_get_u8().ok()?;
+            let _timestamp = body.try_get_i64_le().ok()?;
             Frame::Response { id, status, body: read_content(body)? }
         }
         CONNACK | MESSAGE => Frame::Other,
@@ -110,7 +111,8 @@ fn read_content(body: &mut &[u8]) -> Option<Bytes> {
 
 /// Encodes a frame. The body consists of the id, the type-specific `fields` and the length-prefixed `content`.
 fn encode(kind: u8, id: u64, fields: [&[u8]; 2], content: &[u8]) -> Vec<u8> {
-    let (id, size) = (id.to_le_bytes(), (content.len() as u32).to_le_bytes());
+    let id = id.to_le_bytes();
+    let size = (content.len() as u32).to_le_bytes();
     let length = (id.len() + fields[0].len() + fields[1].len() + size.len() + content.len()) as u32;
     [MAGIC, &[kind], &length.to_be_bytes(), &id, fields[0], fields[1], &size, content].concat()
 }

@@ -21,7 +21,9 @@ const NO_CHANNEL_TYPES: ChannelTypes = ChannelTypes::Only(Vec::new());
 /// Registers a [`PluginCaller`] for each installed plugin with the hub, which routes hook calls to their receivers.
 /// Then publishes the hook configuration to the shards.
 pub(super) fn publish(plugins: &Arc<Plugins>, state: &State) {
-    let (hub, options, records) = (&plugins.context.hub, &plugins.options, &state.records);
+    let hub = &plugins.context.hub;
+    let options = &plugins.options;
+    let records = &state.records;
     let mut config = HookConfig { plugin_version: records.shared.version, ..HookConfig::default() };
     // A plugin in `plugin.failClosed` is required. If it is not installed, add an interceptor that always fails, so
     // that messages are rejected.
@@ -74,7 +76,8 @@ pub(super) fn publish(plugins: &Arc<Plugins>, state: &State) {
 /// Returns the feeds of the plugins of all nodes, and registers a caller for those that this node lacks. Their events
 /// wait until this node has the plugin, or another node leads the slot.
 fn active_feeds(plugins: &Arc<Plugins>, state: &State) -> Vec<FeedConfig> {
-    let (records, local) = (&state.records, state.local_plugins());
+    let records = &state.records;
+    let local = state.local_plugins();
     let mut feeds = plugins.remote_feeds(records);
     feeds.extend(local.iter().flat_map(|(plugin_no, feeds)| feeds.iter().map(move |feed| (*feed, plugin_no))));
     let mut configs = Vec::new();

@@ -131,7 +131,8 @@ impl HostApi {
                 limits::READ_CHANNELS_MAX
             )));
         }
-        let (mut channels, mut bytes_left) = (Vec::new(), limits::READ_BYTES_MAX);
+        let mut channels = Vec::new();
+        let mut bytes_left = limits::READ_BYTES_MAX;
         for request in batch.channels {
             let limit =
                 if request.limit == 0 { SYNC_MESSAGES_DEFAULT } else { SYNC_MESSAGES_MAX.min(request.limit.into()) }
@@ -197,7 +198,8 @@ impl HostApi {
     }
 
     async fn cluster_config(&self) -> Result<ClusterConfig> {
-        let (context, mut nodes) = (&self.plugins.context, Vec::new());
+        let context = &self.plugins.context;
+        let mut nodes = Vec::new();
         if let Some(cluster) = &context.cluster {
             let lookup = |node| async move { (node, cluster.api_addr(node).await) };
             for (node, addr) in concurrent::map(cluster.nodes(), concurrent::ALL, lookup).await {
@@ -228,7 +230,8 @@ impl HostApi {
     /// Groups channels by the node that leads their slot. The hooks for a channel are called on that node.
     async fn group_by_node(&self, request: Channels) -> Result<ClusterChannelBelongNodeBatchResp> {
         let slots: Vec<SlotId> = request.channels.iter().map(|c| slot_of(&c.channel_id, SLOTS)).collect();
-        let (leaders, mut by_node) = (self.slot_leaders(&slots).await?, BTreeMap::<u64, Vec<Channel>>::new());
+        let leaders = self.slot_leaders(&slots).await?;
+        let mut by_node = BTreeMap::<u64, Vec<Channel>>::new();
         for (channel, slot) in request.channels.into_iter().zip(slots) {
             match leaders[usize::from(slot.0)] {
                 0 => return Err(PluginError::NoLeader(channel.channel_id)),

@@ -36,7 +36,8 @@ impl Plugins {
     /// Returns a warning if the installation of a plugin on this node is not confirmed.
     #[must_use]
     pub fn installation_warning(&self) -> Option<String> {
-        let (node, plugins) = (self.context.node_id, self.unconfirmed_plugins(&lock(&self.state)).join(", "));
+        let node = self.context.node_id;
+        let plugins = self.unconfirmed_plugins(&lock(&self.state)).join(", ");
         let remedy = "If they are new, they can miss events. Reconnect or remove the unreachable nodes.";
         (!plugins.is_empty())
             .then(|| format!("not all slot leaders have confirmed the plugins {plugins} of node {node}. {remedy}"))

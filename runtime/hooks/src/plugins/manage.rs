@@ -74,7 +74,8 @@ impl Plugins {
     /// output of each plugin.
     #[must_use]
     pub fn files(&self) -> Vec<PluginFile> {
-        let (state, mut files) = (lock(&self.state), Vec::new());
+        let state = lock(&self.state);
+        let mut files = Vec::new();
         for (name, process_log) in &state.process_logs {
             let mut process_log = lock(process_log).clone();
             for plugin in state.records.installed.values().filter(|plugin| plugin.file.as_ref() == Some(name)) {
@@ -94,7 +95,8 @@ impl Plugins {
     /// Returns a warning for each node that lacks a plugin that another node has.
     #[must_use]
     pub fn missing_plugin_warnings(&self) -> Vec<String> {
-        let (records, nodes) = (self.records(), self.member_nodes());
+        let records = self.records();
+        let nodes = self.member_nodes();
         let plugins_of = |node| BTreeSet::from_iter(records.shared.plugins_of(node).map(|(no, _)| no.as_str()));
         let all = BTreeSet::from_iter(nodes.iter().flat_map(|node| plugins_of(*node)));
         let warnings = nodes.iter().filter_map(|node| {

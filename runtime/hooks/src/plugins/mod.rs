@@ -199,19 +199,18 @@ impl Plugins {
                 "plugin in plugin.failClosed is not installed; clients cannot send messages until it is running"
             );
         }
-        let (state_changed, write_lock, push_config_lock, cached_version, stopping, thread) = Default::default();
         let state = Mutex::new(state);
         let plugins = Arc::new(Self {
             options,
             context,
             dir,
             state,
-            state_changed,
-            write_lock,
-            push_config_lock,
-            cached_version,
-            stopping,
-            thread,
+            state_changed: watch::Sender::default(),
+            write_lock: Mutex::default(),
+            push_config_lock: tokio::sync::Mutex::default(),
+            cached_version: tokio::sync::Mutex::default(),
+            stopping: watch::Sender::default(),
+            thread: OnceLock::new(),
         });
         // Publish the initial hook configuration.
         plugins.update(|_| ());
@@ -223,7 +222,8 @@ impl Plugins {
     pub fn start(self: &Arc<Self>) {
         self.context.hub.runtime().spawn(self.clone().follow_shared_state());
         self.context.hub.runtime().spawn(self.clone().confirm_installations());
-        let (plugins, stopping) = (self.clone(), self.stopping.subscribe());
+        let plugins = self.clone();
+        let stopping = self.stopping.subscribe();
         match std::thread::Builder::new().name("plugins".to_owned()).spawn(move || supervisor::run(&plugins, stopping))
         {
             Ok(thread) => drop(self.thread.set(thread.thread().clone())),

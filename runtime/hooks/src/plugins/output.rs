@@ -34,18 +34,21 @@ impl OutputLine {
             let text = self.text.replace(&secret, mask);
             // A split inside a character leaves replacement characters.
             let mut rest = text.trim_matches(char::REPLACEMENT_CHARACTER);
-            let (mut before, mut after) = ("", "");
+            let mut before = "";
+            let mut after = "";
             let offsets = || secret.char_indices().map(|(at, _)| at).skip(1);
             if self.starts_inside_line {
                 let tail = offsets().find_map(|at| rest.strip_prefix(&secret[at..]));
                 let is_middle = !rest.is_empty() && secret.contains(rest);
                 if let Some(tail) = if is_middle { Some("") } else { tail } {
-                    (before, rest) = (mask, tail);
+                    before = mask;
+                    rest = tail;
                 }
             }
             let longest_head = || offsets().filter_map(|at| rest.strip_suffix(secret[..at].trim_end())).last();
             if let Some(head) = self.ends_inside_line.then(longest_head).flatten() {
-                (rest, after) = (head, mask);
+                rest = head;
+                after = mask;
             }
             self.text = format!("{before}{rest}{after}");
             self.text.truncate(self.text.floor_char_boundary(2 * LINE_BYTES_MAX));
@@ -80,7 +83,9 @@ pub fn printable(bytes: &[u8]) -> String {
 pub async fn log_output(file: String, output: pipe::Receiver, process_log: Arc<Mutex<ProcessLog>>) {
     let mut line_limiter = TokenBucket::new(LINES_PER_SECOND, BURST, Instant::now());
     let mut byte_limiter = TokenBucket::new(OUTPUT_BYTES_PER_SECOND, BURST, Instant::now());
-    let (mut output, mut line, mut dropping) = (BufReader::new(output), Vec::new(), false);
+    let mut output = BufReader::new(output);
+    let mut line = Vec::new();
+    let mut dropping = false;
     let mut ends_inside_line = false;
     while let Ok(mut bytes_read @ 1..) = (&mut output).take(LINE_BYTES_MAX as u64).read_until(b'\n', &mut line).await {
         let starts_inside_line = std::mem::replace(&mut ends_inside_line, !line.ends_with(b"\n"));

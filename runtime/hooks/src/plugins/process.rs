@@ -190,7 +190,8 @@ async fn run(
     group: Pid,
     desired: &mut watch::Receiver<DesiredProcess>,
 ) -> ExitReason {
-    let (conn, stopping) = Default::default();
+    let conn = watch::Sender::default();
+    let stopping = AtomicBool::new(false);
     let process = Arc::new(Process { file: file.to_owned(), group, conn, stopping });
     lock(&plugins.state).processes.insert(file.to_owned(), process.clone());
     let (fault, stop_requested) = tokio::select! {

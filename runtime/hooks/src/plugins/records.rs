@@ -156,7 +156,9 @@ impl PluginRecords {
             // If the plugin was started manually this time, keep the file name that is already recorded.
             let file = file.or_else(|| existing.file.clone());
             if (&existing.info, &existing.file) != (&info, &file) {
-                (existing.info, existing.file, existing.updated_ms) = (info, file, now);
+                existing.info = info;
+                existing.file = file;
+                existing.updated_ms = now;
             }
             return Ok(());
         }

@@ -180,7 +180,8 @@ impl Session {
         mut queued_requests: mpsc::Receiver<QueuedRequest>,
     ) -> CloseReason {
         let mut rate_limiter = TokenBucket::new(limits::REQUESTS_PER_SECOND, limits::BURST, std::time::Instant::now());
-        let (mut in_flight, mut started) = (JoinSet::new(), false);
+        let mut in_flight = JoinSet::new();
+        let mut started = false;
         while let Some((Request { id, path, body }, permit)) = queued_requests.recv().await {
             output::throttle(&mut rate_limiter, 1).await;
             if path == "/plugin/start" {
@@ -189,7 +190,8 @@ impl Session {
                 if in_flight.len() >= limits::CONCURRENT_REQUESTS_MAX {
                     in_flight.join_next().await;
                 }
-                let (host, conn) = (host.clone(), self.conn.clone());
+                let host = host.clone();
+                let conn = self.conn.clone();
                 in_flight.spawn(async move {
                     let _guards = (permit, host.lock_if_read(&path).await);
                     respond(&conn, id, host.handle_request(&path, body).await).await;

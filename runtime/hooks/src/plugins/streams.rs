@@ -32,7 +32,8 @@ pub struct OpenStream {
 
 impl OpenStream {
     fn next_event(&mut self, kind: &str, payload: &Value) -> EventRequest {
-        (self.event_count, self.last_used) = (self.event_count + 1, Instant::now());
+        self.event_count += 1;
+        self.last_used = Instant::now();
         EventRequest {
             // Include the time to keep ids unique when a stream is reopened with the same `client_msg_no`.
             event_id: format!("{}-{}-{}", self.event_template.message_id, wall_ms(), self.event_count).into(),

@@ -119,7 +119,9 @@ impl Supervisor {
     }
 
     async fn serve(mut self, stopping: &mut watch::Receiver<bool>) {
-        let (started_at, mut sessions, mut accepting) = (Instant::now(), JoinSet::new(), true);
+        let started_at = Instant::now();
+        let mut sessions = JoinSet::new();
+        let mut accepting = true;
         let mut ticks = tokio::time::interval(limits::SCAN_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -214,7 +216,8 @@ impl Supervisor {
                 self.supervised.insert(name.clone(), (desired, task));
             }
         }
-        let (files, max) = (self.files.len(), limits::PROCESSES_MAX);
+        let files = self.files.len();
+        let max = limits::PROCESSES_MAX;
         if files > max && self.should_warn(files) {
             tracing::warn!(files, max, "too many plugin files to run them all; remove some");
         }

@@ -28,7 +28,8 @@ impl Plugins {
         key: EntryKey,
         values: impl Fn(&PluginRecords) -> Result<Option<EntryValues>> + Send + Sync + 'static,
     ) -> Result<()> {
-        let (plugins, changed) = (self.clone(), key.clone());
+        let plugins = self.clone();
+        let changed = key.clone();
         let task = tokio::spawn(async move {
             let change = move |records: &mut PluginRecords| {
                 let values = values(records)?;
@@ -159,7 +160,9 @@ impl Plugins {
     /// Refreshes the cache when the node is ready. In a cluster, never returns, and repeats the refresh periodically
     /// and whenever the links or the topology change, because this node may then have missed a `PluginRefresh`.
     pub(super) async fn follow_shared_state(self: Arc<Self>) {
-        let (mut last_view, mut refresh_at, mut failures) = (None, Instant::now(), 0_u64);
+        let mut last_view = None;
+        let mut refresh_at = Instant::now();
+        let mut failures = 0_u64;
         let mut catch_up_at = Instant::now() + limits::SYNC_RETRY_BACKOFF;
         while self.context.core.not_ready_reason().is_some() {
             if Instant::now() >= catch_up_at {
@@ -175,7 +178,8 @@ impl Plugins {
                     // The plugins of a removed node no longer count.
                     self.update(|_| ());
                     self.refresh().await?;
-                    (last_view, refresh_at) = (view, Instant::now() + limits::REFRESH_INTERVAL);
+                    last_view = view;
+                    refresh_at = Instant::now() + limits::REFRESH_INTERVAL;
                 }
                 self.announce_plugins().await
             };

@@ -155,7 +155,8 @@ impl BodyOptions {
                 uid,
                 line: StatusLine { conn, device_flag, online, device_online_count, total_online_count },
             } => {
-                let (online, conn) = (u8::from(*online), connection_id(*conn));
+                let online = u8::from(*online);
+                let conn = connection_id(*conn);
                 Body::Status(format!("{uid}-{device_flag}-{online}-{conn}-{device_online_count}-{total_online_count}"))
             }
             HookItem::Stream(ended) => Body::Stream(stream_end(ended)),

@@ -63,11 +63,13 @@ async fn poll_system_uids(
     let mut stored = None::<Vec<Text>>;
     // `backoff` is `Some` while the data source is failing. `logged_count` is the number of accounts that was last
     // logged. A failure resets `logged_count`, so that the next success is logged even if the number is unchanged.
-    let (mut backoff, mut logged_count) = (None::<Duration>, None);
+    let mut backoff = None::<Duration>;
+    let mut logged_count = None;
     loop {
         match fetch_system_uids(&source).await {
             Ok(uids) => {
-                let (count, system_uids) = (uids.len(), uids.clone());
+                let count = uids.len();
+                let system_uids = uids.clone();
                 hub.configure(ConfigSource::DataSource, HookConfig { system_uids, ..HookConfig::default() });
                 if stored.as_ref() != Some(&uids) {
                     stored = store(dir.clone(), &uids).await.then_some(uids);
@@ -75,7 +77,8 @@ async fn poll_system_uids(
                 if logged_count != Some(count) {
                     tracing::info!(count, "loaded system accounts from datasource");
                 }
-                (backoff, logged_count) = (None, Some(count));
+                backoff = None;
+                logged_count = Some(count);
             }
             Err(failure) => {
                 if backoff.is_none() {
@@ -85,8 +88,8 @@ async fn poll_system_uids(
                         "datasource request failed; keeping the previous system accounts and retrying"
                     );
                 }
-                (backoff, logged_count) =
-                    (Some(backoff.map_or(DATASOURCE_BACKOFF_MIN, |last| 2 * last).min(interval)), None);
+                backoff = Some(backoff.map_or(DATASOURCE_BACKOFF_MIN, |last| 2 * last).min(interval));
+                logged_count = None;
             }
         }
         drop(first_request.take());

@@ -98,7 +98,8 @@ impl Endpoint {
     /// them.
     pub fn describe_failure(&self, failure: &CallFailure) -> String {
         let credentials = self.address.credentials.as_deref().unwrap_or_default();
-        let (plaintext, encoded) = (String::from_utf8_lossy(credentials), STANDARD.encode(credentials));
+        let plaintext = String::from_utf8_lossy(credentials);
+        let encoded = STANDARD.encode(credentials);
         let password = plaintext.split_once(':').map(|(_, password)| password);
         let secrets = [self.secret.as_ref().map(|s| &*s.0), self.address.uri.query(), Some(&*encoded), password];
         let excerpt = String::from_utf8_lossy(&failure.response_body).into_owned();

@@ -97,7 +97,9 @@ pub async fn start(
         };
         let new_backend = |timeout| {
             let client = connect::build_client(address, tls.clone(), concurrency, timeout)?;
-            let (address, secret, permits) = (address.clone(), settings.secret.clone(), Semaphore::new(concurrency));
+            let address = address.clone();
+            let secret = settings.secret.clone();
+            let permits = Semaphore::new(concurrency);
             Backend::new(Endpoint { address, secret, client, permits }, settings.body_options)
                 .map_err(SetupError::Random)
         };

@@ -142,7 +142,8 @@ fn read_value(value: JsonText<'_>) -> Value {
     if !value.is_array() {
         return read_scalar(value);
     }
-    let (mut elements, mut omitted) = (Vec::new(), 0_usize);
+    let mut elements = Vec::new();
+    let mut omitted = 0_usize;
     value.for_each_element(|element| match elements.len() {
         ..ELEMENTS_MAX => elements.push(read_scalar(element)),
         _ => omitted += 1,

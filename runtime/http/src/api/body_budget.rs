@@ -176,7 +176,8 @@ impl BodyBudget {
     /// of the maximum size. This prevents a deadlock in which incomplete bodies hold all memory and wait for each
     /// other.
     fn charge(&self, id: u64, bytes: usize) -> ChargeResult {
-        let (mut state, now) = (self.state(), Instant::now());
+        let mut state = self.state();
+        let now = Instant::now();
         let State { used_bytes, pending_bodies, .. } = &mut *state;
         let is_oldest = pending_bodies.keys().next() == Some(&id);
         let Some(entry) = pending_bodies.get_mut(&id).filter(|entry| !entry.evicted) else {
@@ -227,10 +228,12 @@ impl BodyReservation<'_> {
             return Ok(());
         }
         let (id, evict_signal) = self.registration.get_or_insert_with(|| {
-            let (mut state, evict_signal) = (self.budget.state(), Arc::new(Notify::new()));
+            let mut state = self.budget.state();
+            let evict_signal = Arc::new(Notify::new());
             state.last_id += 1;
             let id = state.last_id;
-            let (started_at, wait_time) = (Instant::now(), Duration::ZERO);
+            let started_at = Instant::now();
+            let wait_time = Duration::ZERO;
             let body = PendingBody {
                 started_at,
                 wait_time,

@@ -77,10 +77,14 @@ impl ConnLimiter {
 
     /// Returns a permit if one is free. Otherwise starts an eviction, unless one is in progress, and returns `None`.
     fn try_acquire(self: &Arc<Self>, peer: IpAddr) -> Option<ConnPermit> {
-        let (mut conns, network) = (self.conns(), network(peer));
+        let mut conns = self.conns();
+        let network = network(peer);
         if conns.len() < self.capacity {
             let evict_signal = Arc::new(Notify::new());
-            let (idle_since, busy, authenticated, evicted) = (Instant::now(), false, false, false);
+            let idle_since = Instant::now();
+            let busy = false;
+            let authenticated = false;
+            let evicted = false;
             let key = conns.insert(ConnEntry {
                 network,
                 idle_since,
@@ -194,7 +198,10 @@ impl ConnPermit {
 
     /// Records that the connection has presented the valid credentials of the user `uid`.
     pub fn mark_user(&self, uid: &Text) {
-        self.with_entry(|conn| (conn.authenticated, conn.user) = (true, Some(uid.clone())));
+        self.with_entry(|conn| {
+            conn.authenticated = true;
+            conn.user = Some(uid.clone());
+        });
     }
 
     /// Marks the connection as busy. Called after a complete request, including its body, has been received.

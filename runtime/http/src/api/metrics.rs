@@ -28,7 +28,8 @@ pub(super) async fn shard_totals(api: &Api) -> ShardTotals {
 
 /// Returns the index and metrics of each shard that responds in time, and whether all shards responded.
 async fn collect_shard_metrics(api: &Api) -> (Vec<(usize, ShardMetrics)>, bool) {
-    let (mut shards, mut complete) = (Vec::new(), true);
+    let mut shards = Vec::new();
+    let mut complete = true;
     for (shard, receiver) in api.core.request_metrics().into_iter().enumerate() {
         match timeout(SHARD_QUERY_TIMEOUT, receiver).await {
             Ok(Ok(shard_metrics)) => shards.push((shard, shard_metrics)),
@@ -45,7 +46,8 @@ async fn collect_receiver_states(api: &Api) -> Option<ReceiverStates> {
 
 /// Collects the metrics that the health checks and the metrics history need.
 pub(super) async fn collect(api: &Api) -> NodeMetrics {
-    let (shards, hooks) = (shard_totals(api).await, collect_receiver_states(api).await);
+    let shards = shard_totals(api).await;
+    let hooks = collect_receiver_states(api).await;
     let (feeds, interceptors) = hooks.map(|states| (states.feeds, states.interceptors)).unzip();
     NodeMetrics {
         shards,
@@ -71,7 +73,8 @@ pub async fn run_monitor(api: Arc<Api>) {
 /// Returns the response to `/metrics`.
 pub(super) async fn render(api: &Api) -> Response {
     let (shards, is_complete) = collect_shard_metrics(api).await;
-    let (mut all, totals) = (metrics::shard_metrics(&shards), ShardTotals::new(&shards, is_complete));
+    let mut all = metrics::shard_metrics(&shards);
+    let totals = ShardTotals::new(&shards, is_complete);
     all.extend(collect_receiver_states(api).await.iter().flat_map(hook_metrics));
     all.extend(cluster_metrics(api).await);
     all.extend(topology_metrics(api).await);

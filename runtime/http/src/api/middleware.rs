@@ -214,7 +214,8 @@ pub(super) fn with_connection_close(mut response: Response) -> Response {
 /// If no manager token is configured, rejects cross-origin requests from web pages. Headers that browsers add, such as
 /// `Origin`, distinguish these requests from the requests of backends (http-api 2.5).
 fn check_origin(api: &Api, request: &Request) -> Result<(), CrossOriginError> {
-    let (uri, headers) = (request.uri(), request.headers());
+    let uri = request.uri();
+    let headers = request.headers();
     let path = uri.path();
     if api.auth.has(Token::Manager) || is_public(path) || path.strip_suffix('/').unwrap_or(path) == ROUTE_PATH {
         return Ok(());

@@ -229,9 +229,11 @@ impl Api {
         addresses: Addresses,
         extra_metrics: Box<dyn Fn() -> Vec<Metric> + Send + Sync>,
     ) -> Self {
-        let (counters, cross_origin_policy, body_budget) =
-            (HttpCounters::default(), CrossOriginPolicy::default(), BodyBudget::default());
-        let (settings, started_at) = (Settings::default(), Instant::now());
+        let counters = HttpCounters::default();
+        let cross_origin_policy = CrossOriginPolicy::default();
+        let body_budget = BodyBudget::default();
+        let settings = Settings::default();
+        let started_at = Instant::now();
         let last_cpu_sample = Mutex::new((started_at, Duration::ZERO));
         Self {
             retention: Retention::new(core.clone(), 0, 0, std::sync::Weak::new(), None),

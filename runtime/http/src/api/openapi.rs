@@ -103,7 +103,8 @@ impl Operation<'_> {
 
     /// Adds a query parameter for each field of `ty`.
     pub fn add_query(&mut self, ty: TypeSchema) {
-        let (object, mut parameters) = (self.components.expand(ty, Usage::Request), Vec::new());
+        let object = self.components.expand(ty, Usage::Request);
+        let mut parameters = Vec::new();
         for (name, schema) in object["properties"].as_object().into_iter().flatten() {
             let required = object["required"].as_array().is_some_and(|names| names.contains(&json!(name)));
             let mut parameter = json!({"name": name, "in": "query", "required": required, "schema": schema});
@@ -150,7 +151,9 @@ fn describe_route(route: &Route, audience: Audience, components: &mut Components
 
 /// Returns the OpenAPI document of `routes`.
 pub(super) fn document(routes: &[Route], audience: Audience) -> Value {
-    let (mut components, mut paths, mut tags) = (Components::default(), json!({}), Vec::new());
+    let mut components = Components::default();
+    let mut paths = json!({});
+    let mut tags = Vec::new();
     for route in routes {
         paths[&route.path][route.method.as_str().to_lowercase()] = describe_route(route, audience, &mut components);
         tags.extend(Some(json!({"name": route.tag})).filter(|tag| !tags.contains(tag)));

@@ -171,7 +171,9 @@ async fn serve_requests(
     let service = service_fn(move |mut request: Request<Incoming>| {
         busy.store(true, Ordering::Relaxed);
         request.extensions_mut().insert(service_permit.clone());
-        let (router, busy, permit) = (router.clone(), busy.clone(), service_permit.clone());
+        let router = router.clone();
+        let busy = busy.clone();
+        let permit = service_permit.clone();
         async move {
             let response = router.handle(request.map(Body::new)).await;
             // A streamed response must know its connection, so that the connection can be evicted if the client is too
@@ -251,7 +253,8 @@ impl AsyncRead for TimeoutStream {
         let filled_before = buf.filled().len();
         let result = Pin::new(&mut self.stream).poll_read(cx, buf);
         if self.busy.load(Ordering::Relaxed) {
-            (self.head_deadline, self.head_timer) = (None, None);
+            self.head_deadline = None;
+            self.head_timer = None;
             return result;
         }
         if buf.filled().len() > filled_before && self.head_deadline.is_none() {

@@ -179,7 +179,8 @@ impl ResponseReservation {
 
     /// Registers the response as being streamed, which makes it a candidate for eviction.
     fn start_stream(&mut self) -> ResponseOwner {
-        let (mut streams, owner) = (lock(&self.streams), ResponseOwner::default());
+        let mut streams = lock(&self.streams);
+        let owner = ResponseOwner::default();
         let stream_id = streams.last_key_value().map_or(0, |(last_id, _)| last_id + 1);
         streams.insert(stream_id, ActiveStream { started_at: Instant::now(), owner: owner.clone(), evicted: false });
         self.stream_id = Some(stream_id);

@@ -114,11 +114,13 @@ impl Api {
     }
 
     async fn authenticate_token(&self, uid: &str, token: &str, device_flag: u8) -> Result<Uid, UserAuthError> {
-        let (uid, token) = (self.ordinary_uid(uid)?, Text::from(token));
+        let uid = self.ordinary_uid(uid)?;
+        let token = Text::from(token);
         if let Some((timeout, hub)) = self.user_auth.token_check.zip(self.hooks.hub.as_ref()) {
             let check = TokenCheck { uid: uid.clone().into(), token, device_id: Text::EMPTY, device_flag };
             let payload = HookPayload::CheckToken(Box::new(check));
-            let (permit, hub) = (self.user_auth.token_checks.acquire().await?, Arc::clone(hub));
+            let permit = self.user_auth.token_checks.acquire().await?;
+            let hub = Arc::clone(hub);
             // The call continues if the client disconnects, so a separate task must hold the permit.
             let call = tokio::spawn(async move {
                 let _permit = permit;

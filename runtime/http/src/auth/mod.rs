@@ -193,7 +193,9 @@ impl Authenticator {
     ) -> Result<T, AuthError> {
         // All HTTP threads share the lock, so the hash is computed first. The lock then covers both the check and the
         // count, so that concurrent guesses cannot exceed the limit.
-        let (hash, mut throttle, now) = (SecretHash::new(guess), lock(&self.throttle), Instant::now());
+        let hash = SecretHash::new(guess);
+        let mut throttle = lock(&self.throttle);
+        let now = Instant::now();
         if !throttle.allows(secret, source, now) && !is_exempt {
             return Err(self.report(AuthError::Throttled, secret, source, now));
         }
@@ -207,7 +209,8 @@ impl Authenticator {
 
     /// Returns `true` unless `source` has sent too many wrong tokens for `uid` to the client API.
     pub fn allows_user_token(&self, uid: &str, source: Source) -> bool {
-        let ((secret, client), now) = (self.user_token_key(uid, source), Instant::now());
+        let (secret, client) = self.user_token_key(uid, source);
+        let now = Instant::now();
         let is_allowed = lock(&self.user_throttle).allows(secret, client, now);
         if !is_allowed {
             self.report(AuthError::Throttled, secret, source, now);
@@ -217,7 +220,8 @@ impl Authenticator {
 
     /// Counts and logs a wrong token for `uid` at the client API.
     pub fn record_wrong_user_token(&self, uid: &str, token: &str, source: Source) {
-        let ((secret, client), now) = (self.user_token_key(uid, source), Instant::now());
+        let (secret, client) = self.user_token_key(uid, source);
+        let now = Instant::now();
         lock(&self.user_throttle).record_failure(secret, client, self.hasher.hash_one(token), now);
         self.report(AuthError::Wrong, secret, source, now);
     }

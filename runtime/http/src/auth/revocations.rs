@@ -161,7 +161,8 @@ impl Revocations {
 
     /// Returns the state of a session.
     pub async fn check(&self, core: &Arc<dyn ShardApi>, session: &SessionId) -> SessionState {
-        let (group, key) = (session.group(core), session.key());
+        let group = session.group(core);
+        let key = session.key();
         let is_outage_session = lock(&self.outage_sessions).contains(&key);
         let wait = if is_outage_session { OUTAGE_CHECK_TIMEOUT } else { SESSION_CHECK_TIMEOUT };
         let Ok(Ok((_, revoked))) = timeout(wait, group.read(None)).await else {

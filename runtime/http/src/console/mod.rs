@@ -307,7 +307,8 @@ async fn forward_to_api(
 ) -> HandlerResult {
     let (head, body) = request.into_parts();
     let account = port.authenticate(&permit, &head).await?;
-    let (granted, path) = (account.granted(), head.uri.path());
+    let granted = account.granted();
+    let path = head.uri.path();
     let required = port.api_routes.required_for(&head.method, path).ok_or_else(|| {
         HttpError::with_code(StatusCode::NOT_FOUND, "the console does not serve this route; use the HTTP API port")
     })?;
@@ -317,7 +318,8 @@ async fn forward_to_api(
     let client = port.api.caller(&head.extensions, &head.headers).source.client;
     let caller = ConsoleCaller { account: (!port.console.accounts.is_empty()).then_some(account.name), client };
     let mut request = Request::new(body);
-    (*request.method_mut(), *request.uri_mut()) = (head.method, head.uri);
+    *request.method_mut() = head.method;
+    *request.uri_mut() = head.uri;
     request.extensions_mut().insert(permit);
     request.extensions_mut().insert(caller);
     let response = port.api_router.clone().handle(request).await;

@@ -108,7 +108,9 @@ impl JwksState {
 
     /// Records a request that started at `at`. `set` is `None` if it failed.
     fn record(&mut self, at: Instant, set: Option<KeySet>) {
-        (self.requested_at, self.requests, self.is_failing) = (Some(at), self.requests + 1, set.is_none());
+        self.requested_at = Some(at);
+        self.requests += 1;
+        self.is_failing = set.is_none();
         self.failures += u64::from(self.is_failing);
         self.set = set.or(self.set.take()).filter(|set| at <= set.expires_at);
     }
@@ -134,7 +136,8 @@ impl Jwks {
 
     /// Waits until the cache has the key `id`, or is newer than this call. Returns `None` if the JWKS is unavailable.
     pub async fn refresh(&self, id: Option<&str>) -> Option<JwksState> {
-        let (_permit, now) = (self.waiters.try_acquire().ok()?, Instant::now());
+        let _permit = self.waiters.try_acquire().ok()?;
+        let now = Instant::now();
         self.wake.notify_one();
         let mut states = self.state.subscribe();
         let fresh = states.wait_for(|state| state.requested_at >= Some(now) || id.is_some_and(|id| state.has_key(id)));
@@ -155,7 +158,8 @@ impl Jwks {
     /// removed a key while the node was down.
     async fn run(self: Arc<Self>, mut stored: Option<KeySet>, responses: watch::Sender<(String, u64)>) {
         loop {
-            let (at, before) = (Instant::now(), self.cached());
+            let at = Instant::now();
+            let before = self.cached();
             let mut fetch = std::pin::pin!(self.fetch());
             let response = match tokio::time::timeout(JWKS_STORED_DELAY, &mut fetch).await {
                 Ok(response) => response,
@@ -202,7 +206,8 @@ impl Jwks {
 /// delay a key rotation.
 async fn store_responses(file: JwksFile, mut responses: watch::Receiver<(String, u64)>) {
     while responses.changed().await.is_ok() {
-        let (file, (body, fetched_ms)) = (file.clone(), responses.borrow_and_update().clone());
+        let file = file.clone();
+        let (body, fetched_ms) = responses.borrow_and_update().clone();
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || file.write(body, fetched_ms)).await {
             tracing::warn!(%error, "failed to store the JWKS; after a restart, logins will need loginJwt.jwksUrl");
         }

@@ -83,7 +83,8 @@ impl Cluster {
         });
         let mut remote_nodes = BTreeMap::new();
         for record in topology.admitted_nodes().filter(|record| record.replica.node != self.node()) {
-            let (replica, addr) = (record.replica, self.peer_addr(members, record));
+            let replica = record.replica;
+            let addr = self.peer_addr(members, record);
             let unchanged =
                 members.remote_nodes.remove(&replica.node).filter(|r| r.replica == replica && r.addr == addr);
             let new_remote = || {
@@ -150,7 +151,8 @@ impl Cluster {
         if !has_links && linked_at.is_some_and(|at| at.elapsed() < LINKED_ADDR_PRECEDENCE) {
             return;
         }
-        let (topology, linked_at) = (self.topology(), has_links.then(Instant::now));
+        let topology = self.topology();
+        let linked_at = has_links.then(Instant::now);
         if let Some(record) = topology.node(member.node).filter(|record| record.replica == member.replica()) {
             let announced = AnnouncedAddr { member: member.clone(), replaced: record.addr.clone(), linked_at };
             members.announced.insert(member.node, announced);
@@ -205,7 +207,9 @@ impl Cluster {
             let unlinked = Vec::from_iter(topology.nodes.iter().filter(|record| !self.is_running(record.replica)));
             lock(&self.members).missing_stores.retain(|store| unlinked.iter().any(|record| record.replica == *store));
             for record in unlinked {
-                let (cluster, store, node) = (self.clone(), record.replica, record.replica.node);
+                let cluster = self.clone();
+                let store = record.replica;
+                let node = record.replica.node;
                 let addr = self.peer_addr(&lock(&self.members), record);
                 let announce = async move {
                     // The dial loop reports why the node is unreachable.

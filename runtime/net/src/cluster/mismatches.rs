@@ -19,7 +19,8 @@ pub(super) type Mismatches = BTreeMap<NodeId, (Instant, Vec<String>)>;
 impl Cluster {
     /// Records the settings in which the sender of `other` differs from this node.
     pub(super) fn compare_settings(&self, other: &NodeInfo) {
-        let (keys, mut mismatches) = (differing_keys(&self.info.settings, &other.settings), lock(&self.mismatches));
+        let keys = differing_keys(&self.info.settings, &other.settings);
+        let mut mismatches = lock(&self.mismatches);
         mismatches.retain(|node, (at, _)| *node != other.member.node && at.elapsed() < REPORT_TIME);
         if !keys.is_empty() && mismatches.len() < NODES_MAX {
             mismatches.insert(other.member.node, (Instant::now(), keys));
@@ -29,7 +30,8 @@ impl Cluster {
     /// Returns a warning for each node without a link that has recently started with other settings. It contains no
     /// values.
     pub fn settings_warnings(&self) -> Vec<String> {
-        let (own, mut mismatches) = (self.node(), lock(&self.mismatches));
+        let own = self.node();
+        let mut mismatches = lock(&self.mismatches);
         mismatches.retain(|node, (at, _)| self.link(*node).is_none() && at.elapsed() < REPORT_TIME);
         let warnings = mismatches.iter().map(|(node, (_, keys))| {
             format!(

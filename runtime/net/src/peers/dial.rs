@@ -49,7 +49,8 @@ pub(super) async fn run_dial_loops(
 /// Dials `node`, serves the link, and redials with exponential backoff when the link ends. Returns if `node` is no
 /// longer a peer.
 async fn dial_loop(manager: Arc<LinkManager>, threads: IoThreads, node: NodeId) {
-    let (mut rng, mut backoff) = (RngStream::fork(&manager.seed, &format!("peer dial {node}")), BACKOFF_MIN);
+    let mut rng = RngStream::fork(&manager.seed, &format!("peer dial {node}"));
+    let mut backoff = BACKOFF_MIN;
     while let Some(addr) = manager.addr(node) {
         let StreamEnd { was_up, reason } = dial_link(&manager, &threads, node, &addr).await;
         if was_up {
@@ -68,9 +69,12 @@ async fn dial_loop(manager: Arc<LinkManager>, threads: IoThreads, node: NodeId) 
 /// Opens and serves the five streams of a link (one per [`LinkClass`]), each in its own task. When one stream ends, the
 /// others are dropped.
 async fn dial_link(manager: &Arc<LinkManager>, threads: &IoThreads, node: NodeId, addr: &str) -> StreamEnd {
-    let (link_id, (end_tx, mut ends)) = (manager.next_link_id(), mpsc::channel(1));
+    let link_id = manager.next_link_id();
+    let (end_tx, mut ends) = mpsc::channel(1);
     let _streams = LinkClass::ALL.map(move |class| {
-        let (manager, addr, end_tx) = (manager.clone(), addr.to_owned(), end_tx.clone());
+        let manager = manager.clone();
+        let addr = addr.to_owned();
+        let end_tx = end_tx.clone();
         TaskGuard(threads.spawn(async move {
             // Only the first end is needed.
             let _ = end_tx.try_send(dial(&manager, node, &addr, class, link_id).await);

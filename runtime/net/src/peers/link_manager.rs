@@ -415,7 +415,8 @@ impl LinkManager {
             );
             return Err(refusal(RefusalCode::StoreMismatch, reason));
         }
-        let (new_link_order, current_link_order) = ((process.incarnation, link_id), (old.incarnation, current.link.id));
+        let new_link_order = (process.incarnation, link_id);
+        let current_link_order = (old.incarnation, current.link.id);
         if old.store == process.store && new_link_order == current_link_order {
             return match &current.streams[class as usize] {
                 None => Ok(()),
@@ -521,7 +522,8 @@ impl LinkManager {
     pub(super) fn deliver(&self, link: &Arc<Link>, frames: Vec<Bytes>) -> Result<(), UnknownShard> {
         let shards = self.inboxes.len();
         let mut by_shard: Vec<Vec<Bytes>> = vec![Vec::new(); shards];
-        let (count, mut bytes) = (frames.len(), 0);
+        let count = frames.len();
+        let mut bytes = 0;
         for frame in frames {
             // The third byte of a frame is the index of the destination shard.
             let shard = frame.get(2).map(|to| usize::from(*to));

@@ -163,7 +163,8 @@ impl RpcTransport {
         let incoming = wire::dial(addr, self.tls.as_ref(), guard.0.clone())
             .await
             .map_err(|error| HandshakeError::Transport(error.to_string()))?;
-        let (mut stream, our_nonce) = (PeerStream { out: guard.0.clone(), incoming }, self.new_nonce());
+        let mut stream = PeerStream { out: guard.0.clone(), incoming };
+        let our_nonce = self.new_nonce();
         stream.send_handshake(&Handshake::NodeRpc { nonce: our_nonce, target: target.map(|node| node.0) });
         let Handshake::NodeRpc { nonce, .. } = stream.recv_handshake().await? else {
             return Err(unexpected("expected a NodeRpc nonce"));

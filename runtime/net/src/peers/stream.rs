@@ -170,7 +170,8 @@ async fn read_loop(manager: &Arc<LinkManager>, link_stream: &LinkStream, incomin
     let is_control = link_stream.class == LinkClass::Control;
     let mut ping_timer = interval(PING_INTERVAL);
     ping_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut last_received, mut pings) = (Instant::now(), 0);
+    let mut last_received = Instant::now();
+    let mut pings = 0;
     loop {
         if !is_control {
             wait_for_inbox_capacity(manager).await;

@@ -168,7 +168,8 @@ impl InboundConn {
         }
         let result = check();
         if result.is_none() {
-            let (mut state, now) = (lock(&self.tracker.state), Instant::now());
+            let mut state = lock(&self.tracker.state);
+            let now = Instant::now();
             state.delayed_until.retain(|_, until| *until > now);
             if state.delayed_until.len() < DELAYED_ADDRESSES_MAX {
                 state.delayed_until.insert(self.source, now + GUESS_INTERVAL);

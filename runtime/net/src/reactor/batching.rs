@@ -151,7 +151,8 @@ impl Batcher {
     }
 
     fn end_window(&mut self, now: Instant, events: EventCounts) {
-        let (elapsed, before) = (now.since(self.window_start), self.events_at_window_start);
+        let elapsed = now.since(self.window_start);
+        let before = self.events_at_window_start;
         let node_load = (events.node - before.node) * LOAD_WINDOW.as_micros() as u64 / elapsed.as_micros() as u64;
         // A reactor without work of its own must not wake up at every tick.
         let load = if events.shard > before.shard { node_load } else { 0 };
@@ -169,7 +170,9 @@ impl Batcher {
             }
         };
         self.saturated = self.idle_time < elapsed / 4;
-        (self.window_start, self.events_at_window_start, self.idle_time) = (now, events, Duration::ZERO);
+        self.window_start = now;
+        self.events_at_window_start = events;
+        self.idle_time = Duration::ZERO;
     }
 
     /// Blocks the thread as `wait` specifies, unless the reactor `has_work` left. Then schedules the task again.

@@ -48,7 +48,8 @@ impl KeepaliveTimer {
     /// Removes and returns the connections whose check is due. The caller must call [`Self::schedule`] again for each
     /// one that is still open.
     pub fn take_due(&mut self, now: Instant) -> Vec<ConnId> {
-        let (from, end) = (self.next_second, whole_seconds(now) + 1);
+        let from = self.next_second;
+        let end = whole_seconds(now) + 1;
         self.next_second = end.max(from);
         // After a long jump of the clock, visit each bucket only once.
         let bucket_count = end.saturating_sub(from).min(self.buckets.len() as u64);

@@ -558,7 +558,8 @@ impl Reactor {
             Observation::ReplicaDeleted { slot } => tracing::info!(shard, slot = slot.0, "slot replica deleted"),
             Observation::ChannelStopped { channel, fault } => {
                 if self.channel_log_limiter.should_log(channel.clone(), std::time::Instant::now()) {
-                    let (id, kind) = (&channel.id, channel.kind);
+                    let id = &channel.id;
+                    let kind = channel.kind;
                     tracing::error!(
                         shard,
                         channel = %id,
@@ -646,7 +647,8 @@ impl Reactor {
 
     /// Publishes the state machine's lifecycle state if it has changed.
     fn publish_state(&self) {
-        let (published, state) = (*self.state.borrow(), self.state_machine.state());
+        let published = *self.state.borrow();
+        let state = self.state_machine.state();
         if state != published {
             self.state.send_replace(state);
         }
@@ -671,7 +673,8 @@ impl Reactor {
         let now = self.now.mono;
         let conn_info = |conn: &Conn| {
             let stats = self.state_machine.connection(conn.id).filter(|_| conn.registered)?;
-            let (uptime, idle) = (now.since(stats.opened), now.since(stats.last_active));
+            let uptime = now.since(stats.opened);
+            let idle = now.since(stats.last_active);
             Some(ConnInfo { id: conn.id, peer: conn.peer, uptime, idle, stats })
         };
         let rows =

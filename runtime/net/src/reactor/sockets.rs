@@ -142,8 +142,8 @@ impl Reactor {
                 Poll::Pending => return,
                 Poll::Ready(Ok((stream, peer))) => {
                     evicted = false;
-                    let (transport, socket) =
-                        (port.transport, MaybeTlsStream::new(stream, peer.ip(), port.tls.clone()));
+                    let transport = port.transport;
+                    let socket = MaybeTlsStream::new(stream, peer.ip(), port.tls.clone());
                     self.on_accepted(transport, socket, peer);
                 }
                 // Only this one connection failed, so continue with the next one.
@@ -384,7 +384,9 @@ impl Reactor {
         for index in dirty.drain(..) {
             let Some(conn) = self.conns.get_mut(index as usize).filter(|c| c.dirty) else { continue };
             conn.dirty = false;
-            let (result, id, is_open) = (conn.flush(), conn.id, conn.phase == ConnPhase::Open);
+            let result = conn.flush();
+            let id = conn.id;
+            let is_open = conn.phase == ConnPhase::Open;
             if result.bytes > 0 {
                 conn.last_write = self.now.mono;
             }

@@ -148,7 +148,9 @@ impl CertFiles {
         let node_verifier = Arc::new(NodeVerifier::new(verifier.clone()).map_err(setup_error)?);
         // Verify this node's own certificate as the other nodes will: as a client certificate and as a server
         // certificate.
-        let (leaf, intermediates, now) = (&contents.chain[0], &contents.chain[1..], UnixTime::now());
+        let leaf = &contents.chain[0];
+        let intermediates = &contents.chain[1..];
+        let now = UnixTime::now();
         node_verifier
             .verify_client_cert(leaf, intermediates, now)
             .and_then(|_| verifier.verify_chain(leaf, intermediates, now))
@@ -164,7 +166,8 @@ impl CertFiles {
             .with_custom_certificate_verifier(verifier)
             .with_client_cert_resolver(resolver);
         // Disable resumption, because a resumed session skips certificate verification.
-        (server.send_tls13_tickets, client.resumption) = (0, Resumption::disabled());
+        server.send_tls13_tickets = 0;
+        client.resumption = Resumption::disabled();
         Ok(LoadedConfigs { contents, server: server.into(), client: Some(client.into()) })
     }
 }

@@ -67,7 +67,8 @@ impl TlsSession {
     /// Takes the ciphertext that the caller read while it looked for a PROXY protocol header. rustls receives these
     /// bytes before any further bytes from the socket. `client` replaces the address that was passed to `new`.
     pub fn replay_initial_bytes(&mut self, client: IpAddr, initial_bytes: Vec<u8>) {
-        (self.source, self.initial_bytes) = (Network::from_ip(client), initial_bytes.into());
+        self.source = Network::from_ip(client);
+        self.initial_bytes = initial_bytes.into();
     }
 
     pub fn has_output(&self) -> bool {
@@ -153,7 +154,8 @@ impl TlsSession {
     /// Moves decrypted bytes into `buf`. Returns `false` if none are available yet. At the end of the stream, returns
     /// `true` even if no bytes were added.
     fn read_plaintext(&mut self, buf: &mut ReadBuf<'_>) -> io::Result<bool> {
-        let (mut reader, before) = (self.state.connection()?.reader(), buf.remaining());
+        let mut reader = self.state.connection()?.reader();
+        let before = buf.remaining();
         while buf.remaining() > 0 {
             let chunk = match reader.fill_buf() {
                 Err(e) if e.kind() == ErrorKind::WouldBlock => return Ok(buf.remaining() < before),
@@ -174,7 +176,8 @@ impl TlsSession {
         ready!(self.poll_handshake(cx))?;
         // The last handshake message may still be unsent. Try to send it, but do not delay the read.
         let _ = self.poll_flush(cx)?;
-        let (mut bytes, mut reads) = (0, 0);
+        let mut bytes = 0;
+        let mut reads = 0;
         while !self.read_plaintext(buf)? {
             if bytes >= CIPHERTEXT_PER_POLL || reads == READS_PER_POLL {
                 // Yield, so that one connection cannot keep the thread busy.

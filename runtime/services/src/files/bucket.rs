@@ -71,7 +71,8 @@ impl FileBucket {
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
         let region = variable("AWS_REGION").or(variable("AWS_DEFAULT_REGION")).unwrap_or("us-east-1".to_owned());
         let parse = |url: &str| parse_bucket(url, region.clone()).ok_or_else(|| BucketSetupError::Url(url.to_owned()));
-        let (internal, public) = (parse(url)?, parse(public_url)?);
+        let internal = parse(url)?;
+        let public = parse(public_url)?;
         let credentials = Credentials::from_env().ok_or(BucketSetupError::Credentials)?;
         let tls = tls::client_config(url.starts_with("https:")).map_err(|e| BucketSetupError::Client(e.to_string()))?;
         let client = http::client_builder(tls).timeout(REQUEST_TIMEOUT).build();
@@ -117,7 +118,8 @@ impl FileBucket {
         let sent = self.client.request(method, url).send().await;
         let mut response = sent.map_err(|error| tls::describe_error(&error, tls::SYSTEM_SETTING))?;
         let body = http::read_body(&mut response, RESPONSE_BYTES_MAX).await.unwrap_or_default();
-        let (status, body) = (response.status(), String::from_utf8_lossy(&body));
+        let status = response.status();
+        let body = String::from_utf8_lossy(&body);
         let code = body.split_once("<Code>").and_then(|(_, rest)| rest.split('<').next()).unwrap_or_default();
         if status.is_success() || code == "NoSuchKey" { Ok(()) } else { Err(format!("{status} {code:.64}")) }
     }

@@ -130,7 +130,8 @@ impl Files {
             ("x-amz-copy-source-if-match", "never"),
         ]
         .map(|(name, value)| (name.to_owned(), value.to_owned()));
-        let (size, ttl) = (request.size, Duration::from_millis(self.options.timeouts.upload_ms));
+        let size = request.size;
+        let ttl = Duration::from_millis(self.options.timeouts.upload_ms);
         let id = self.core.request(request, CALL_TIMEOUT).await?.0;
         self.count(Operation::Upload);
         Ok(SignedUpload { url: self.options.bucket.upload_url(&id, size, &headers, ttl), id, headers, ttl })
@@ -170,7 +171,8 @@ impl Files {
 
     /// Continues after a file that fails, and returns the last error.
     async fn sweep_slot(&self, pacer: &Pacer<'_>, slot: SlotId) -> Result<(), String> {
-        let (mut after, mut result) = (None, Ok(()));
+        let mut after = None;
+        let mut result = Ok(());
         while self.core.not_ready_reason().is_none() && self.call(pacer, ReadLocalStatus { slot }).await?.is_leader {
             let page = self.call(pacer, ScanFiles { slot, after }).await?;
             for id in page.ids {

@@ -134,7 +134,8 @@ fn scan_page<T>(
         Ok(a?.into_iter().chain(b?).min().map(|entity| (entity, slot)))
     };
     // `frontier` holds the next key of each slot, in sorted order.
-    let (mut frontier, mut page) = (BTreeSet::new(), ListPage { entries: Vec::new(), next: None });
+    let mut frontier = BTreeSet::new();
+    let mut page = ListPage { entries: Vec::new(), next: None };
     for &slot in slots {
         frontier.extend(next_in_slot(slot, query.after.as_ref())?);
     }

@@ -105,11 +105,14 @@ impl MessageSearch<'_> {
                     continue;
                 }
                 if self.result.items.len() == MATCHES_MAX {
-                    (self.result.complete, self.channels_left) = (false, 0);
+                    self.result.complete = false;
+                    self.channels_left = 0;
                     break;
                 }
                 let channel = keys::parse_channel(&key).ok_or(StoreFault::Corrupt)?;
-                let (channel_id, channel_type, message_idstr) = (channel.id.to_string(), channel.kind, id.to_string());
+                let channel_id = channel.id.to_string();
+                let channel_type = channel.kind;
+                let message_idstr = id.to_string();
                 self.result.items.push(LocatedMessage { channel_id, channel_type, message_seq: seq, message_idstr });
             }
         }

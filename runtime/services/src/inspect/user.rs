@@ -46,7 +46,8 @@ pub fn read_devices(store: &dyn Snapshot, slot: SlotId, uid: &str) -> ReadResult
     // A user has at most one row for each value of the `u8` device flag.
     let device_rows = scan_rows(store, Family::Meta, keys::devices_range(slot, uid), 1 << u8::BITS)?;
     let entries = device_rows.iter().map(|(key, value)| {
-        let (device, device_flag) = (decode::<rows::Device>(value)?, key.last().copied().unwrap_or(0));
+        let device = decode::<rows::Device>(value)?;
+        let device_flag = key.last().copied().unwrap_or(0);
         Ok(Device { device_flag, device_level: device.level, has_token: !device.token.is_empty() })
     });
     entries.collect()
@@ -77,6 +78,7 @@ pub fn read_list_entries(
         get_row::<ListEntryRow>(store, Family::Meta, &key)
     };
     let since_ms = get_entry(ListKind::Members)?.map(|member| member.since_ms);
-    let (blacklisted, whitelisted) = (get_entry(ListKind::Denied)?.is_some(), get_entry(ListKind::Allowed)?.is_some());
+    let blacklisted = get_entry(ListKind::Denied)?.is_some();
+    let whitelisted = get_entry(ListKind::Allowed)?.is_some();
     Ok(ListMembership { subscriber: since_ms.is_some(), subscribed_at_ms: since_ms, blacklisted, whitelisted })
 }

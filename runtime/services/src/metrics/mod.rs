@@ -121,7 +121,8 @@ impl Collector for Metric {
 
 /// Encodes `metrics` in the Prometheus text format. Some scrapers and `promtool` cannot read OpenMetrics.
 pub fn encode(metrics: Vec<Metric>) -> String {
-    let (mut registry, mut page) = (Registry::default(), String::new());
+    let mut registry = Registry::default();
+    let mut page = String::new();
     metrics.into_iter().for_each(|metric| registry.register_collector(Box::new(metric)));
     // Writing to a `String` cannot fail.
     let _ = prometheus_text::encode(&mut page, &registry);

@@ -60,7 +60,8 @@ impl ShardTotals {
         let Histograms { sendack, recv, sends_refused, logins_refused } = &self.histograms;
         // `unit_us` is the unit of the metric in microseconds.
         let latency = |name: &str, help, histogram: &Histogram, unit_us: f64| {
-            let (bounds, sum) = (BOUNDS_US.map(|us| us as f64 / unit_us), histogram.sum_us as f64 / unit_us);
+            let bounds = BOUNDS_US.map(|us| us as f64 / unit_us);
+            let sum = histogram.sum_us as f64 / unit_us;
             Metric::histogram(name, help).with_value(Value::histogram(bounds, &histogram.buckets, sum))
         };
         // Prometheus does not count the first value of a series as an increase. If a series appeared only with the
@@ -134,7 +135,9 @@ fn gauges(shard: &ShardMetrics) -> impl Iterator<Item = MetricValue> {
 
 /// Returns the metrics that have the label `shard`. Each snapshot in `shards` is paired with the index of its shard.
 pub fn shard_metrics(shards: &[(usize, ShardMetrics)]) -> Vec<Metric> {
-    let (mut by_name, mut lengths, mut capacities) = (BTreeMap::new(), Vec::new(), Vec::new());
+    let mut by_name = BTreeMap::new();
+    let mut lengths = Vec::new();
+    let mut capacities = Vec::new();
     for (index, shard) in shards {
         let mut add = |create: fn(String, &'static str) -> Metric, prefix: &str, metric: MetricValue| {
             let name = format!("wukongim_{prefix}{}", metric.name);

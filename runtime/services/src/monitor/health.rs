@@ -184,7 +184,8 @@ impl Monitor {
     ) -> Vec<HealthProblem> {
         let disk = self.storage.upgrade().map_or_else(DiskStatus::default, |storage| {
             let (is_full, free_bytes) = storage.space_status();
-            let (is_corrupt, is_stalled) = (storage.corruption_errors() > 0, storage.gauges().writes_stopped > 0);
+            let is_corrupt = storage.corruption_errors() > 0;
+            let is_stalled = storage.gauges().writes_stopped > 0;
             DiskStatus { is_full, free_bytes, reserve_bytes: self.reserve_bytes, is_corrupt, is_stalled }
         });
         run_checks(self.node_id, metrics, &disk, recent, not_ready_reason)

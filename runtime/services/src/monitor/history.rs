@@ -53,7 +53,8 @@ impl HistoryFile {
     pub fn range(&self, now: u64, seconds: u64, steps: u64) -> TimeRange {
         let intervals = seconds.div_ceil(self.interval()).clamp(1, HISTORY_SAMPLES);
         let intervals_per_step = intervals.div_ceil(steps.clamp(1, RANGE_STEPS_MAX));
-        let (step, steps) = (intervals_per_step * self.interval(), intervals.div_ceil(intervals_per_step));
+        let step = intervals_per_step * self.interval();
+        let steps = intervals.div_ceil(intervals_per_step);
         let end = (now.saturating_sub(self.interval()) / step + 1) * step;
         TimeRange { from: end.saturating_sub(step * steps), step, steps }
     }

@@ -231,7 +231,8 @@ impl Monitor {
     ///
     /// Intervals are aligned to wall-clock time, so that they match on all nodes.
     pub async fn record_history<F: Future<Output = NodeMetrics>>(self: Arc<Self>, measure: impl Fn() -> F) {
-        let (interval, mut last_write_failed) = (self.history.interval(), false);
+        let interval = self.history.interval();
+        let mut last_write_failed = false;
         loop {
             let dir = self.data_dir.clone();
             let bytes = spawn_blocking(move || disk_usage(&dir, limits::DISK_USAGE_DEPTH_MAX)).await;
@@ -289,7 +290,8 @@ impl Monitor {
         query: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> Result<T, MonitorError> {
         let permit = tokio::time::timeout(limits::QUERY_TIMEOUT, self.query_permit.clone().acquire_owned()).await;
-        let (permit, monitor) = (permit.map_err(|_| MonitorError::Busy)?, self.clone());
+        let permit = permit.map_err(|_| MonitorError::Busy)?;
+        let monitor = self.clone();
         let task = spawn_blocking(move || {
             // The task holds the permit, because the query continues even if the caller is cancelled.
             let _permit = permit;

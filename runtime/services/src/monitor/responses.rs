@@ -132,7 +132,8 @@ impl TimelineResponse {
     /// Merges the results of the nodes and keeps the newest `limit` steps.
     #[must_use]
     pub fn new<E: ToString>(results: NodeResults<TimelineResult, E>, limit: usize) -> Self {
-        let (mut merged, mut nodes) = (TimelineResult::default(), Vec::new());
+        let mut merged = TimelineResult::default();
+        let mut nodes = Vec::new();
         for (node_id, result) in results {
             let since_ms = result.as_ref().ok().map(|result| result.complete_since_ms);
             let error = result.map(|result| merged.merge(result, limit)).err();

@@ -63,7 +63,8 @@ impl Sample {
         disk_used: Option<u64>,
         disk_free: Option<u64>,
     ) -> Option<Self> {
-        let (histograms, process) = (shards.histograms.clone(), ProcessStats::read());
+        let histograms = shards.histograms.clone();
+        let process = ProcessStats::read();
         shards.is_complete.then(|| Self {
             duration_ms: uptime_ms,
             sends: shards.core.sends,
@@ -131,7 +132,8 @@ pub(super) fn quantile(histogram: &Histogram, fraction: f64) -> Option<f64> {
         if count > 0.0 && rank <= count {
             return Some(lower + (upper - lower) * rank / count);
         }
-        (rank, lower) = (rank - count, upper);
+        rank -= count;
+        lower = upper;
     }
     None
 }

@@ -224,7 +224,8 @@ impl TimelineReader {
 
     /// Returns the newest steps in `snapshots` that match `query`. `snapshots` is indexed by shard.
     pub(super) fn find(&self, snapshots: &[TimelineSnapshot], query: &TimelineQuery) -> TimelineResult {
-        let (mut result, limit) = (TimelineResult::default(), query.limit.min(TIMELINE_STEPS_MAX));
+        let mut result = TimelineResult::default();
+        let limit = query.limit.min(TIMELINE_STEPS_MAX);
         for (shard, snapshot) in snapshots.iter().enumerate() {
             result.merge(
                 self.read(shard, snapshot, &mut MessageCache::default(), limit, |step| query.matches(step)),
@@ -243,7 +244,8 @@ impl TimelineReader {
         limit: usize,
         matches: impl Fn(&TimelineStep<'_>) -> bool,
     ) -> TimelineResult {
-        let (mut newest, mut omitted) = (VecDeque::new(), 0);
+        let mut newest = VecDeque::new();
+        let mut omitted = 0;
         for (at, step) in snapshot.steps() {
             if matches(&cache.fill_in(step)) {
                 // Every SEND that was not assigned a message ID has ID 0. Do not cache these SENDs, because different
@@ -298,7 +300,8 @@ impl TimelineReader {
     fn describe_step(&self, kind: StepKind<'_>) -> (&'static str, StepDetails) {
         let none = StepDetails::default();
         let in_channel = |id, channel_type, message_seq| {
-            let (channel_id, channel_type) = (Some(snippet_text(id)), Some(channel_type));
+            let channel_id = Some(snippet_text(id));
+            let channel_type = Some(channel_type);
             StepDetails { channel_id, channel_type, message_seq, ..StepDetails::default() }
         };
         match kind {
@@ -320,8 +323,10 @@ impl TimelineReader {
             StepKind::Withheld(reason) => ("withheld", StepDetails { reason: variant_name(reason), ..none }),
             StepKind::Offline { count } => ("offline", StepDetails { count: Some(count.into()), ..none }),
             StepKind::Hook { feed, outcome, error } => {
-                let (receiver, event) = (Some(self.hub.receiver_name(feed.to)), Some(feed.kind.event().to_owned()));
-                let (outcome, error) = (variant_name(outcome), Some(snippet_text(error)));
+                let receiver = Some(self.hub.receiver_name(feed.to));
+                let event = Some(feed.kind.event().to_owned());
+                let outcome = variant_name(outcome);
+                let error = Some(snippet_text(error));
                 ("hook", StepDetails { receiver, event, outcome, error, ..none })
             }
             StepKind::Connected { level } => ("connected", StepDetails { device_level: Some(level), ..none }),

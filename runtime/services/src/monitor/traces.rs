@@ -62,14 +62,13 @@ impl Tracer {
     pub(super) fn new(settings: &MonitorSettings, webhooks: &webhook::Settings) -> Result<Self, MonitorError> {
         let collector =
             settings.collector.clone().map(|address| Collector::new(address, &settings.service_name, webhooks));
-        let (failing, spans, dropped, gaps) = Default::default();
         Ok(Self {
             filter: settings.trace_filter.clone(),
             collector: collector.transpose()?,
-            failing,
-            spans,
-            dropped,
-            gaps,
+            failing: AtomicBool::new(false),
+            spans: AtomicU64::new(0),
+            dropped: AtomicU64::new(0),
+            gaps: AtomicU64::new(0),
         })
     }
 
@@ -137,7 +136,8 @@ impl Monitor {
                     continue;
                 }
                 self.tracer.gaps.fetch_add(snapshot.truncated.into(), Relaxed);
-                let (monitor, mut cache) = (self.clone(), std::mem::take(shard_cache));
+                let monitor = self.clone();
+                let mut cache = std::mem::take(shard_cache);
                 let task = spawn_blocking(move || {
                     let Self { timelines, tracer, .. } = &*monitor;
                     let result = timelines.read(shard, &snapshot, &mut cache, TIMELINE_STEPS_MAX, |step| {

@@ -69,7 +69,8 @@ impl Retention {
             Some(search) => search.purge(subject).await.map_err(|error| Refusal::Invalid(error.to_string().into()))?,
             None => Residue { entries: 0, unchecked_nodes: Vec::new() },
         };
-        let (search_entries, unchecked_nodes) = (residue.entries, residue.unchecked_nodes.len());
+        let search_entries = residue.entries;
+        let unchecked_nodes = residue.unchecked_nodes.len();
         Ok(EraseReport { erased, left: RemainingData { stored, search_entries, unchecked_nodes } })
     }
 
@@ -139,7 +140,8 @@ impl Retention {
     async fn clear_lists(&self, channel: &ChannelKey, dry_run: bool) -> Result<u64, Refusal> {
         let record = self.call_with_retries(ReadChannel { channel: channel.clone() }).await?.unwrap_or_default();
         for list in ListKind::ALL.into_iter().filter(|list| record.list(*list).count > 0) {
-            let (channel, change) = (channel.clone(), ListChange::Set(Vec::new()));
+            let channel = channel.clone();
+            let change = ListChange::Set(Vec::new());
             self.apply_change(ChangeList { channel, list, change }, dry_run).await?;
         }
         Ok(record.lists.iter().map(|list| list.count).sum())
@@ -181,7 +183,8 @@ impl Retention {
     /// Removes a user from the member, deny and allow lists of all channels in a slot. Returns the number of removed
     /// entries.
     async fn remove_from_lists(&self, slot: SlotId, uid: &Text, dry_run: bool) -> Result<u64, Refusal> {
-        let (mut count, mut after) = (0, None);
+        let mut count = 0;
+        let mut after = None;
         loop {
             let UserLists { lists, next } =
                 self.call_with_permit(FindUserLists { slot, uid: uid.clone(), after }).await?;

@@ -85,7 +85,8 @@ impl PassStats {
     /// If `result` is an error, counts the failure and stores it as the last error. `describe` names what failed.
     fn record_result(&mut self, describe: impl FnOnce() -> String, result: Result<(), Refusal>) {
         if let Err(error) = result {
-            (self.failed, self.error) = (self.failed + 1, format!("{}: {}", describe(), refusal_text(error)));
+            self.failed += 1;
+            self.error = format!("{}: {}", describe(), refusal_text(error));
         }
     }
 }
@@ -126,19 +127,17 @@ impl Retention {
         storage: Weak<Storage>,
         search: Option<Arc<Search>>,
     ) -> Arc<Self> {
-        let (job_permits, (pass_lock, last_pass)) =
-            (Arc::new(Semaphore::new(limits::CONCURRENT_JOBS_MAX)), Default::default());
         Arc::new(Self {
             core,
             slots,
             shards,
             storage,
             search,
-            job_permits,
+            job_permits: Arc::new(Semaphore::new(limits::CONCURRENT_JOBS_MAX)),
             table_scan_permits: Semaphore::new(limits::NODE_TABLE_SCANS_MAX),
             throttle: Throttle::new(),
-            pass_lock,
-            last_pass,
+            pass_lock: tokio::sync::Mutex::default(),
+            last_pass: Mutex::default(),
         })
     }
 

@@ -25,7 +25,8 @@ impl Retention {
         uid: &Text,
         dry_run: bool,
     ) -> Result<u64, Refusal> {
-        let (mut count, mut after) = (0, None);
+        let mut count = 0;
+        let mut after = None;
         loop {
             let batch = pacer.admit(limits::ERASE_LISTING_COST).await;
             let channels = self.call_with_retries(ListChannels { slot, after }).await?;

@@ -44,7 +44,9 @@ fn format_copied(channels: u64, bytes: u64) -> String {
 
 /// Describes a reachable node with replicas that are not in sync, as a line of its own. Empty for any other node.
 fn format_catch_up(row: &NodeStatus) -> String {
-    let (id, in_sync, replicas) = (row.id, row.replication.replicas_in_sync, row.replication.replicas);
+    let id = row.id;
+    let in_sync = row.replication.replicas_in_sync;
+    let replicas = row.replication.replicas;
     if in_sync == replicas || row.state == "unreachable" || row.membership == "joining" {
         return String::new();
     }
@@ -72,7 +74,9 @@ fn format_clock_problem(row: &NodeStatus) -> String {
 /// Describes a node's part in an unfinished change of settings, as a line of its own. Empty if it has none.
 fn format_settings(row: &NodeStatus, stored_revision: Option<u64>) -> String {
     let Some(details) = &row.details else { return String::new() };
-    let (id, revision, keys) = (row.id, details.settings_revision, &details.transitional_settings);
+    let id = row.id;
+    let revision = details.settings_revision;
+    let keys = &details.transitional_settings;
     if let Some(stored_revision) = stored_revision.filter(|stored| *stored != revision) {
         format!("\nNode {id} runs settings revision {revision}, but the stored one is {stored_revision}.")
     } else if !keys.is_empty() {
@@ -109,7 +113,8 @@ pub fn format_addresses(state: &ClusterStatus) -> String {
     let rows = state.nodes.iter().map(|row| {
         let NodeStatus { id, state, membership, zone, slots_led, peer_addr, store_id, details, .. } = row;
         let NodeDetails { addresses, api_addr, version, .. } = details.as_ref().unwrap_or(&unknown);
-        let (tcp_addr, ws_addr) = (&addresses.tcp_addr, &addresses.ws_addr);
+        let tcp_addr = &addresses.tcp_addr;
+        let ws_addr = &addresses.ws_addr;
         json!([id, state, membership, zone, slots_led, tcp_addr, ws_addr, api_addr, peer_addr, version, store_id])
     });
     format_table(rows, "id state membership zone slots_led tcp_addr ws_addr api_addr peer_addr version store_id")
@@ -118,7 +123,8 @@ pub fn format_addresses(state: &ClusterStatus) -> String {
 
 /// Describes one element of `changes`.
 fn format_change(change: &UnfinishedChange) -> String {
-    let (description, waits_for) = (printable(&change.description), printable(&change.waits_for));
+    let description = printable(&change.description);
+    let waits_for = printable(&change.waits_for);
     if waits_for.is_empty() { description } else { format!("{description}: {waits_for}") }
 }
 
@@ -139,7 +145,8 @@ fn format_changes(state: &ClusterStatus) -> String {
 
 /// Summarizes what keeps the cluster from being healthy, for the output of `--wait`.
 pub fn format_progress(state: &ClusterStatus) -> String {
-    let (moves_left, under_replicated) = (state.progress.moves_left, state.slots_under_replicated);
+    let moves_left = state.progress.moves_left;
+    let under_replicated = state.slots_under_replicated;
     let mut lines = vec![format!(
         "Nodes: {}. Moves left: {moves_left}. Under-replicated slots: {under_replicated}.",
         state.nodes.len()
@@ -156,7 +163,8 @@ pub fn format_progress(state: &ClusterStatus) -> String {
 
 /// Describes an unfinished upgrade, as a line of its own. Empty if no node supports more than the active level.
 fn format_upgrade(state: &ClusterStatus) -> String {
-    let (active, nodes) = (state.feature_level, &state.nodes);
+    let active = state.feature_level;
+    let nodes = &state.nodes;
     let supported = |node: &NodeStatus| node.details.as_ref().map(|details| details.supported_feature_level);
     let Some(level) = nodes.iter().filter_map(supported).max().filter(|level| *level > active) else {
         return String::new();
@@ -181,7 +189,8 @@ pub fn format_status(state: &ClusterStatus) -> (String, u8) {
         Some(count) => format!("Nodes that may fail now: {count}."),
         None => "Some slots have no majority of running replicas.".to_owned(),
     };
-    let (under_replicated, factor) = (state.slots_under_replicated, state.replication_factor);
+    let under_replicated = state.slots_under_replicated;
+    let factor = state.replication_factor;
     let mut text = format!(
         "{heading}: {nodes} are ready, {slots} have a leader.\n\
          Under-replicated slots: {under_replicated}. Replication factor: {factor}. {tolerance}\n{}\n{}{}",

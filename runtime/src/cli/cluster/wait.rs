@@ -63,9 +63,12 @@ impl Goal {
 /// Prints the progress until `goal` is reached or blocked, or for `timeout`. Returns the last status and the exit code.
 pub fn wait_for(api: &Api, goal: Goal, timeout: Duration) -> Result<(String, u8), ApiError> {
     let started_at = Instant::now();
-    let (mut responded_at, mut next_report_at, mut last_report) = (started_at, started_at, String::new());
+    let mut responded_at = started_at;
+    let mut next_report_at = started_at;
+    let mut last_report = String::new();
     loop {
-        let (response, is_overdue) = (fetch_status(api), started_at.elapsed() >= timeout);
+        let response = fetch_status(api);
+        let is_overdue = started_at.elapsed() >= timeout;
         if !matches!(response, Err(ApiError::Unreachable(_))) {
             responded_at = Instant::now();
         }
@@ -97,7 +100,8 @@ pub fn wait_for(api: &Api, goal: Goal, timeout: Duration) -> Result<(String, u8)
         };
         if report != last_report && next_report_at <= Instant::now() {
             print_line(&report);
-            (last_report, next_report_at) = (report, Instant::now() + REPORT_INTERVAL);
+            last_report = report;
+            next_report_at = Instant::now() + REPORT_INTERVAL;
         }
         std::thread::sleep(POLL_INTERVAL);
     }

@@ -96,7 +96,8 @@ impl<'a> BootstrapDriver<'a> {
         };
         let clock = Clock::start();
         let bootstrap = Bootstrap::new(info, bootstrap_options, clock.now().mono)?;
-        let (responses, join) = (Responses::new(), JoinAttempts::new());
+        let responses = Responses::new();
+        let join = JoinAttempts::new();
         Ok(Self {
             bootstrap,
             config,
@@ -122,7 +123,8 @@ impl<'a> BootstrapDriver<'a> {
         incoming_rpcs: &mut IncomingRpcs,
     ) -> Result<Option<Membership>, StartError> {
         // `busy_addrs` holds the addresses that have a request in flight.
-        let (mut busy_addrs, mut in_flight) = (BTreeSet::new(), JoinSet::new());
+        let mut busy_addrs = BTreeSet::new();
+        let mut in_flight = JoinSet::new();
         let mut ticker = interval(POLL_INTERVAL);
         loop {
             tokio::select! {
@@ -135,7 +137,8 @@ impl<'a> BootstrapDriver<'a> {
                     }
                     for addr in self.contacts.iter().filter(|addr| busy_addrs.insert(String::clone(addr))) {
                         let request = ClusterRpc::NodeInfo(Box::new(self.bootstrap.info().clone()));
-                        let (rpc_transport, addr) = (rpc_transport.clone(), addr.clone());
+                        let rpc_transport = rpc_transport.clone();
+                        let addr = addr.clone();
                         in_flight.spawn(async move {
                             (rpc::call::<NodeInfo>(&request, &rpc_transport, &addr, None, RPC_TIMEOUT).await, addr)
                         });
@@ -325,7 +328,8 @@ impl<'a> BootstrapDriver<'a> {
                     && listed.is_some()
                     && self.bootstrap.identity().is_none() =>
             {
-                let (local_id, listed) = (info.member.node, listed.map_or(0, |(id, _)| id.0));
+                let local_id = info.member.node;
+                let listed = listed.map_or(0, |(id, _)| id.0);
                 if !may_be_stale(addr) {
                     return Err(StartError::Cluster(format!(
                         "this is node {local_id}, but the peer list assigns its address {addr} to node {listed}. \

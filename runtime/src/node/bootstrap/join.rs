@@ -118,7 +118,9 @@ impl JoinAttempts {
             self.obstacle = None;
             return Ok(());
         };
-        let (addr, node, identity) = (member.addr.to_owned(), member.node, member.identity.clone());
+        let addr = member.addr.to_owned();
+        let node = member.node;
+        let identity = member.identity.clone();
         if let Some(configured) = config.cluster.filter(|id| id.0 != identity.cluster) {
             return Err(StartError::Cluster(format!(
                 "this node is configured for cluster {configured}, but node {node} at {addr} belongs to cluster {}. \
@@ -136,7 +138,8 @@ impl JoinAttempts {
         self.in_flight.spawn(async move {
             (identity, rpc::call::<JoinResponse>(&request, &rpc_transport, &addr, Some(node), RPC_TIMEOUT).await)
         });
-        (self.sent, self.next_at) = (self.sent + 1, Instant::now() + JOIN_INTERVAL);
+        self.sent += 1;
+        self.next_at = Instant::now() + JOIN_INTERVAL;
         Ok(())
     }
 
@@ -177,7 +180,8 @@ fn candidate<'a>(
     response: &'a Result<NodeInfo, RpcTransportError>,
 ) -> Option<Candidate<'a>> {
     let info = response.as_ref().ok().filter(|info| info.running)?;
-    let ((identity, topology), node) = (bootstrap.joinable_cluster(info)?, info.member.node);
+    let (identity, topology) = bootstrap.joinable_cluster(info)?;
+    let node = info.member.node;
     let knows_node_id = topology.node(bootstrap.info().member.node).is_some();
     let is_member_addr = options.nodes.resolve(node, &topology.node(node)?.addr) == addr;
     is_member_addr.then_some(Candidate { addr, node, identity, knows_node_id })

@@ -69,8 +69,8 @@ impl DataDir {
     /// # Errors
     /// Fails if a file cannot be moved, deleted or written.
     pub fn archive_store(&mut self) -> Result<PathBuf, OpenError> {
-        let (target, topology) =
-            (self.path.join(format!("{RETIRED_DIR_PREFIX}{:032x}", self.identity.store.0)), self.topology());
+        let target = self.path.join(format!("{RETIRED_DIR_PREFIX}{:032x}", self.identity.store.0));
+        let topology = self.topology();
         let move_error = || OpenError::io(format!("move the retired data to {}", target.display()));
         delete_retired_dirs(&self.path, &target).map_err(move_error())?;
         create_dir(&target)?;

@@ -103,10 +103,13 @@ impl Compactor {
 /// Runs the compactor thread until the request queue is closed.
 fn run(shared: &Shared, requests: &Receiver<oneshot::Sender<CompactionResult>>) {
     wukong_util::platform::lower_thread_priority(NICE);
-    let (rocks, options) = (&shared.rocks, &shared.options);
+    let rocks = &shared.rocks;
+    let options = &shared.options;
     let free_bytes = || space::free_bytes(shared.dir.path(), options.faults.free_space.as_deref()).unwrap_or(0);
     let is_full = || free_bytes() < space::recovery_bytes(options.reserve_bytes);
-    let (mut previous_garbage, mut due_checks, mut backoff_checks) = (None, 0, 1);
+    let mut previous_garbage = None;
+    let mut due_checks = 0;
+    let mut backoff_checks = 1;
     loop {
         let callers: Vec<_> = match requests.recv_timeout(CHECK_INTERVAL) {
             Ok(first) => [first].into_iter().chain(requests.try_iter()).collect(),
@@ -134,7 +137,8 @@ fn run(shared: &Shared, requests: &Receiver<oneshot::Sender<CompactionResult>>) 
         }
         // Snapshots keep deleted rows in the files, so a compaction can succeed and still be due.
         let is_done = outcome.is_ok() && due_garbage(rocks, is_full()).is_none();
-        (due_checks, backoff_checks) = (0, if is_done { 1 } else { DEFERRED_CHECKS_MAX.min(2 * backoff_checks) });
+        due_checks = 0;
+        backoff_checks = if is_done { 1 } else { DEFERRED_CHECKS_MAX.min(2 * backoff_checks) };
         callers.into_iter().for_each(|caller| _ = caller.send(outcome.clone()));
     }
 }
@@ -161,7 +165,8 @@ pub fn due_garbage(rocks: &Rocks, is_full: bool) -> Option<(u64, u64)> {
 
 /// Compacts level 0 if it has a large file, or if it has many files and RocksDB's own compactions may not fit.
 pub fn merge_level_zero(rocks: &Rocks, free_bytes: &dyn Fn() -> u64) -> Result<(), CompactionError> {
-    let (free, control) = (free_bytes(), lock(&rocks.control).clone());
+    let free = free_bytes();
+    let control = lock(&rocks.control).clone();
     let large_for_free_space = |bytes: u64| FREE_BYTES_PER_LARGE_FILE_BYTE.contains(&(free / bytes.max(1)));
     let large_for_reserve = LEVEL_ZERO_FILE_FACTOR_MAX * rocks.file_bytes..=step_budget(free, control.reserve);
     for family in Family::ALL.into_iter().filter(|family| !control.corrupt.contains(family)) {

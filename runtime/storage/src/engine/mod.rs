@@ -136,7 +136,8 @@ impl Storage {
         }
         storage.compactor = Some(Compactor::start(Arc::clone(&shared)).map_err(spawn_error())?);
         let pool = WriterPool::start(&shared).map_err(spawn_error())?;
-        let (sync_time, parallel_time) = (Duration::ZERO, Duration::ZERO);
+        let sync_time = Duration::ZERO;
+        let parallel_time = Duration::ZERO;
         let mut writer = Writer { shared, pool, synced_seq_file, sync_time, parallel_time, first_fault: None };
         let writer = thread::Builder::new().name("storage".to_owned()).spawn(move || writer.run());
         storage.writer = Some(writer.map_err(spawn_error())?);
@@ -153,7 +154,8 @@ impl Storage {
         let options = &self.shared.options;
         let free_space_override = options.faults.free_space.clone();
         let dir = self.shared.dir.path().to_path_buf();
-        let (reserve, shared) = (options.reserve_bytes, Arc::downgrade(&self.shared));
+        let reserve = options.reserve_bytes;
+        let shared = Arc::downgrade(&self.shared);
         let on_measure = Box::new(move |free| {
             shared.upgrade().map_or((0, 0), |shared| {
                 (shared.rocks.update_free_space(free, reserve), shared.rocks.compactions.step_bytes())
@@ -204,7 +206,8 @@ impl Storage {
         let mut health_warnings = Vec::new();
         let (low, free) = self.space_status();
         if low {
-            let (free, reserve) = (free >> 20, self.shared.options.reserve_bytes >> 20);
+            let free = free >> 20;
+            let reserve = self.shared.options.reserve_bytes >> 20;
             let text = format!(
                 "disk space is low, so new messages and changes are rejected: {free} MiB are free on the data \
                  directory's disk, and the reserve is {reserve} MiB. Free some space or enlarge the disk; no restart \

@@ -73,7 +73,9 @@ impl Progress {
 
     /// Moves to the start of the file with this number.
     const fn seek(&mut self, file: u64) {
-        (self.file, self.offset, self.crc) = (file, 0, 0);
+        self.file = file;
+        self.offset = 0;
+        self.crc = 0;
     }
 }
 
@@ -153,7 +155,8 @@ impl Scrub<'_> {
 
     /// Continues the current pass, or starts one if the last one is complete. Returns early at shutdown.
     fn run_pass(&mut self) -> io::Result<()> {
-        let (shared, stats) = (self.shared, &self.shared.stats);
+        let shared = self.shared;
+        let stats = &self.shared.stats;
         let mut files = live_files(shared.rocks.db())?;
         if self.progress.is_complete() {
             // Files that are written during the pass are left to the next one, so that the pass ends.
@@ -201,7 +204,8 @@ impl Scrub<'_> {
 
     /// Reads `file` from the current position to its end, at the configured rate, and compares the checksums.
     fn read_rest(&mut self, file: &LiveFile) -> io::Result<FileOutcome> {
-        let (shared, stats) = (self.shared, &self.shared.stats);
+        let shared = self.shared;
+        let stats = &self.shared.stats;
         let path = shared.dir.db_path().join(&file.name);
         let mut buffer = vec![0_u8; CHUNK_BYTES + ALIGNMENT_BYTES];
         let start = buffer.as_ptr().addr().wrapping_neg() % ALIGNMENT_BYTES;
@@ -231,7 +235,8 @@ impl Scrub<'_> {
             } else if is_last {
                 self.progress.seek(file.number + 1);
             } else {
-                (self.progress.offset, self.progress.crc) = (offset + len as u64, crc);
+                self.progress.offset = offset + len as u64;
+                self.progress.crc = crc;
             }
             if self.saved_at.elapsed() >= SAVE_INTERVAL {
                 self.save();

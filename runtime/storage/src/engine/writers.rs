@@ -48,7 +48,9 @@ impl WriterPool {
         let (result_tx, results) = channel();
         let mut pool = Self { threads: Vec::new(), results };
         for n in 0..shared.options.writer_threads {
-            let (shared, result_tx, (part_tx, parts)) = (Arc::clone(shared), result_tx.clone(), channel::<Part>());
+            let shared = Arc::clone(shared);
+            let result_tx = result_tx.clone();
+            let (part_tx, parts) = channel::<Part>();
             let thread = thread::Builder::new().name(format!("writer-{n}")).spawn(move || {
                 let _guard = AbortOnPanic;
                 crate::perf_context::disable();
@@ -122,7 +124,8 @@ fn rows_off_critical_path(mut rows_by_shard: Vec<u64>) -> u64 {
 /// other shards.
 fn split_round(round: &mut [Persist], shards: usize, count: usize) -> (Part, Vec<Part>) {
     let new_parts = |count| (0..count).map(|_| Part::default()).collect::<Vec<_>>();
-    let (mut by_shard, mut parts) = (new_parts(shards), new_parts(count));
+    let mut by_shard = new_parts(shards);
+    let mut parts = new_parts(count);
     for persist in round {
         let part = &mut by_shard[usize::from(persist.shard.0)];
         part.rows += u64::from(persist.batch.len());

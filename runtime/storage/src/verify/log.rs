@@ -58,7 +58,8 @@ impl Verifier<'_> {
             channels.heads.values().filter(|head| !head.has_log && head.row.end.index > head.deleted.prefix_end());
         let problems: Vec<String> = empty
             .map(|head| {
-                let (channel_no, end) = (head.row.channel_no.0, head.row.end.index);
+                let channel_no = head.row.channel_no.0;
+                let end = head.row.end.index;
                 format!("log: {}: expected {end} messages, but found none", channels.describe_log(slot, channel_no))
             })
             .collect();
@@ -119,8 +120,10 @@ impl Verifier<'_> {
             return self.report_problem(format!("log: {name}: no channel has this number"));
         };
         head.has_log = true;
-        let (end, dirty) = (head.row.end.index, head.dirty);
-        let (deleted_up_to, next_expected) = (head.deleted.prefix_end(), head.deleted.first_outside(last + 1));
+        let end = head.row.end.index;
+        let dirty = head.dirty;
+        let deleted_up_to = head.deleted.prefix_end();
+        let next_expected = head.deleted.first_outside(last + 1);
         self.expect(first <= deleted_up_to + 1, || {
             format!("log: {name}: messages {} to {} are missing", deleted_up_to + 1, first - 1)
         });

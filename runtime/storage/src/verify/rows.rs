@@ -59,7 +59,8 @@ impl Verifier<'_> {
             return self.expect(is_valid, || format!("{}: key {}: its checksum is wrong", family.name(), hex(key)));
         };
         self.expect((table.reencode)(key, value).is_some(), || {
-            let (family, rows) = (family.name(), table.name);
+            let family = family.name();
+            let rows = table.name;
             format!("{family}: row in table `{rows}` of slot {slot}, key {}: its checksum or format is wrong", hex(key))
         });
     }
@@ -92,13 +93,16 @@ impl Verifier<'_> {
         let Some(channel) = keys::parse_channel(&Bytes::copy_from_slice(key)) else {
             return self.report_problem(format!("raft: the key {} is not a valid channel key", hex(key)));
         };
-        let (id, kind) = (&channel.id, channel.kind);
+        let id = &channel.id;
+        let kind = channel.kind;
         let description = format!("head of channel {id} (type {kind}), slot {slot}");
         let Some(row) = self.decode::<ChannelHead>(&description, Family::Raft, key, value) else { return };
         self.expect(ChannelHead::decode_with_checkpoint(value).is_ok(), || {
             format!("raft: {description}: its epoch markers do not match the end of the log")
         });
-        let (end, hw, distributed) = (row.end.index, row.hw, row.distributed);
+        let end = row.end.index;
+        let hw = row.hw;
+        let distributed = row.distributed;
         self.expect(hw <= end && distributed <= hw, || {
             format!(
                 "raft: {description}: expected distributed ({distributed}) <= high watermark ({hw}) <= log end \
@@ -195,7 +199,8 @@ impl Verifier<'_> {
         match channels.heads.get(&channel_no) {
             None => self.report_problem(format!("marks: {description}: no channel has this number")),
             Some(head) => {
-                let (end, dirty) = (head.row.end.index, head.dirty);
+                let end = head.row.end.index;
+                let dirty = head.dirty;
                 self.expect(dirty || marker.is_none_or(|m| m.at <= end), || {
                     format!("marks: {description}: the epoch starts after the end of the log ({end})")
                 });

@@ -144,7 +144,8 @@ impl WalScanner {
             return self.mark_corrupt(offset, "a record without a sequence number");
         };
         let [s @ .., c0, c1, c2, c3] = *header;
-        let (seq, count) = (u64::from_le_bytes(s), u32::from_le_bytes([c0, c1, c2, c3]));
+        let seq = u64::from_le_bytes(s);
+        let count = u32::from_le_bytes([c0, c1, c2, c3]);
         if self.outcome != ScanOutcome::Clean {
             return;
         }

@@ -33,7 +33,8 @@ pub fn run(
     servers: &mut [LocalServer],
     pin_cpu: Option<usize>,
 ) -> Result<Report> {
-    let (mut target, mut report) = (target.clone(), Report::new("aged"));
+    let mut target = target.clone();
+    let mut report = Report::new("aged");
     let mut channels = sync::fill(args, &target, messages)?;
     channels.idle(Duration::from_secs(args.idle))?;
     report.add_row("written", format!("{} messages in {} channels", channels.accepted(), args.channels()));
@@ -61,7 +62,8 @@ fn measure_history(
     channels: &[ExpectedChannel],
     report: &mut Report,
 ) -> Result<Value> {
-    let (next, violations) = (Cell::new(0_usize), RefCell::default());
+    let next = Cell::new(0_usize);
+    let violations = RefCell::default();
     let read = async |api: &Api| {
         let expected = &channels[next.replace((next.get() + CHANNEL_STRIDE) % channels.len())];
         let page = api.history(expected.reader(), &expected.channel(), HistoryRange::From(1), PAGE_SIZE).await?;

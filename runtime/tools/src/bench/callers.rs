@@ -60,7 +60,8 @@ impl Callers {
     ) -> Result<CallStats> {
         let stats =
             RefCell::new(CallStats { latency: new_latency(), rejected: BTreeMap::new(), first_rejection: None });
-        let (start, started) = (Instant::now(), Cell::new(0));
+        let start = Instant::now();
+        let started = Cell::new(0);
         let caller = async |api: &Api| {
             while started.get() < calls_max && start.elapsed() < duration {
                 started.set(started.get() + 1);
@@ -87,15 +88,19 @@ impl Callers {
         report: &mut Report,
         call: &impl AsyncFn(&Api) -> Result<(), ApiError>,
     ) -> Result<Value> {
-        let (callers, route) = (self.apis.len(), self.route);
+        let callers = self.apis.len();
+        let route = self.route;
         eprintln!("{callers} callers of {route}: {} s of warm-up, {} s of measurement", args.warmup, args.seconds);
         self.run(u64::MAX, Duration::from_secs(args.warmup), call)?;
         let meter = CostMeter::start(target);
-        let (cpu_before, start) = (Process::current().cpu_seconds()?, Instant::now());
+        let cpu_before = Process::current().cpu_seconds()?;
+        let start = Instant::now();
         let stats = self.run(u64::MAX, Duration::from_secs(args.seconds), call)?;
         let seconds = start.elapsed().as_secs_f64();
         let generator_share = (Process::current().cpu_seconds()? - cpu_before) / seconds;
-        let (costs, calls, rejected) = (meter.stop(), stats.latency.len(), stats.rejected.values().sum::<u64>());
+        let costs = meter.stop();
+        let calls = stats.latency.len();
+        let rejected = stats.rejected.values().sum::<u64>();
         if let Some(error) = &stats.first_rejection {
             if calls == 0 {
                 bail!("the server rejected every call of {route}: {error}");

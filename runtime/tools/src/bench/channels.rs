@@ -184,10 +184,14 @@ impl ChannelLoad {
     /// # Errors
     /// Fails if polling the sockets fails.
     pub fn send_batch(&mut self, count: u64, pacing: Pacing, on_progress: &mut dyn FnMut(u64)) -> Result<PhaseStats> {
-        let (start_ns, sent_before, cpu_before) = (self.elapsed(), self.sent, Process::current().cpu_seconds()?);
-        (self.window, self.phase) = ((start_ns, u64::MAX), PhaseStats::new(pacing, 0.0));
+        let start_ns = self.elapsed();
+        let sent_before = self.sent;
+        let cpu_before = Process::current().cpu_seconds()?;
+        self.window = (start_ns, u64::MAX);
+        self.phase = PhaseStats::new(pacing, 0.0);
         let schedule = Schedule { pacing, start_ns, end_ns: u64::MAX, sent_before, count };
-        let (mut last_report, mut last_progress) = (Instant::now(), (0, Instant::now()));
+        let mut last_report = Instant::now();
+        let mut last_progress = (0, Instant::now());
         while self.sent < sent_before + count || self.outstanding() > 0 {
             let wait = self.send_due(&schedule).saturating_sub(self.elapsed());
             self.poll_once(Duration::from_nanos(wait).min(POLL_INTERVAL))?;
@@ -229,7 +233,8 @@ impl ChannelLoad {
     /// Sends the messages of `schedule` that are due, up to `SEND_BURST_MAX`. Returns the due time of the next message,
     /// or `u64::MAX` if the schedule is complete or waits for a SENDACK.
     fn send_due(&mut self, schedule: &Schedule) -> u64 {
-        let (now, burst_end) = (self.elapsed(), self.sent + u64::from(SEND_BURST_MAX));
+        let now = self.elapsed();
+        let burst_end = self.sent + u64::from(SEND_BURST_MAX);
         let mut due = schedule.due_time(self.sent, self.unacked, now);
         while due <= now && self.sent < burst_end {
             self.send(due);
@@ -285,8 +290,11 @@ impl ChannelLoad {
         let schedule = Schedule { pacing, start_ns, end_ns: window_end, sent_before: self.sent, count: u64::MAX };
         let cpu = |p: Option<Process>| p.and_then(|p| p.cpu_seconds().ok());
         let sample_cpu = || (cpu(server), cpu(Some(Process::current())));
-        let (mut cpu_before, mut cpu_after, mut second) = (None, None, 1);
-        let (before, mut prev_tick) = ([self.sent, self.acked, self.delivered], (self.sent, start_ns));
+        let mut cpu_before = None;
+        let mut cpu_after = None;
+        let mut second = 1;
+        let before = [self.sent, self.acked, self.delivered];
+        let mut prev_tick = (self.sent, start_ns);
         loop {
             let next_due = self.send_due(&schedule);
             let now = self.elapsed();

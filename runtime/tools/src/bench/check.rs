@@ -132,8 +132,9 @@ impl ChannelCheck {
     /// be sent by sender `n % senders`.
     #[must_use]
     pub fn new(name: String, senders: usize, receivers: usize) -> ChannelCheck {
-        let (last_by_sender, receiver_states, active_receivers) =
-            (vec![None; senders], vec![ReceiverState::default(); receivers], receivers as u32);
+        let last_by_sender = vec![None; senders];
+        let receiver_states = vec![ReceiverState::default(); receivers];
+        let active_receivers = receivers as u32;
         ChannelCheck { name: name.into(), last_by_sender, receiver_states, active_receivers, ..ChannelCheck::default() }
     }
 
@@ -212,7 +213,8 @@ impl ChannelCheck {
         let due = sent.due;
         if ack.reason != ReasonCode::SUCCESS {
             sent.refused = Some(ack.reason);
-            let (delivered, pending_receivers) = (sent.position.is_some(), std::mem::take(&mut sent.pending_receivers));
+            let delivered = sent.position.is_some();
+            let pending_receivers = std::mem::take(&mut sent.pending_receivers);
             self.uncertain += u64::from(is_outcome_unknown(ack.reason));
             self.unacked -= 1;
             self.undelivered -= u64::from(pending_receivers);
@@ -309,8 +311,8 @@ impl ChannelCheck {
         let mut valid = true;
         // The first message that a receiver gets may have any seq. After that, the seqs must be consecutive.
         if last_seq != 0 && position.seq != last_seq + 1 {
-            let (missing, missing_seqs) =
-                (last_seq + 1..position.seq, &mut self.receiver_states[receiver].missing_seqs);
+            let missing = last_seq + 1..position.seq;
+            let missing_seqs = &mut self.receiver_states[receiver].missing_seqs;
             if position.seq < last_seq || missing.end - missing.start + missing_seqs.len() as u64 > MISSING_SEQS_MAX {
                 let kind = if position.seq > last_seq { "gap" } else { "order" };
                 violations.add(kind, || format!("{name}, receiver {receiver}: seq {} after {last_seq}", position.seq));
@@ -342,8 +344,9 @@ impl ChannelCheck {
 
     /// Handles a message that arrived after one with a higher seq. It is reported as out of order instead of lost.
     fn on_late_recv(&mut self, receiver: usize, no: u64, position: LogPosition, violations: &mut Violations) {
-        let (name, last_seq, stalled) =
-            (self.name.clone(), self.receiver_states[receiver].last_seq, self.receiver_states[receiver].stalled);
+        let name = self.name.clone();
+        let last_seq = self.receiver_states[receiver].last_seq;
+        let stalled = self.receiver_states[receiver].stalled;
         violations.add("delivered out of order", || {
             format!("{name}, receiver {receiver}: seq {} after {last_seq}", position.seq)
         });

@@ -58,7 +58,9 @@ impl Default for Corpus {
 impl Corpus {
     /// Generates the next message. Returns its group (in `0..groups`) and its text.
     pub fn next_message(&mut self, groups: usize) -> (usize, String) {
-        let (no, group, chinese) = (self.groups.len(), self.rng.below(groups), self.rng.below(2) == 1);
+        let no = self.groups.len();
+        let group = self.rng.below(groups);
+        let chinese = self.rng.below(2) == 1;
         self.groups.push(group);
         let mut words = Vec::new();
         for _ in 0..MESSAGE_WORDS.0 + self.rng.below(MESSAGE_WORDS.1 - MESSAGE_WORDS.0 + 1) {

@@ -60,8 +60,11 @@ impl Writers<'_> {
     /// Sends one message to every group at once and expects each to be stored at `seq`. Returns the arrival times of
     /// the SENDACKs in ascending order.
     fn send_round(&mut self, seq: u64, report: &mut Report) -> Result<Vec<Instant>> {
-        let (start, mut acked, mut events) = (Instant::now(), Vec::new(), Vec::new());
-        let (mut groups_to_send, mut next_send_at): (Vec<usize>, _) = ((0..self.groups.len()).collect(), start);
+        let start = Instant::now();
+        let mut acked = Vec::new();
+        let mut events = Vec::new();
+        let mut groups_to_send: Vec<usize> = (0..self.groups.len()).collect();
+        let mut next_send_at = start;
         while acked.len() < self.groups.len() {
             if start.elapsed() > ROUND_TIMEOUT {
                 bail!(
@@ -193,7 +196,8 @@ fn kill_and_measure(
     writers.send_round(1, report)?;
     writers.send_round(2, report)?;
     eprintln!("killing the node that leads the groups");
-    let (counters_before, killed_at) = (read_counters(survivors)?, Instant::now());
+    let counters_before = read_counters(survivors)?;
+    let killed_at = Instant::now();
     writers.retries = 0;
     victim.kill()?;
     let _ = killed_tx.send(());
@@ -217,15 +221,18 @@ pub fn run(args: &Args, target: &Target, messages: &MessageFactory, victim: &mut
     let token = target.set_tokens(&uids)?;
     let mut writers = set_up_writers(args, target, messages, addr, &uids)?;
 
-    let ((ready_tx, ready_rx), (killed_tx, killed_rx)) = (channel(), channel());
-    let (targets, logins) = ([&victim_target, &survivors], (&uids[..], &token[..]));
+    let (ready_tx, ready_rx) = channel();
+    let (killed_tx, killed_rx) = channel();
+    let targets = [&victim_target, &survivors];
+    let logins = (&uids[..], &token[..]);
     let (reconnect, takeover) = std::thread::scope(|scope| {
         let reconnect = scope.spawn(move || run_users(targets, logins, ready_tx, &killed_rx));
         let takeover =
             ready_rx.recv().ok().map(|()| kill_and_measure(&mut writers, victim, &survivors, killed_tx, &mut report));
         (reconnect.join(), takeover)
     });
-    let (takeover, reconnect) = (takeover.transpose()?, reconnect.map_err(|_| anyhow!("the login thread panicked"))??);
+    let takeover = takeover.transpose()?;
+    let reconnect = reconnect.map_err(|_| anyhow!("the login thread panicked"))??;
     let TakeoverResult { killed_at, acked, counters_before } = takeover.context("the users failed to log in")?;
     let entries =
         read_counters(&survivors)?.since(&counters_before).get("wukongim_slot_entries_total").copied().unwrap_or(0.0);
@@ -239,8 +246,9 @@ pub fn run(args: &Args, target: &Target, messages: &MessageFactory, victim: &mut
         );
     }
     let times = [reconnect.finished_at, acked[0], acked[acked.len() / 2], acked[acked.len() - 1]];
-    let ([reconnect_secs, first_ack_secs, half_acked_secs, all_acked_secs], retries) =
-        (times.map(|at| (at - killed_at).as_secs_f64()), writers.retries);
+    let [reconnect_secs, first_ack_secs, half_acked_secs, all_acked_secs] =
+        times.map(|at| (at - killed_at).as_secs_f64());
+    let retries = writers.retries;
     report
         .add_row("killed", format!("a node with {} connections that led {} active channels", uids.len(), acked.len()));
     report.add_row(

@@ -80,13 +80,16 @@ pub fn serve(listener: TcpListener, fault: Fault) {
     let poller = Poller::new(256).unwrap();
     // The token `usize::MAX` identifies the listener.
     poller.add(&listener, usize::MAX).unwrap();
-    let (peers, by_uid, seqs) = (Vec::new(), HashMap::new(), HashMap::new());
+    let peers = Vec::new();
+    let by_uid = HashMap::new();
+    let seqs = HashMap::new();
     FakeServer { fault, listener, poller, peers, by_uid, seqs, sends: 0 }.run();
 }
 
 impl FakeServer {
     fn run(mut self) {
-        let (mut ready, mut chunk) = (Vec::with_capacity(256), vec![0; 65_536]);
+        let mut ready = Vec::with_capacity(256);
+        let mut chunk = vec![0; 65_536];
         loop {
             self.poller.wait(Duration::from_secs(60), &mut ready).unwrap();
             for event in &ready {
@@ -108,7 +111,8 @@ impl FakeServer {
             socket.set_nonblocking(true).unwrap();
             socket.set_nodelay(true).unwrap();
             self.poller.add(&socket, self.peers.len()).unwrap();
-            let (decoder, out) = (Decoder::new(5), BytesMut::new());
+            let decoder = Decoder::new(5);
+            let out = BytesMut::new();
             self.peers.push(Some(Peer { socket, decoder, keys: None, uid: Text::EMPTY, version: 5, out }));
         }
     }
@@ -138,7 +142,8 @@ impl FakeServer {
 
     fn on_connect(&mut self, no: usize, connect: &Connect) {
         let peer = self.peers[no].as_mut().unwrap();
-        let (pair, salt) = (KeyPair::new(random()), "0123456789abcdef");
+        let pair = KeyPair::new(random());
+        let salt = "0123456789abcdef";
         let mut ack =
             ConnAck { server_version: Some(connect.version), reason: ReasonCode::AUTH_FAIL, ..ConnAck::default() };
         if self.fault != Fault::RejectsLogins {
@@ -152,7 +157,8 @@ impl FakeServer {
                 ..ack
             };
         }
-        (peer.version, peer.uid) = (connect.version, connect.uid.detached());
+        peer.version = connect.version;
+        peer.uid = connect.uid.detached();
         peer.decoder.set_version(connect.version);
         self.by_uid.insert(peer.uid.clone(), no);
         encode_conn_ack(&ack, connect.version, &mut peer.out).unwrap();

@@ -25,7 +25,8 @@ pub fn send_and_wait(
     message: &OutgoingMessage<'_>,
     timeout: Duration,
 ) -> Result<Option<(SendAck, Instant)>> {
-    let (start, mut events) = (Instant::now(), Vec::new());
+    let start = Instant::now();
+    let mut events = Vec::new();
     net.send(0, message)?;
     net.flush();
     while start.elapsed() < timeout {

@@ -37,7 +37,9 @@ impl Sends<'_> {
     async fn send(&self, api: &Api) -> Result<(), ApiError> {
         let next = self.available.borrow_mut().pop_front();
         let (index, mut check) = next.expect("there are at least as many channels as callers");
-        let (spec, no, mut payload) = (&self.specs[index as usize], check.on_send(0), vec![0; self.payload]);
+        let spec = &self.specs[index as usize];
+        let no = check.on_send(0);
+        let mut payload = vec![0; self.payload];
         self.messages.fill_payload(index, no, &mut payload);
         let draft = Draft {
             to: Channel::person(spec.send_channel_id.as_str()),

@@ -25,13 +25,18 @@ pub fn run(target: &Target, messages: &MessageFactory, count: usize, idle_time: 
     let uids: Vec<String> = (0..count).map(|i| format!("i{run_id}u{i:06}")).collect();
     let token = target.set_tokens(&uids)?;
     let logins = target.logins(&uids, &token);
-    let (before, kernel_before) = (process.resident_bytes().map_err(process_error)?, kernel_socket_bytes());
-    let (start, cpu_before) = (Instant::now(), process.cpu_seconds().map_err(process_error)?);
+    let before = process.resident_bytes().map_err(process_error)?;
+    let kernel_before = kernel_socket_bytes();
+    let start = Instant::now();
+    let cpu_before = process.cpu_seconds().map_err(process_error)?;
     let mut net = target.log_in(logins)?;
-    let (elapsed, login_cpu) = (start.elapsed(), process.cpu_seconds().map_err(process_error)? - cpu_before);
+    let elapsed = start.elapsed();
+    let login_cpu = process.cpu_seconds().map_err(process_error)? - cpu_before;
     eprintln!("{count} connections are open; waiting {} s", idle_time.as_secs());
 
-    let (mut lost, mut events, deadline) = (0_u64, Vec::new(), Instant::now() + idle_time);
+    let mut lost = 0_u64;
+    let mut events = Vec::new();
+    let deadline = Instant::now() + idle_time;
     let idle_cpu_before = process.cpu_seconds().map_err(process_error)?;
     while Instant::now() < deadline {
         net.flush();
@@ -39,10 +44,12 @@ pub fn run(target: &Target, messages: &MessageFactory, count: usize, idle_time: 
         lost += events.drain(..).filter(|h| matches!(h.kind, NetEventKind::Lost(_))).count() as u64;
     }
     let idle_cpu = process.cpu_seconds().map_err(process_error)? - idle_cpu_before;
-    let (after, kernel_after) = (process.resident_bytes().map_err(process_error)?, kernel_socket_bytes());
+    let after = process.resident_bytes().map_err(process_error)?;
+    let kernel_after = kernel_socket_bytes();
 
     net.ping_all();
-    let (mut pongs, deadline) = (0_u64, Instant::now() + Duration::from_secs(20));
+    let mut pongs = 0_u64;
+    let deadline = Instant::now() + Duration::from_secs(20);
     while pongs + lost < count as u64 && Instant::now() < deadline {
         net.flush();
         net.poll(Duration::from_millis(200), &mut events).context("cannot poll the sockets")?;

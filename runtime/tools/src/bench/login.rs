@@ -86,10 +86,14 @@ impl Target {
             None => vec![self.addr; logins.len()],
         };
         let mut net = ConnPool::new().context("cannot poll the sockets")?;
-        let (mut logins, mut events, mut latency) = (logins.iter().zip(addrs).peekable(), Vec::new(), new_latency());
+        let mut logins = logins.iter().zip(addrs).peekable();
+        let mut events = Vec::new();
+        let mut latency = new_latency();
         // The start time of each connection's login, or `None` once the connection has had its first event.
         let mut pending_since: Vec<Option<Instant>> = Vec::new();
-        let (start, mut attempts, mut pending) = (Instant::now(), 0_u32, PendingLogins::default());
+        let start = Instant::now();
+        let mut attempts = 0_u32;
+        let mut pending = PendingLogins::default();
         while logins.peek().is_some() || pending.count > 0 {
             let due = |k: u32| match limit {
                 Pacing::InFlight(_) => None,
@@ -105,7 +109,8 @@ impl Target {
                 && let Some((login, addr)) = logins.next()
             {
                 let started_at = due(attempts).unwrap_or_else(Instant::now);
-                (attempts, burst) = (attempts + 1, burst + 1);
+                attempts += 1;
+                burst += 1;
                 match net.open(addr, self.source_addr(net.count()), self.ws, login) {
                     Ok(_) => {
                         pending_since.push(Some(started_at));

@@ -31,9 +31,11 @@ impl Population {
     /// the largest have `members_max` members, which must not exceed `users`.
     fn new(run_id: &str, [users, channels, members_max]: [usize; 3], offline_share: f64) -> Population {
         let Plan { uids, channels: pairs, .. } = plan::shared_pairs(run_id, users, channels);
-        let (mut rng, members_min) = (Rng::default(), GROUP_MEMBERS_MIN.min(members_max));
+        let mut rng = Rng::default();
+        let members_min = GROUP_MEMBERS_MIN.min(members_max);
         let build = |(rank, pair): (usize, ChannelSpec)| {
-            let (sender, is_group) = (pair.senders[0], rank.is_multiple_of(GROUP_INTERVAL));
+            let sender = pair.senders[0];
+            let is_group = rank.is_multiple_of(GROUP_INTERVAL);
             let recipients = if is_group {
                 let size = members_min + rng.zipf(members_max - members_min + 1);
                 (1..size).map(|offset| (sender + offset) % users).collect()
@@ -75,7 +77,9 @@ impl Population {
 /// Fails if the run cannot be set up, or if polling the sockets or an API request fails.
 pub fn run(args: &Args, target: &Target, messages: &MessageFactory) -> Result<Report> {
     let mut report = Report::new("mixed");
-    let (users, channel_count, members_max) = (args.users(), args.channels(), args.members());
+    let users = args.users();
+    let channel_count = args.channels();
+    let members_max = args.members();
     let population = Population::new(&messages.run_id(), [users, channel_count, members_max], args.offline / 100.0);
     let groups = population.groups();
     target.create_groups(&groups)?;

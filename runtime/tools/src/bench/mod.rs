@@ -255,7 +255,8 @@ fn run_workload(args: &Args, target: &Target, servers: &mut [LocalServer], pin_c
         webhook.count_only(&messages);
     }
     let run_id = messages.run_id();
-    let (senders, receivers) = (args.senders, args.receivers());
+    let senders = args.senders;
+    let receivers = args.receivers();
     let idle_time = Duration::from_secs(args.seconds);
     match args.workload {
         Workload::Pairs => {
@@ -267,7 +268,8 @@ fn run_workload(args: &Args, target: &Target, servers: &mut [LocalServer], pin_c
             steady::run(args, target, &messages, plan)
         }
         Workload::ManyChannels => {
-            let (groups, members) = (args.channels(), args.members());
+            let groups = args.channels();
+            let members = args.members();
             let plan = plan::many_channels(target, &run_id, groups, members, senders.min(groups))?;
             steady::run(args, target, &messages, plan)
         }

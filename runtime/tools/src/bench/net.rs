@@ -256,7 +256,8 @@ impl ConnPool {
     }
 
     fn send_due_pings(&mut self) {
-        let (count, elapsed) = (self.conns.len() as u64, self.pings_start.elapsed());
+        let count = self.conns.len() as u64;
+        let elapsed = self.pings_start.elapsed();
         if count == 0 || elapsed < PING_INTERVAL {
             return;
         }

@@ -49,8 +49,8 @@ impl Nodes {
     /// Fails if the cluster status cannot be read, or if the cluster is not balanced within `BALANCE_TIMEOUT`.
     pub fn wait_until_balanced(servers: &[LocalServer], args: &Args) -> Result<Nodes> {
         let http: Vec<String> = servers.iter().map(|server| server.http.to_string()).collect();
-        let (api, deadline) =
-            (Api::new(&http[0]).with_manager_token(&args.http_token), Instant::now() + BALANCE_TIMEOUT);
+        let api = Api::new(&http[0]).with_manager_token(&args.http_token);
+        let deadline = Instant::now() + BALANCE_TIMEOUT;
         loop {
             let status: ClusterStatus = api.get_json("/cluster/status").context("GET /cluster/status")?;
             if status.healthy && status.nodes.iter().all(|node| node.slots_led >= status.slots.len() / servers.len()) {
@@ -106,7 +106,8 @@ impl Nodes {
 
     /// Adds the size of the cluster and the distribution of its clients to `report`.
     pub fn report(&self, report: &mut Report) {
-        let (nodes, spread) = (self.http.len(), format!("{:?}", self.spread).to_lowercase());
+        let nodes = self.http.len();
+        let spread = format!("{:?}", self.spread).to_lowercase();
         report.add_row(
             "cluster",
             format!("{nodes} nodes, --spread {spread}; CPU, memory and counters are totals, disk usage is per node"),

@@ -25,7 +25,8 @@ use super::{plan, thresholds};
 /// # Errors
 /// Fails if a login or an API request fails, or if the messages cannot be sent.
 pub fn run(args: &Args, target: &Target, messages: &MessageFactory) -> Result<Report> {
-    let (reader, conversations) = (format!("o{}reader", messages.run_id()), args.channels());
+    let reader = format!("o{}reader", messages.run_id());
+    let conversations = args.channels();
     let plan = plan::offline_sync(target, &messages.run_id(), &reader, conversations)?;
     let mut channels = ChannelLoad::start(target, messages.clone(), plan, args.payload)?;
     // `ChannelLoad::start` has already sent one message to each conversation.
@@ -36,12 +37,15 @@ pub fn run(args: &Args, target: &Target, messages: &MessageFactory) -> Result<Re
     let (mut violations, expected) = channels.finish();
 
     let api = target.api("offline-sync")?;
-    let (metrics, skipped_seqs) = (target.metrics(), target.skipped_seqs());
+    let metrics = target.metrics();
+    let skipped_seqs = target.skipped_seqs();
     let before = metrics.as_deref().and_then(Counters::read);
     let cpu = || target.process.and_then(|p| p.cpu_seconds().ok());
     let cpu_before = cpu();
     let body = sync_request(&reader);
-    let (mut first_call, mut sync_latency, mut bytes) = (Duration::ZERO, new_latency(), 0);
+    let mut first_call = Duration::ZERO;
+    let mut sync_latency = new_latency();
+    let mut bytes = 0;
     for call in 0..args.repeat() {
         let start = Instant::now();
         let response = api.post_for_bytes("/conversation/sync", &body);

@@ -121,7 +121,8 @@ pub fn shared_pairs_max(users: usize) -> usize {
 pub fn shared_pairs(run_id: &str, users: usize, count: usize) -> Plan {
     let uids: Vec<String> = (0..users).map(|i| format!("p{run_id}u{i:06}")).collect();
     let spec = |i: usize| {
-        let (from, to) = (i % users, (i + 1 + i / users) % users);
+        let from = i % users;
+        let to = (i + 1 + i / users) % users;
         ChannelSpec::pair([&uids[from], &uids[to]], from, vec![to])
     };
     let channels = (0..count).map(spec).collect();

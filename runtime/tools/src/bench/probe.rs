@@ -36,7 +36,9 @@ impl Percentiles {
 /// Fails if the file cannot be written or removed.
 pub fn measure_sync(dir: &Path) -> io::Result<Percentiles> {
     let mut file = tempfile::NamedTempFile::new_in(dir)?;
-    let (block, probe_start, mut samples) = ([0xA5; 4096], Instant::now(), Vec::new());
+    let block = [0xA5; 4096];
+    let probe_start = Instant::now();
+    let mut samples = Vec::new();
     while samples.len() < 1000 && probe_start.elapsed() < Duration::from_secs(2) {
         file.write_all(&block)?;
         let start = Instant::now();
@@ -60,7 +62,8 @@ pub fn measure_round_trip() -> io::Result<Percentiles> {
         let mut block = [0; 256];
         while server.read_exact(&mut block).is_ok() && server.write_all(&block).is_ok() {}
     });
-    let (mut block, mut samples) = ([0; 256], Vec::new());
+    let mut block = [0; 256];
+    let mut samples = Vec::new();
     for _ in 0..2000 {
         let start = Instant::now();
         client.write_all(&block)?;

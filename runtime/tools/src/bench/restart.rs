@@ -100,7 +100,9 @@ pub fn run(args: &Args, target: &Target, host: &mut LocalServer, pin_cpu: Option
 
     let probe_uid = format!("l{}p", messages.run_id());
     let token = target.set_tokens(std::slice::from_ref(&probe_uid))?;
-    let (mut violations, mut slowest, mut restarts) = (Violations::default(), 0.0_f64, Vec::new());
+    let mut violations = Violations::default();
+    let mut slowest = 0.0_f64;
+    let mut restarts = Vec::new();
     // Create the probe channel before the first restart.
     let mut probe_acked = probe(target, &messages, &mut manifest, &probe_uid, &token, &mut violations)?;
     for no in 1..=args.repeat() {
@@ -161,7 +163,8 @@ fn fill(target: &Target, requested: &StoreManifest, report: &mut Report) -> Resu
             violations.examples()
         );
     }
-    let (seconds, written) = (start.elapsed().as_secs_f64(), target.process.and_then(|p| p.written_bytes().ok()));
+    let seconds = start.elapsed().as_secs_f64();
+    let written = target.process.and_then(|p| p.written_bytes().ok());
     let rate = accepted as f64 / seconds;
     let per_message =
         written.map(|bytes| format!(", {} bytes written per message", bytes / accepted)).unwrap_or_default();
@@ -181,7 +184,8 @@ fn probe(
     violations: &mut Violations,
 ) -> Result<bool> {
     let mut net = target.log_in(target.logins(std::slice::from_ref(uid), token))?;
-    let (no, mut payload) = (manifest.probes, vec![0; manifest.payload as usize]);
+    let no = manifest.probes;
+    let mut payload = vec![0; manifest.payload as usize];
     // The probe channel uses the first index after those of the filled channels.
     let index = manifest.channels as u32;
     messages.fill_payload(index, no, &mut payload);

@@ -27,7 +27,8 @@ const RATE_MIN: f64 = 10.0;
 #[must_use]
 pub fn failure_reason(phase: &PhaseStats, drained: bool) -> Option<String> {
     let ms = |us: u64| us as f64 / 1000.0;
-    let (ack, recv) = (phase.ack.value_at_quantile(0.99), phase.recv.value_at_quantile(0.99));
+    let ack = phase.ack.value_at_quantile(0.99);
+    let recv = phase.recv.value_at_quantile(0.99);
     if let Some(reason) = &phase.abort_reason {
         Some(reason.clone())
     } else if !phase.refused.is_empty() {
@@ -73,7 +74,9 @@ pub fn search(
     target: &Target,
 ) -> Result<SearchResult> {
     let mut result = SearchResult::default();
-    let (mut low, mut high, mut rate) = (0.0, f64::INFINITY, initial_rate);
+    let mut low = 0.0;
+    let mut high = f64::INFINITY;
+    let mut rate = initial_rate;
     let rate_min = RATE_MIN.min(initial_rate / 8.0);
     // Stop when the lowest failed rate (`high`) is within 7% of the highest sustained rate (`low`).
     while high / low > 1.07 && rate >= rate_min {
@@ -111,7 +114,8 @@ pub fn search(
 /// # Errors
 /// Fails if polling the sockets fails.
 pub fn run_overload(channels: &mut ChannelLoad, sustained_rate: f64, server: Option<Process>) -> Result<PhaseStats> {
-    let (warmup, measured) = (Duration::from_secs(1), Duration::from_secs(3));
+    let warmup = Duration::from_secs(1);
+    let measured = Duration::from_secs(3);
     channels.run(Pacing::Rate(2.0 * sustained_rate), warmup, measured, server, &mut |_| ControlFlow::Continue(()))?;
     channels.drain(Duration::from_secs(60))?;
     Ok(channels.last_phase())
@@ -172,7 +176,8 @@ fn try_once(
     if let Some(receiver) = &target.webhook {
         // Wait for the webhook receiver to catch up before the next trial, and print how far behind it was.
         // `wait_for(0)` does not wait; it returns the number of messages that the webhook receiver has received so far.
-        let (accepted, lag) = (channels.accepted(), channels.accepted().saturating_sub(receiver.wait_for(0)));
+        let accepted = channels.accepted();
+        let lag = channels.accepted().saturating_sub(receiver.wait_for(0));
         if receiver.wait_for(accepted) > 0 {
             eprintln!("    the webhook was {:.1} s behind", lag as f64 / rate);
         }

@@ -47,18 +47,24 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// # Errors
 /// Fails if a login, a send or an API request fails, or if the server stops making progress.
 pub fn run(args: &Args, target: &Target) -> Result<Report> {
-    let (api, count, groups) = (target.api("search")?, args.messages(), args.channels());
+    let api = target.api("search")?;
+    let count = args.messages();
+    let groups = args.channels();
     let members = |no| READERS.iter().filter(|(_, groups)| no < *groups).map(|(uid, _)| *uid).chain([WRITER]).collect();
     target.create_groups(&(0..groups).map(|no| (format!("g{no}"), GROUP, members(no))).collect::<Vec<_>>())?;
     wait_until_indexed(&api, 0)?;
 
-    let (mut report, mut corpus, start) = (Report::new("search"), Corpus::default(), Instant::now());
+    let mut report = Report::new("search");
+    let mut corpus = Corpus::default();
+    let start = Instant::now();
     let (payload_bytes, first_sent_after_ack) = write_messages(target, &mut corpus, count, groups)?;
     let write_secs = start.elapsed().as_secs_f64();
-    let (index_bytes, index_secs) = (wait_until_indexed(&api, count)?, start.elapsed().as_secs_f64());
+    let index_bytes = wait_until_indexed(&api, count)?;
+    let index_secs = start.elapsed().as_secs_f64();
     let start = Instant::now();
     api.post("/search/rebuild", &()).context("POST /search/rebuild")?;
-    let (rebuilt_bytes, rebuild_secs) = (wait_until_indexed(&api, count)?, start.elapsed().as_secs_f64());
+    let rebuilt_bytes = wait_until_indexed(&api, count)?;
+    let rebuild_secs = start.elapsed().as_secs_f64();
 
     let size =
         |bytes: u64| format!("{:.1} MiB, {} bytes per message", bytes as f64 / f64::from(1 << 20), bytes / count);
@@ -95,7 +101,11 @@ pub fn run(args: &Args, target: &Target) -> Result<Report> {
 fn write_messages(target: &Target, corpus: &mut Corpus, count: u64, groups: usize) -> Result<(u64, Vec<usize>)> {
     let mut first_sent_after_ack = vec![0; count as usize];
     let mut net = target.log_in_all(&[WRITER.to_owned()])?;
-    let (mut sent, mut acked, mut bytes, mut last_ack_at, mut events) = (0, 0, 0, Instant::now(), Vec::new());
+    let mut sent = 0;
+    let mut acked = 0;
+    let mut bytes = 0;
+    let mut last_ack_at = Instant::now();
+    let mut events = Vec::new();
     while acked < count {
         while sent < count.min(acked + UNACKED_MAX) {
             let (group, text) = corpus.next_message(groups);
@@ -109,7 +119,8 @@ fn write_messages(target: &Target, corpus: &mut Corpus, count: u64, groups: usiz
                 payload: payload.as_bytes(),
             };
             net.send(0, &message)?;
-            (sent, bytes) = (sent + 1, bytes + payload.len() as u64);
+            sent += 1;
+            bytes += payload.len() as u64;
         }
         net.flush();
         net.poll(POLL_INTERVAL, &mut events).context("cannot poll the sockets")?;
@@ -119,7 +130,8 @@ fn write_messages(target: &Target, corpus: &mut Corpus, count: u64, groups: usiz
                     let number = (ack.client_seq as usize).wrapping_sub(1);
                     *first_sent_after_ack.get_mut(number).context("received a SENDACK for an unknown message")? =
                         sent as usize;
-                    (acked, last_ack_at) = (acked + 1, event.at);
+                    acked += 1;
+                    last_ack_at = event.at;
                 }
                 NetEventKind::Event(Event::SendAck(ack)) => {
                     bail!("the server rejected a message: {}", ack.reason);
@@ -137,14 +149,16 @@ fn write_messages(target: &Target, corpus: &mut Corpus, count: u64, groups: usiz
 
 /// Waits until the index has exactly `count` messages and is not rebuilding. Returns the index size in bytes.
 fn wait_until_indexed(api: &Api, count: u64) -> Result<u64> {
-    let (mut prev_count, mut last_progress_at) = (0, Instant::now());
+    let mut prev_count = 0;
+    let mut last_progress_at = Instant::now();
     loop {
         let status: Status = api.get_json("/search/status").context("GET /search/status")?;
         if status.messages == count && !status.rebuilding {
             return Ok(status.bytes);
         }
         if status.messages != prev_count {
-            (prev_count, last_progress_at) = (status.messages, Instant::now());
+            prev_count = status.messages;
+            last_progress_at = Instant::now();
         } else if last_progress_at.elapsed() > STALL_TIMEOUT {
             bail!("the index stopped making progress before reaching {count} messages: {status:?}");
         }
@@ -211,7 +225,8 @@ impl QueryRunner {
             let expected: Vec<usize> = self.corpus.matches(words, groups).take(MATCH_COUNT_MAX).collect();
             let number = |hit: &SearchHit<'_>| hit.message.client_msg_no.parse::<usize>().ok();
             let found: Vec<usize> = response.messages.iter().filter_map(number).collect();
-            let (page, total) = (&expected[..expected.len().min(PAGE_SIZE_DEFAULT)], response.total);
+            let page = &expected[..expected.len().min(PAGE_SIZE_DEFAULT)];
+            let total = response.total;
             if found.len() != page.len()
                 || !self.are_newest(&found, self.corpus.matches(words, groups))
                 || total != expected.len()

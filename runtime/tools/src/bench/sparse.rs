@@ -50,7 +50,9 @@ pub fn run(
     servers: &mut [LocalServer],
     pin_cpu: Option<usize>,
 ) -> Result<Report> {
-    let (mut target, mut report, mut results) = (target.clone(), Report::new("sparse"), json!({}));
+    let mut target = target.clone();
+    let mut report = Report::new("sparse");
+    let mut results = json!({});
     report.add_row("clients", format!("{} connections, {} channels", args.users(), args.channels()));
     let plan = plan::shared_pairs(&messages.run_id(), args.users(), args.channels());
     let mut channels = ChannelLoad::connect(&target, messages.clone(), plan, args.payload)?;
@@ -152,7 +154,8 @@ fn wait_for_eviction(
     at_start: Option<f64>,
     report: &mut Report,
 ) -> Result<()> {
-    let (start, timeout) = (Instant::now(), Duration::from_secs(args.evict_timeout));
+    let start = Instant::now();
+    let timeout = Duration::from_secs(args.evict_timeout);
     eprintln!("waiting up to {timeout:?} until the server has evicted the channels");
     loop {
         let remaining = resident_channels(target).zip(at_start).map(|(now, at_start)| now - at_start);

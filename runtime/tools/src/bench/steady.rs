@@ -64,7 +64,8 @@ pub fn measure(args: &Args, target: &Target, channels: &mut ChannelLoad, report:
         Some(phase) => Some(saturate::run_overload(channels, phase.rate, target.process)?),
         None => None,
     };
-    let (accepted, costs) = (channels.accepted() - accepted_before, meter.stop());
+    let accepted = channels.accepted() - accepted_before;
+    let costs = meter.stop();
     let mut results = json!({});
     if let Some(short_run_rate) = short_run_rate {
         let text = match &phase {
@@ -80,7 +81,8 @@ pub fn measure(args: &Args, target: &Target, channels: &mut ChannelLoad, report:
         results = report.add_phase(phase);
     }
     if let Some(overload) = overload {
-        let (offered, acked) = (overload.rate, overload.acked_in_window as f64 / overload.seconds);
+        let offered = overload.rate;
+        let acked = overload.acked_in_window as f64 / overload.seconds;
         let text = format!(
             "{acked:.0}/s acked at {offered:.0}/s offered, without a latency limit: {}",
             report::latency_row(&overload.ack)
@@ -145,14 +147,16 @@ pub fn run_slow_readers(args: &Args, target: &Target, messages: &MessageFactory,
         lagged = ["connections_lagged", "connections_caught_up", "recvs_missed", "recvs_caught_up"]
             .map(|name| (name, deltas.get(&format!("wukongim_{name}_total")).copied().unwrap_or(0.0)))
             .into();
-        let [lag_count, caught_up] = [lagged["connections_lagged"], lagged["connections_caught_up"]];
+        let lag_count = lagged["connections_lagged"];
+        let caught_up = lagged["connections_caught_up"];
         report.add_row("", format!("connections started lagging {lag_count} times and caught up {caught_up} times"));
     }
     let p99_growth = |select: fn(&PhaseStats) -> &super::phase::Latency| {
         let [before, after] = [&baseline, &with_stalled].map(|phase| select(phase).value_at_quantile(0.99) as f64);
         (after / before.max(1.0) - 1.0) * 100.0
     };
-    let (recv, last) = (p99_growth(|phase| &phase.recv), p99_growth(|phase| &phase.last_recv));
+    let recv = p99_growth(|phase| &phase.recv);
+    let last = p99_growth(|phase| &phase.last_recv);
     report.add_row("P99 change", format!("RECV {recv:+.0} %, last RECV {last:+.0} % (receivers that kept reading)"));
     if let [Some(start), Some(middle), Some(end)] = memory[..] {
         let text = format!(
@@ -186,7 +190,8 @@ pub(super) fn workload_name(workload: Workload) -> String {
 /// # Errors
 /// Fails if the server is unreachable, rejects a login or does not respond.
 pub fn start(args: &Args, target: &Target, messages: &MessageFactory, plan: Plan) -> Result<ChannelLoad> {
-    let (connections, channel_count) = (plan.uids.len(), plan.channels.len());
+    let connections = plan.uids.len();
+    let channel_count = plan.channels.len();
     let channels = ChannelLoad::start(target, messages.clone(), plan, args.payload)?;
     eprintln!(
         "{connections} connections, {channel_count} channels of {:.0} receivers, {} byte payloads, encrypted, \
@@ -221,7 +226,8 @@ pub fn finish(
 /// Runs one phase, and then waits for late SENDACKs and deliveries. The wait ends when all have arrived,
 /// when none arrives for 15 s, or when a connection is lost.
 fn run_phase(args: &Args, target: &Target, channels: &mut ChannelLoad) -> Result<PhaseStats> {
-    let (warmup, measured) = (Duration::from_secs(args.warmup), Duration::from_secs(args.seconds));
+    let warmup = Duration::from_secs(args.warmup);
+    let measured = Duration::from_secs(args.seconds);
     channels.run(args.pacing(), warmup, measured, target.process, &mut |tick| {
         tick.print();
         ControlFlow::Continue(())

@@ -40,7 +40,8 @@ pub fn run(target: &Target, messages: &MessageFactory, count: usize, rate: Optio
             Ok(())
         })?;
     let cpu_used = before.zip(cpu()).map(|(before, after)| after - before);
-    let (logged_in, failed) = (latency.len(), count as u64 - latency.len());
+    let logged_in = latency.len();
+    let failed = count as u64 - latency.len();
     let pong_count = count_pongs(&mut net, logged_in)?;
 
     let mut report = Report::new("connect-storm");
@@ -83,7 +84,9 @@ pub fn run(target: &Target, messages: &MessageFactory, count: usize, rate: Optio
 /// Pings all connections and returns the number of PONGs. Stops after `expected` PONGs or 20 s.
 fn count_pongs(net: &mut ConnPool, expected: u64) -> Result<u64> {
     net.ping_all();
-    let (mut pongs, mut events, deadline) = (0, Vec::new(), Instant::now() + Duration::from_secs(20));
+    let mut pongs = 0;
+    let mut events = Vec::new();
+    let deadline = Instant::now() + Duration::from_secs(20);
     while pongs < expected && Instant::now() < deadline {
         net.flush();
         net.poll(Duration::from_millis(200), &mut events).context("cannot poll the sockets")?;

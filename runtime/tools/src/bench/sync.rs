@@ -46,7 +46,8 @@ fn users_of(channels: Vec<ExpectedChannel>) -> Vec<(String, User)> {
 /// # Errors
 /// Fails if the messages cannot be written, or if a request gets no response.
 pub fn run(args: &Args, target: &Target, messages: &MessageFactory) -> Result<Report> {
-    let (mut report, channels) = (Report::new("sync"), fill(args, target, messages)?);
+    let mut report = Report::new("sync");
+    let channels = fill(args, target, messages)?;
     let expected = steady::finish(args, target, messages, channels, &mut report)?;
     std::thread::sleep(Duration::from_secs(args.idle));
     let results = measure(args, target, messages, expected, &mut report)?;
@@ -59,7 +60,8 @@ pub fn run(args: &Args, target: &Target, messages: &MessageFactory) -> Result<Re
 /// # Errors
 /// Fails if a login fails, or if the server does not accept all messages.
 pub fn fill(args: &Args, target: &Target, messages: &MessageFactory) -> Result<ChannelLoad> {
-    let (channel_count, message_count) = (args.channels(), args.messages());
+    let channel_count = args.channels();
+    let message_count = args.messages();
     let plan = plan::shared_pairs(&messages.run_id(), args.users(), channel_count);
     let mut channels = steady::start(args, target, messages, plan)?;
     // `steady::start` has already sent one message to each channel.
@@ -81,11 +83,14 @@ pub fn measure(
     channels: Vec<ExpectedChannel>,
     report: &mut Report,
 ) -> Result<Value> {
-    let (channel_count, users) = (channels.len(), users_of(channels));
+    let channel_count = channels.len();
+    let users = users_of(channels);
     let per_user = 2.0 * channel_count as f64 / users.len() as f64;
     report.add_row("users", format!("{} with {per_user:.1} conversations each, msg_count 1", users.len()));
 
-    let (next_user, violations, skipped_seqs) = (Cell::new(0), RefCell::default(), target.skipped_seqs());
+    let next_user = Cell::new(0);
+    let violations = RefCell::default();
+    let skipped_seqs = target.skipped_seqs();
     let sync = async |api: &Api| {
         let (uid, user) = &users[next_user.replace(next_user.get() + 1) % users.len()];
         let response = api.post(ROUTE, &sync_request(uid)).await?;

@@ -139,7 +139,8 @@ impl Target {
     /// Fails if the API address is unknown or a request fails.
     pub fn create_groups(&self, groups: &[(String, u8, Vec<&str>)]) -> Result<()> {
         self.post_all("a workload with groups", "/channel", groups, |api, (id, kind, members)| {
-            let (group, mut chunks) = (Channel { id: id.clone(), kind: *kind }, members.chunks(MEMBERS_PER_CALL));
+            let group = Channel { id: id.clone(), kind: *kind };
+            let mut chunks = members.chunks(MEMBERS_PER_CALL);
             let first = chunks.next().unwrap_or_default();
             api.block_on(async |api| api.create_channel(&group, first).await)?;
             chunks.try_for_each(|chunk| api.block_on(async |api| api.add_members(&group, chunk).await))

@@ -60,7 +60,8 @@ fn check_values(args: &Args) -> Result<()> {
         bail!("--receivers 1: the slow-readers workload needs at least 2, one stalled and one reading");
     }
     if args.workload == Workload::OfflineGroup && args.members() <= args.receivers() {
-        let (members, receivers) = (args.members(), args.receivers());
+        let members = args.members();
+        let receivers = args.receivers();
         bail!("--members {members}: the group needs a sender and {receivers} receivers; raise it or lower --receivers");
     }
     if args.payload == 0 || args.payload > PAYLOAD_MAX {
@@ -98,7 +99,8 @@ fn check_shared_users(args: &Args) -> Result<()> {
         (_, Some(users)) => bail!("--users {users} applies only to the workloads sparse, sync, mixed, aged and pairs"),
         (_, None) => return Ok(()),
     };
-    let (users, members) = (args.users(), args.members());
+    let users = args.users();
+    let members = args.members();
     if channels > shared_pairs_max(users) {
         let max = shared_pairs_max(users);
         bail!("{name} {channels}: {users} users form at most {max} channels; raise --users or lower {name}");
@@ -128,7 +130,8 @@ fn check_pacing(args: &Args) -> Result<()> {
         bail!("the sparse workload sends as fast as possible unless --rate is set: remove --saturate");
     }
     if args.workload == HttpSend && args.channels() < args.callers {
-        let (channels, callers) = (args.channels(), args.callers);
+        let channels = args.channels();
+        let callers = args.callers;
         bail!("--channels {channels}: each of the {callers} callers needs a channel; raise it or lower --callers");
     }
     Ok(())

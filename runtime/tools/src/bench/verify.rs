@@ -75,7 +75,8 @@ impl ExpectedChannel {
     /// Returns the same person channel as its other user sees it.
     #[must_use]
     pub fn for_other_user(&self) -> ExpectedChannel {
-        let (channel, reader) = (self.reader.clone(), self.channel.clone());
+        let channel = self.reader.clone();
+        let reader = self.channel.clone();
         ExpectedChannel { channel, reader, reader_is_sender: !self.reader_is_sender, ..self.clone() }
     }
 
@@ -157,7 +158,8 @@ pub fn verify(
     violations: &mut Violations,
 ) -> Result<u64> {
     let api = target.api("reading the channels back")?;
-    let (mut total, first_seq) = (0, target.skipped_seqs() + 1);
+    let mut total = 0;
+    let first_seq = target.skipped_seqs() + 1;
     for expected in expected {
         let mut verifier = ChannelVerifier::new(expected, first_seq);
         loop {
@@ -224,7 +226,8 @@ impl ChannelVerifier<'_> {
 
     fn on_row(&mut self, row: &Message, messages: &MessageFactory, violations: &mut Violations) {
         let expected = self.expected;
-        let (client_msg_no, seq) = (&row.client_msg_no, row.message_seq);
+        let client_msg_no = &row.client_msg_no;
+        let seq = row.message_seq;
         if seq != self.next_seq {
             violations.add("stored: gap", || format!("{}: got seq {seq}, expected {}", expected.name, self.next_seq));
         }

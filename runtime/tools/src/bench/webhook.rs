@@ -148,7 +148,8 @@ impl WebhookReceiver {
 
     /// Waits until `count` reaches `expected` or stops changing, and returns its last value.
     fn wait_until(&self, expected: u64, count: impl Fn(&Events) -> u64) -> u64 {
-        let (mut received, mut last_progress_at) = (count(&self.events()), Instant::now());
+        let mut received = count(&self.events());
+        let mut last_progress_at = Instant::now();
         while self.listener.is_some() && received < expected && last_progress_at.elapsed() < IDLE_TIMEOUT {
             std::thread::sleep(POLL_INTERVAL);
             if std::mem::replace(&mut received, count(&self.events())) != received {
@@ -205,8 +206,11 @@ impl WebhookReceiver {
 
     /// Records the events of each request, and responds with 204.
     fn handle_connection(&self, mut stream: &TcpStream) -> io::Result<()> {
-        let (mut reader, mut line, mut body) = (BufReader::new(stream).take(REQUEST_BYTES_MAX), String::new(), vec![]);
-        let (mut request_line, mut length) = (String::new(), 0);
+        let mut reader = BufReader::new(stream).take(REQUEST_BYTES_MAX);
+        let mut line = String::new();
+        let mut body = vec![];
+        let mut request_line = String::new();
+        let mut length = 0;
         while reader.read_line(&mut line)? > 0 {
             if request_line.is_empty() {
                 request_line.clone_from(&line);

@@ -110,7 +110,8 @@ impl<'a, W: Write> ChatSession<'a, W> {
             Ok(messages) => {
                 for message in messages {
                     let from = if message.from == self.args.uid { "you" } else { &message.from };
-                    let (at, text) = (format_time(message.timestamp), payload_text(&message.payload));
+                    let at = format_time(message.timestamp);
+                    let text = payload_text(&message.payload);
                     self.print_line(&format!("{at} {from} (seq {}): {text}", message.message_seq));
                 }
                 self.print_line("-- end of history");
@@ -170,7 +171,9 @@ impl<'a, W: Write> ChatSession<'a, W> {
             self.print_line("-- not connected; the message will be sent after reconnecting");
         }
         self.typed_count += 1;
-        let (no, client, draft) = (self.typed_count, self.client.clone(), Draft::text(&self.channel, &text));
+        let no = self.typed_count;
+        let client = self.client.clone();
+        let draft = Draft::text(&self.channel, &text);
         self.pending.insert(no, (draft.client_msg_no.clone(), text));
         self.send_tasks.spawn(async move { (no, client.send(draft).await) });
     }
@@ -269,7 +272,8 @@ impl<'a, W: Write> ChatSession<'a, W> {
             (true, false) => from.to_owned(),
             (false, _) => format!("{from}, in another chat ({})", message.channel.id),
         };
-        let (at, text) = (format_time(message.timestamp), payload_text(&message.payload));
+        let at = format_time(message.timestamp);
+        let text = payload_text(&message.payload);
         let seq_label = if message.is_command { "command".to_owned() } else { format!("seq {}", message.message_seq) };
         self.print_line(&format!("{at} {sender_label} ({seq_label}): {text}"));
     }

@@ -37,11 +37,15 @@ impl Worker<'_> {
         let load = |part| {
             self.state.verified(channel, part).map(|seq| Watermark { part, seq: seq.unwrap_or(0), is_blocked: false })
         };
-        let (mut verified, mut stable) = (load(Part::VerifiedSeq)?, load(Part::StableSeq)?);
-        let (listed, mut last, mut target_last) = (self.state.last_seq(channel)?, stable.seq, None);
+        let mut verified = load(Part::VerifiedSeq)?;
+        let mut stable = load(Part::StableSeq)?;
+        let listed = self.state.last_seq(channel)?;
+        let mut last = stable.seq;
+        let mut target_last = None;
         self.progress.add(last);
         loop {
-            let (start, previously_verified) = (Instant::now(), verified.seq);
+            let start = Instant::now();
+            let previously_verified = verified.seq;
             let mut page = self.source.messages(channel, last)?;
             let Some(page_last) = page.last().map(|message| message.message_seq) else { break };
             let mut stored = page_last;
@@ -52,7 +56,8 @@ impl Worker<'_> {
             }
             let mut copies = BTreeMap::new();
             for original in &mut page {
-                let (seq, is_importable) = (original.message_seq, original.is_within_limits());
+                let seq = original.message_seq;
+                let is_importable = original.is_within_limits();
                 let is_equal = if !is_importable {
                     self.add_problem(format!(
                         "message {seq} was skipped: its payload, from_uid, client_msg_no or topic is too long for the \
@@ -101,10 +106,8 @@ impl Worker<'_> {
                  {verified}; the target has lost data, so run the import with --full"
             )));
         }
-        let (original, copy) = (
-            channel.read_messages(&self.source.0, last, 1)?.pop(),
-            channel.read_messages(&self.target, last, 1)?.pop(),
-        );
+        let original = channel.read_messages(&self.source.0, last, 1)?.pop();
+        let copy = channel.read_messages(&self.target, last, 1)?.pop();
         // The target hides expired messages. If it returns nothing, there is no ID to compare, so assume that the
         // message was copied and has expired.
         if original.is_some_and(|original| copy.is_none_or(|copy| copy.message_id == original.message_id)) {
@@ -118,7 +121,8 @@ impl Worker<'_> {
 
     /// Appends the messages of `page` that come after `last`, which is the channel's last seq on the target.
     fn append_page(&self, channel: &Channel, mut last: u64, page: &[Message]) -> Result<()> {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         for original in &page[page.partition_point(|message| message.message_seq <= last)..] {
             // The target requires consecutive seqs. Store a placeholder (an expired, empty message) for each seq that
             // the source lacks, and for a message that is too large.

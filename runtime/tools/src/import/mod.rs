@@ -129,7 +129,8 @@ fn import(args: &Args) -> Result<u64> {
     // A dry run must not change the state file. SQLite treats an empty path as a temporary database.
     let state = if args.dry_run { State::open("".as_ref())? } else { open_state(args, &target)? };
     print_line(NOT_IMPORTED_TEXT);
-    let ((source, target), start) = (args.servers(args.retry_timeout), Instant::now());
+    let (source, target) = args.servers(args.retry_timeout);
+    let start = Instant::now();
     discover(args, &state, &listings)?;
     print_line(format!("On the source: {}.", totals(&state, Stage::Copy)?));
     if args.dry_run {
@@ -177,7 +178,8 @@ fn open_state(args: &Args, target: &ServerApi) -> Result<State> {
                 .to_owned(),
         ));
     }
-    let (state, file) = (State::open(&args.state)?, args.state.display());
+    let state = State::open(&args.state)?;
+    let file = args.state.display();
     let servers = format!("from {} to the data directories with ID {data_id}", args.from);
     match state.servers()? {
         None => state.set_servers(&servers)?,
@@ -199,7 +201,8 @@ fn open_state(args: &Args, target: &ServerApi) -> Result<State> {
 
 /// Records all users and channels of the source server in the state file.
 fn discover(args: &Args, state: &State, listings: &[String]) -> Result<()> {
-    let (source, progress) = (args.servers(args.retry_timeout).0, Progress::new("Listing users and channels", None));
+    let source = args.servers(args.retry_timeout).0;
+    let progress = Progress::new("Listing users and channels", None);
     for path in listings {
         source.scan_listing(path, |rows| {
             progress.add(rows.len() as u64);

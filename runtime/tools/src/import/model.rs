@@ -66,7 +66,8 @@ impl Channel {
 
     /// Adds the channel's ID and type to `fields` to form a request body.
     pub fn request_body(&self, mut fields: Value) -> Value {
-        (fields["channel_id"], fields["channel_type"]) = (json!(self.id), json!(self.kind));
+        fields["channel_id"] = json!(self.id);
+        fields["channel_type"] = json!(self.kind);
         fields
     }
 
@@ -268,10 +269,12 @@ impl Message {
             // The event ID includes a hash of the lane and its payload. Otherwise the target would discard updated text
             // as a duplicate event.
             let hash = crc32fast::hash(format!("{key}{payload}").as_bytes());
-            (body["event_id"], body["event_type"]) = (json!(format!("import {kind} {hash:x}")), json!(kind));
+            body["event_id"] = json!(format!("import {kind} {hash:x}"));
+            body["event_type"] = json!(kind);
             body["visibility"] = json!(key.as_str().and_then(|key| self.private_lanes.get(key)));
             body["occurred_at"] = json!(self.timestamp.saturating_mul(1000));
-            (body["event_key"], body["payload"]) = (key.clone(), payload);
+            body["event_key"] = key.clone();
+            body["payload"] = payload;
             body
         };
         let lane_event = |lane: &Value| {

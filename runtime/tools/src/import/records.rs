@@ -65,7 +65,8 @@ impl UidList {
 /// Accounts that exist only on the target are reported but not removed, because the operator may have added them on
 /// purpose.
 pub fn copy_system_uids(source: &Source, target: &ServerApi, state: &State) -> Result<()> {
-    let (on_source, on_target) = (source.system_uids()?, target.get::<BTreeSet<String>>("/user/systemuids")?);
+    let on_source = source.system_uids()?;
+    let on_target = target.get::<BTreeSet<String>>("/user/systemuids")?;
     for uid in on_target.difference(&on_source) {
         let remedy = "remove it with POST /user/systemuids_remove if it is not needed";
         state.add_problem(&format!("user {uid:?}: is a system account only on the target server; {remedy}"))?;
@@ -86,7 +87,8 @@ impl Worker<'_> {
     /// channel or user is banned or disbanded on the target afterwards.
     pub fn copy_flags(&mut self, channel: &Channel) -> Result<bool> {
         let record = self.source.record(channel)?;
-        let (exists, Row { ban, disband, .. }) = (u8::from(record.is_some()), record.unwrap_or_default());
+        let exists = u8::from(record.is_some());
+        let Row { ban, disband, .. } = record.unwrap_or_default();
         let mut is_blocked = ban == 1 || disband == 1;
         self.copy_if_changed(channel, Part::Flags, &(exists, ban, disband), |worker| {
             let mut on_target = worker.target_record(channel)?;
@@ -133,7 +135,8 @@ impl Worker<'_> {
             uid: String,
         }
         let path = format!("/channel/{}?{}&limit={}", list.target_name, channel.query(), limits::UIDS_PER_CALL);
-        let (mut uids, mut next) = (BTreeSet::new(), list.exists_for(channel).then(String::new));
+        let mut uids = BTreeSet::new();
+        let mut next = list.exists_for(channel).then(String::new);
         while let Some(after) = next {
             let page: Page = self.target.get(&format!("{path}&after={}", url_encode(&after)))?;
             uids.extend(page.items.into_iter().map(|entry| entry.uid));

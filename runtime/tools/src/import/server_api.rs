@@ -81,7 +81,8 @@ impl ServerApi {
         path: &str,
         mut attempt: impl FnMut(&Api) -> Result<std::result::Result<T, ApiError>>,
     ) -> Result<T> {
-        let (start, mut backoff) = (Instant::now(), limits::BACKOFF_MIN);
+        let start = Instant::now();
+        let mut backoff = limits::BACKOFF_MIN;
         loop {
             let error = match attempt(&self.api)? {
                 Ok(response) => return Ok(response),

@@ -95,7 +95,8 @@ impl Source {
 
     /// Calls `visit` with each page of a listing. Some rows may be visited more than once.
     pub fn scan_listing(&self, path: &str, mut visit: impl FnMut(&[Row]) -> Result<()>) -> Result<()> {
-        let (mut before, mut limit) = (0, limits::PAGE_ROWS);
+        let mut before = 0;
+        let mut limit = limits::PAGE_ROWS;
         while limit <= limits::PAGE_ROWS_MAX {
             let page: Page<Row> = self.0.get(&format!("{path}?limit={limit}&offset_created_at={before}"))?;
             let rows = page.data.unwrap_or_default();
@@ -160,7 +161,8 @@ impl Source {
                 url_encode(uid),
                 limits::PAGE_ROWS
             );
-            let (rows, prev_len) = (self.rows::<Row>(&path)?, all.len());
+            let rows = self.rows::<Row>(&path)?;
+            let prev_len = all.len();
             all.extend(rows.iter().filter(|row| row.uid == uid).map(|row| (row.subject(), row.readed_to_msg_seq)));
             // Upstream v2.2.5 returns all rows of a user on every page, so stop when a page adds nothing new.
             if rows.len() < limits::PAGE_ROWS || all.len() == prev_len {
@@ -192,7 +194,8 @@ impl Source {
         let rows: Vec<Conversation> = self.0.post_once("/conversation/sync", &body)?;
         let bounds = |row: &Conversation| {
             let seqs = || row.recents.iter().map(|message| message.message_seq);
-            let (first, last) = (seqs().min().unwrap_or(0), seqs().max().unwrap_or(0));
+            let first = seqs().min().unwrap_or(0);
+            let last = seqs().max().unwrap_or(0);
             let upper = first.saturating_sub(1);
             (if last - first + 1 < limits::DELETION_DEPTH { upper } else { 0 }, upper)
         };
@@ -219,7 +222,8 @@ impl Source {
     /// Returns the visibility of each lane of a streamed message that is not public, by `event_key`.
     pub fn private_lanes(&self, channel: &Channel, message: &Message) -> Result<BTreeMap<String, String>> {
         let mut body = message.event_target(channel);
-        (body["include_private"], body["limit"]) = (json!(1), json!(limits::PAGE_ROWS));
+        body["include_private"] = json!(1);
+        body["limit"] = json!(limits::PAGE_ROWS);
         let response: Value = self.0.post("/message/eventsync", &body)?;
         let private_lane = |event: &Value| {
             let visibility = event["visibility"].as_str().filter(|v| matches!(*v, "private" | "restricted"))?;
@@ -233,7 +237,8 @@ impl Source {
     pub fn messages(&self, channel: &Channel, after_seq: u64) -> Result<Vec<Message>> {
         // Upstream v2.2.5 returns the first message of every page with a zeroed header. The request therefore starts
         // one message early, and that message is dropped. No request reveals the header of seq 1.
-        let (mut limit, overlap) = (IMPORT_MESSAGES_MAX, usize::from(after_seq > 0));
+        let mut limit = IMPORT_MESSAGES_MAX;
+        let overlap = usize::from(after_seq > 0);
         let mut page = loop {
             match channel.read_messages(&self.0, after_seq.max(1), limit + overlap) {
                 // The response may have been too large: the source does not limit its size, but this client does. Retry

@@ -269,7 +269,8 @@ impl State {
 
     /// Calls `visit` for each recorded problem and returns the number of problems.
     pub fn for_each_problem(&self, mut visit: impl FnMut(String)) -> Result<u64> {
-        let (db, mut count) = (self.db(), 0);
+        let db = self.db();
+        let mut count = 0;
         for text in db.prepare("SELECT text FROM problems")?.query_map([], |row| row.get(0))? {
             visit(text?);
             count += 1;

@@ -34,7 +34,8 @@ impl Worker<'_> {
     /// Copies a user's device tokens. If the user is `banned`, removes them instead, because neither server accepts a
     /// token for a banned user (http-api 8.1).
     pub fn copy_tokens(&mut self, user: &Channel, banned: bool) -> Result<()> {
-        let (uid, devices) = (&user.id, self.source.devices(&user.id)?);
+        let uid = &user.id;
+        let devices = self.source.devices(&user.id)?;
         if banned && devices.iter().any(|device| !device.token.trim().is_empty()) {
             self.state.add_omission("tokens of banned users", &user.to_string())?;
         }
@@ -71,7 +72,8 @@ impl Worker<'_> {
     /// Channels that the user has left are excluded. The source keeps the conversations of some former members, and
     /// importing such a position would make the group appear in the user's conversation list again.
     fn conversations(&mut self, user: &Channel) -> Result<Vec<Conversation>> {
-        let (uid, mut conversations) = (user.id.as_str(), Vec::new());
+        let uid = user.id.as_str();
+        let mut conversations = Vec::new();
         for (channel, read_seq) in self.source_positions(uid)? {
             // A channel that was not copied has its own entry in the report.
             let Some((last_seq @ 1.., is_member)) = self.state.copied_channel(&channel, uid)? else { continue };
@@ -99,7 +101,8 @@ impl Worker<'_> {
     /// The source's sync also omits a conversation while its channel has no leader. That looks like a deletion, and the
     /// target cannot undo a deletion.
     fn confirmed_deletions(&self, uid: &str, conversations: &[Conversation]) -> Result<Vec<Option<u64>>> {
-        let (mut first, mut has_new_deletion) = (self.read_deletions(uid, conversations)?, false);
+        let mut first = self.read_deletions(uid, conversations)?;
+        let mut has_new_deletion = false;
         for (conversation, deleted_to) in conversations.iter().zip(&mut first) {
             if *deleted_to > Some(conversation.deleted_to) {
                 // While the channel has no leader, this request fails and is retried, or returns nothing.
@@ -144,7 +147,8 @@ impl Worker<'_> {
 
     /// Copies and verifies the user's conversations that have changed since the previous pass.
     pub fn copy_positions(&mut self, user: &Channel) -> Result<()> {
-        let (mut conversations, mut changed) = (self.conversations(user)?, Vec::new());
+        let mut conversations = self.conversations(user)?;
+        let mut changed = Vec::new();
         if !conversations.is_empty() {
             self.find_deletions(user, &mut conversations)?;
         }
@@ -182,7 +186,8 @@ impl Worker<'_> {
             return Ok(());
         }
         for (index, conversation) in conversations.iter().enumerate() {
-            let (channel, read_seq) = (&conversation.channel, conversation.read_seq.max(conversation.deleted_to));
+            let channel = &conversation.channel;
+            let read_seq = conversation.read_seq.max(conversation.deleted_to);
             let target_read_seq = copies[index]["readed_to_msg_seq"].as_u64().unwrap_or(0);
             // A user's own messages count as read (http-api 7.1). The target's position may therefore be higher than
             // the source's, but only if the user sent the message at that position.

@@ -47,9 +47,17 @@ struct SharedState {
 pub fn run(args: &Args, state: &State, filter: WorkFilter, progress: &Progress) -> Result<Duration> {
     let shared = SharedState::default();
     let work = || {
-        let ((source, target), start) = (args.servers(args.retry_timeout), Instant::now());
-        let (problems, problem_count, time_on_changes) = Default::default();
-        let mut worker = Worker { source, target, state, progress, problems, problem_count, time_on_changes };
+        let (source, target) = args.servers(args.retry_timeout);
+        let start = Instant::now();
+        let mut worker = Worker {
+            source,
+            target,
+            state,
+            progress,
+            problems: Vec::new(),
+            problem_count: 0,
+            time_on_changes: Duration::ZERO,
+        };
         if let Err(error) = worker.work(filter, &shared) {
             shared.fatal.get_or_init(|| error);
         }
@@ -108,7 +116,9 @@ impl Worker<'_> {
         data: &impl Serialize,
         copy: impl FnOnce(&mut Self) -> Result<()>,
     ) -> Result<()> {
-        let (hash, problem_count, start) = (fingerprint(data), self.problem_count, Instant::now());
+        let hash = fingerprint(data);
+        let problem_count = self.problem_count;
+        let start = Instant::now();
         match self.state.verified(subject, part)? {
             Some(verified) if verified == hash => return Ok(()),
             // If this pass is interrupted and the source changes back, the next pass must not skip the part.
@@ -164,7 +174,8 @@ impl Worker<'_> {
             let channels = self.source_positions(&subject.id)?.into_keys();
             return self.state.add_subjects(channels.map(|channel| (channel, 0)));
         }
-        let (key, members) = (subject.key(), self.source_list(subject, &MEMBERS)?.unwrap_or_default());
+        let key = subject.key();
+        let members = self.source_list(subject, &MEMBERS)?.unwrap_or_default();
         let uids = members.iter().map(String::as_str).chain(kind::participants(&key));
         self.state.add_users(uids)
     }

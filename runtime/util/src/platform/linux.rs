@@ -122,7 +122,8 @@ impl Poller {
         }
         ready.clear();
         for event in &self.events {
-            let (data, flags) = (event.data, event.flags);
+            let data = event.data;
+            let flags = event.flags;
             ready.push(Readiness {
                 token: data.u64() as usize,
                 is_readable: flags.intersects(EventFlags::IN | EventFlags::HUP | EventFlags::ERR),

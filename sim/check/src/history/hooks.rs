@@ -164,7 +164,8 @@ impl HookHistory {
     /// Creates a hook history with the configuration of the scenario and no calls.
     #[must_use]
     pub fn new(sc: &Scenario) -> Self {
-        let (t, default) = (&sc.time, Timing::default());
+        let t = &sc.time;
+        let default = Timing::default();
         let fast = t.sync.1 <= default.sync.1 && t.load.1 <= default.load.1 && t.turn.1 <= default.turn.1;
         let normal_speed = fast && t.shard_msg.1 <= 2 * MS && sc.node.page_size.0.is_none();
         // A slow sync can complete after the end of the fault during which it started.

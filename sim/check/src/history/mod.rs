@@ -559,7 +559,9 @@ impl History {
     #[must_use]
     pub fn show_conn(&self, conn: ConnIx) -> String {
         let info = &self.conns[conn as usize];
-        let (uid, node, shard) = (&self.users[info.user as usize], info.node(), info.shard & 15);
+        let uid = &self.users[info.user as usize];
+        let node = info.node();
+        let shard = info.shard & 15;
         format!(
             "connection {conn} ({uid} of slot {}, device {}, v{}, n{node} shard {shard})",
             self.slot(uid),

@@ -129,7 +129,8 @@ pub struct Term {
 
 /// Returns the consecutive terms of `slot`. A deposed leader does not count, even before it steps down.
 pub fn terms(h: &History, slot: u16) -> Vec<Term> {
-    let (mut terms, mut claimants) = (vec![Term { from: 0, to: u64::MAX, leader: None }], Vec::new());
+    let mut terms = vec![Term { from: 0, to: u64::MAX, leader: None }];
+    let mut claimants = Vec::new();
     for (at, node, gained) in h.leader_changes_of(slot) {
         claimants.retain(|other| *other != node);
         claimants.extend(gained.then_some(node));
@@ -154,7 +155,8 @@ impl ComponentFaults {
     /// Collects the faults, the overload and the downtime of each node and link. If `unready` is set, a node also
     /// counts as faulty while it is not ready.
     pub fn new(h: &History, unready: bool) -> Self {
-        let (mut nodes, mut links) = (vec![Vec::new(); h.nodes], BTreeMap::<_, Vec<_>>::new());
+        let mut nodes = vec![Vec::new(); h.nodes];
+        let mut links = BTreeMap::<_, Vec<_>>::new();
         for (index, span) in outage_faults(h) {
             match h.cluster.fault_sites.get(&index).copied() {
                 Some(FaultSite::Node(node) | FaultSite::Shard(node, _)) => nodes[usize::from(node)].push(span),
@@ -281,7 +283,8 @@ impl<'a> ScopedFaults<'a> {
     /// Returns whether a node of `scope`, or a leader of one of its slots, had one of the `events` in `from..=to` or
     /// within [`RECOVERY_MARGIN`] of that period. The events are `(time, node)`, in time order.
     pub fn has_event(&self, events: &[(u64, u8)], scope: Scope, from: u64, to: u64) -> bool {
-        let (from, to) = (from.saturating_sub(RECOVERY_MARGIN), to.saturating_add(RECOVERY_MARGIN));
+        let from = from.saturating_sub(RECOVERY_MARGIN);
+        let to = to.saturating_add(RECOVERY_MARGIN);
         let terms = self.slots_of(scope).flat_map(|slot| &slot.terms).filter(|t| t.from <= to && from <= t.to);
         let nodes = terms.filter_map(|term| term.leader).fold(scope, |nodes, leader| nodes | Scope::node(leader));
         let since = &events[events.partition_point(|(at, _)| *at < from)..];

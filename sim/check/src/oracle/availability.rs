@@ -38,7 +38,8 @@ fn check_sends(h: &History, faults: &ScopedFaults<'_>) -> Result<Cases, Violatio
     // can reach every node: all replicas store it, and its client resends it wherever it reconnects.
     let floods = || h.faults.iter().filter(|(kind, ..)| h.is_cluster() && *kind == FaultKind::Flood);
     let flood_end = |at: u64| faults.whole_run().deadline(at, 3 * SEND_TIMEOUT.as_nanos() as u64);
-    let (mut cases, mut limited) = (Cases::default(), 0);
+    let mut cases = Cases::default();
+    let mut limited = 0;
     for send in observed_sends(h).iter().filter(|send| send.reason.is_some()) {
         let (scope, windows) = match (send.conn, Scope::node(send.node) | Scope::ALL_SLOTS) {
             (Some(c), _) => (Scope::send(h, c, send.intent), faults.of_send(c, send.intent, send.from, send.to)),
@@ -65,7 +66,8 @@ fn check_calls(h: &History, faults: &ScopedFaults<'_>) -> Result<Cases, Violatio
         let Some(at) = call.ended else { continue };
         // For these requests, `Busy` can also mean a conflict with a concurrent request.
         let may_race = matches!(call.request, ApiRequest::ChangeList(_) | ApiRequest::AppendEvent(_));
-        let (scope, from) = (Scope::call(h, call), call.started);
+        let scope = Scope::call(h, call);
+        let from = call.started;
         // A read that finds no memory for its channel does not count as an overload refusal.
         let is_full = [&h.overload_refusals, &h.early_evictions].iter().any(|e| faults.has_event(e, scope, from, at));
         let is_exempt = may_race || is_full || may_reject(h, &faults.of(scope), from, at);
@@ -89,7 +91,8 @@ fn check_logins(h: &History, faults: &ScopedFaults<'_>) -> Result<Cases, Violati
             _ => continue,
         };
         let info = &h.conns[conn as usize];
-        let (uid, from) = (&h.users[info.user as usize], info.opened);
+        let uid = &h.users[info.user as usize];
+        let from = info.opened;
         // A logout cancels the token checks of its user that are in flight.
         let is_logout = |call: &Call| {
             super::kick::ended_sessions(&call.request).is_some_and(|(user, ..)| user == uid && call.started <= *at)
@@ -125,10 +128,13 @@ pub fn check_rolling_restart(h: &History, _: &Logs) -> Result<Cases, Violation> 
     let stop =
         |(at, event): &(u64, Event)| if let Event::Stopping { node } = event { Some((*at, *node)) } else { None };
     let stops: Vec<(u64, u8)> = h.events.iter().filter_map(stop).collect();
-    let (faults, interceptors, mut cases) = (ScopedFaults::new(h), InterceptorCalls::new(h), Cases::default());
+    let faults = ScopedFaults::new(h);
+    let interceptors = InterceptorCalls::new(h);
+    let mut cases = Cases::default();
     for send in observed_sends(h).iter().filter(|send| period.contains(&send.from) && period.contains(&send.to)) {
         let (Some(conn), Some(reason)) = (send.conn, send.reason.map(ReasonCode)) else { continue };
-        let (info, i) = (&h.conns[conn as usize], &h.intents[send.intent as usize]);
+        let info = &h.conns[conn as usize];
+        let i = &h.intents[send.intent as usize];
         let stopping = stops.iter().any(|(at, node)| *node == info.node() && (info.opened..=send.to).contains(at));
         if i.msg_no.is_empty() || i.flags.no_persist() {
             continue;

@@ -166,7 +166,8 @@ fn by_channel<'a>(h: &History, list: impl Iterator<Item = (&'a Text, u64)>) -> B
 /// `sync.bounds` lists the user's channels that the simulator knew when the sync started. The sync may also have
 /// returned commands of other channels.
 fn commands_in_new_channels<'a>(h: &'a History, sync: &'a Call, until: u64) -> impl Iterator<Item = (ChannelIx, u64)> {
-    let (first, until) = (h.events.partition_point(|(at, _)| *at < sync.started), completion_time(h, sync).min(until));
+    let first = h.events.partition_point(|(at, _)| *at < sync.started);
+    let until = completion_time(h, sync).min(until);
     let is_new = |c: ChannelIx| h.channels[c as usize].origin.is_some() && sync.bounds.iter().all(|b| b.0 != c);
     h.events[first..].iter().take_while(move |(at, _)| *at <= until).filter_map(move |(_, event)| match *event {
         Event::Stored { channel, seq, .. } if is_new(channel) => Some((channel, seq)),

@@ -120,7 +120,8 @@ fn row_state(
 /// because the read position and the hidden seqs in `state` may be uncertain.
 fn first_shown_seq(h: &History, call: &Call, channel: ChannelIx, q: &ConversationSync, state: &RowState) -> (u64, u64) {
     let user = h.user_ix(&q.uid).unwrap_or_default();
-    let (name, kind) = (h.client_channel_id(channel, user), h.channels[channel as usize].key.kind);
+    let name = h.client_channel_id(channel, user);
+    let kind = h.channels[channel as usize].key.kind;
     let client_last_seq = q.last_seqs.iter().find(|(id, k, _)| *id == name && *k == kind);
     let without_seq = if q.only_unread { (state.read.low + 1, state.read.high.saturating_add(1)) } else { (0, 0) };
     let (_, last_min, last_max) =

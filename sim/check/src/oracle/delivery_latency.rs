@@ -71,12 +71,14 @@ pub fn check(h: &History, logs: &Logs) -> Result<Cases, Violation> {
         if !is_in_log || h.intents[intent as usize].expire > 0 {
             continue;
         }
-        let (from, channel_scope) = (first_read_at[intent as usize].min(*at), Scope::channel(h, channel));
+        let from = first_read_at[intent as usize].min(*at);
+        let channel_scope = Scope::channel(h, channel);
         // A client that logs in after the message was stored gets it by sync, not by push.
         let was_connected = |conn: &ConnIx| lifetimes.connected[*conn as usize].is_some_and(|since| since < *at);
         for conn in conns.candidates(h, intent).into_iter().filter(was_connected) {
             let ended_at = lifetimes.ended[conn as usize].into_iter().chain(disconnects.get(&conn).copied()).min();
-            let (ended_at, first_write) = (ended_at.unwrap_or(end), written.get(&(conn, intent)).copied());
+            let ended_at = ended_at.unwrap_or(end);
+            let first_write = written.get(&(conn, intent)).copied();
             if ended_at <= at + DELIVERY_TIMEOUT || sender_conns.contains(&(conn, intent)) {
                 continue;
             }
@@ -94,7 +96,8 @@ pub fn check(h: &History, logs: &Logs) -> Result<Cases, Violation> {
             }
             let deadline = queued_deadline(&windows, &writes, *at);
             if waited_until > deadline && must_receive(deadline) {
-                let (name, to) = (h.show_channel(channel), h.show_conn(conn));
+                let name = h.show_channel(channel);
+                let to = h.show_conn(conn);
                 let message =
                     format!("{name} seq {seq} (message {intent}), stored at {at} ns, was not written to {to} in time");
                 return violation("INV-14", deadline, message);

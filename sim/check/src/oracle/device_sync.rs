@@ -30,12 +30,14 @@ fn describe(h: &History, sync: &SyncRecord, chat: usize) -> String {
 /// Checks each chat that did not change during a sync, also during faults. Counts the listed conversations of the
 /// incremental syncs.
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
-    let (mut checked, mut first_syncs) = (0, BTreeMap::new());
+    let mut checked = 0;
+    let mut first_syncs = BTreeMap::new();
     for sync in &h.device_sync.syncs {
         for (chat, actions) in h.device_sync.actions.iter().enumerate() {
             let actions = actions_before(actions, sync.started, sync.ended);
             let Some(actions) = actions.filter(|_| !sync.unresolved.contains(&chat)) else { continue };
-            let (expected, view) = (ExpectedChat::new(chat, sync.user, actions), sync.views.get(&chat));
+            let expected = ExpectedChat::new(chat, sync.user, actions);
+            let view = sync.views.get(&chat);
             if let Some(difference) = expected.find_difference(view) {
                 let context = describe(h, sync, chat);
                 let message = format!("chat {chat}: {difference}: {view:?}, but {expected:?}{context}");
@@ -58,11 +60,14 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
 ///
 /// The server may repeat a change after a partial or concurrent sync, and while it cannot write (http-api 7.1).
 pub fn check_repeats(h: &History, _: &Logs) -> Result<Cases, Violation> {
-    let (windows, failures) = (FaultWindows::whole_run(h), storage_failures(h));
-    let (mut cases, mut previous_syncs) = (Cases::default(), BTreeMap::new());
+    let windows = FaultWindows::whole_run(h);
+    let failures = storage_failures(h);
+    let mut cases = Cases::default();
+    let mut previous_syncs = BTreeMap::new();
     for sync in h.device_sync.syncs.iter().filter(|sync| !sync.is_fresh) {
         let Some(previous) = previous_syncs.insert(sync.device, sync) else { continue };
-        let (from, to) = (previous.started, sync.ended);
+        let from = previous.started;
+        let to = sync.ended;
         let overlaps = |other: &SyncRecord| other.started <= previous.ended && previous.started <= other.ended;
         let was_concurrent =
             h.device_sync.syncs.iter().any(|o| o.user == sync.user && o.device != sync.device && overlaps(o));

@@ -19,7 +19,8 @@ const EARLY_TIMEOUT: u64 = 5 * SEC;
 const PARTITIONED_CLOSE_DELAY: u64 = 10 * SEC;
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
-    let (faults, storage_failures) = (ScopedFaults::new(h), storage_failures(h));
+    let faults = ScopedFaults::new(h);
+    let storage_failures = storage_failures(h);
     let mut checked = 0;
     for call in &h.calls {
         let (Some(ApiResponse::Refused(refusal)), Some(at)) = (&call.response, call.ended) else { continue };

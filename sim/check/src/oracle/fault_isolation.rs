@@ -42,7 +42,8 @@ impl NodeStall {
         let (_, from, to) = h.faults[fault];
         let shutdowns = h.events.iter().filter(|(_, e)| matches!(e, Event::Crash { .. } | Event::Stopping { .. }));
         let faults = h.faults.iter().enumerate().filter(|(i, f)| *i != fault && f.0 != FaultKind::Hang && f.2 >= from);
-        let (since, components) = (from.saturating_sub(CATCH_UP_TIME), ComponentFaults::new(h, true));
+        let since = from.saturating_sub(CATCH_UP_TIME);
+        let components = ComponentFaults::new(h, true);
         let lost = h.cluster.voters.keys().filter_map(|s| components.without_quorum(h, *s, None).since(from).next());
         let others = faults.map(|(_, f)| f.1).chain(shutdowns.map(|(at, _)| *at).filter(|at| *at >= since));
         let to = others.chain(lost.chain(h.cluster.changing.since(since)).map(|(at, _)| at)).fold(to, u64::min);
@@ -73,7 +74,8 @@ pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
     if !h.hooks.normal_speed || h.admission_limited {
         return Ok(Cases::default());
     }
-    let (fault_windows, mut cases) = (FaultWindows::whole_run(h), Cases::default());
+    let fault_windows = FaultWindows::whole_run(h);
+    let mut cases = Cases::default();
     let is_stall = |fault: usize| matches!(h.faults[fault].0, FaultKind::Pause | FaultKind::Isolate);
     for (fault, site) in h.cluster.fault_sites.iter().filter(|(fault, _)| is_stall(**fault)) {
         if let Some(stall) = site.node().and_then(|node| NodeStall::new(h, &fault_windows, (*fault, node))) {
@@ -84,8 +86,10 @@ pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
 }
 
 fn check_stall(h: &History, stall: &NodeStall) -> Result<Cases, Violation> {
-    let (lifetimes, sends) = (conn_lifetimes(h), observed_sends(h));
-    let (mut send_counts, mut first_recv_at) = (BTreeMap::<u32, u32>::new(), BTreeMap::new());
+    let lifetimes = conn_lifetimes(h);
+    let sends = observed_sends(h);
+    let mut send_counts = BTreeMap::<u32, u32>::new();
+    let mut first_recv_at = BTreeMap::new();
     sends.iter().for_each(|send| *send_counts.entry(send.intent).or_default() += 1);
     for (at, event) in &h.events {
         if let Event::RecvOut { conn, intent, .. } = *event {
@@ -95,11 +99,13 @@ fn check_stall(h: &History, stall: &NodeStall) -> Result<Cases, Violation> {
     // The server stops serving a kicked connection some time before it closes the connection. To exclude kicked
     // connections, require that the connection stays open for `TOKEN_KICK_CLOSE_DELAY` after the delivery deadline.
     let is_listening = |conn: ConnIx, from: u64| {
-        let (ix, open_until) = (conn as usize, from + DELIVERY_TIMEOUT + TOKEN_KICK_CLOSE_DELAY.as_nanos() as u64);
+        let ix = conn as usize;
+        let open_until = from + DELIVERY_TIMEOUT + TOKEN_KICK_CLOSE_DELAY.as_nanos() as u64;
         let is_open = lifetimes.connected[ix].is_some_and(|at| at < from) && is_open_at(&lifetimes, conn, open_until);
         is_open && h.conns[ix].node() != stall.node && !lifetimes.frozen[ix] && !h.may_have_lagged(conn)
     };
-    let (interceptors, mut cases) = (InterceptorCalls::new(h), Cases::default());
+    let interceptors = InterceptorCalls::new(h);
+    let mut cases = Cases::default();
     let throttle_delay = super::noisy_neighbor::throttle_delays(h);
     for send in sends.iter().filter(|send| send.from >= stall.from && send_counts[&send.intent] == 1) {
         let due = send.from + ACK_TIMEOUT + send.conn.map_or(0, |conn| throttle_delay(conn, send.from));
@@ -112,7 +118,9 @@ fn check_stall(h: &History, stall: &NodeStall) -> Result<Cases, Violation> {
             continue;
         };
         let fail = |conn, message: &str| {
-            let (intent, node, conn) = (send.intent, stall.node, h.show_conn(conn));
+            let intent = send.intent;
+            let node = stall.node;
+            let conn = h.show_conn(conn);
             let message = format!("message {intent} does not depend on stalled node n{node}, but {conn} {message}");
             violation(INVARIANT, send.from, message)
         };

@@ -62,7 +62,8 @@ fn has_retry_cause(h: &History, faults: &ScopedFaults<'_>, forward: &ForwardedSe
 /// A gap is an earlier SEND that the authority did not accept. `returned_at` is an upper bound on the time at which the
 /// authority returned `forward`.
 fn was_after_gap(h: &History, forward: &ForwardedSend, returned_at: u64) -> bool {
-    let (outcomes, own) = (&h.cluster.not_accepted, (forward.attempt, forward.position));
+    let outcomes = &h.cluster.not_accepted;
+    let own = (forward.attempt, forward.position);
     // If a client's resend and the original SEND are at the authority at the same time, they get the same outcome. The
     // original may follow a gap in another attempt. The authority then returns both as out of order, and the resend
     // starts a gap in its own attempt.

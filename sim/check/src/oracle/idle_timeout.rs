@@ -14,7 +14,8 @@ pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
         let Event::ConnIdle { conn, duration, closed } = *event else { continue };
         // Clocks drift by less than a second in three minutes, and a paused shard notices the timeout late.
         let slack = 3 * SEC + paused_within(h, h.conns[conn as usize].node(), at.saturating_sub(duration), *at);
-        let (may_stay_open, delay) = (frozen[conn as usize], throttle_delay(conn, at.saturating_sub(duration)));
+        let may_stay_open = frozen[conn as usize];
+        let delay = throttle_delay(conn, at.saturating_sub(duration));
         cases.count(may_stay_open || delay > 0);
         if closed && duration + SEC < IDLE_TIMEOUT_NS {
             let message = format!("{} was closed as idle after {} ms", h.show_conn(conn), duration / 1_000_000);

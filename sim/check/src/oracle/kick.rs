@@ -45,19 +45,22 @@ fn logins_by_device(
 
 /// Checks that the connections that must be kicked are closed in time.
 pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
-    let (faults, lifetimes) = (ScopedFaults::new(h), conn_lifetimes(h));
+    let faults = ScopedFaults::new(h);
+    let lifetimes = conn_lifetimes(h);
     let end = h.events.last().map_or(0, |(at, _)| *at);
     let mut cases = Cases::default();
     for conns in logins_by_device(h, &lifetimes, &BTreeMap::new()).values() {
         for (new, old) in conns.iter().enumerate().flat_map(|(i, new)| conns[..i].iter().map(move |old| (*new, *old))) {
             let Some(at) = displaced_at(h, &lifetimes, new, old) else { continue };
-            let (info, ended) = (&h.conns[old as usize], lifetimes.ended[old as usize]);
+            let info = &h.conns[old as usize];
+            let ended = lifetimes.ended[old as usize];
             if ended.is_some_and(|ended| ended < h.conns[new as usize].opened) {
                 continue;
             }
             // If a token change has already started to close `old`, the connection keeps the later deadline of that
             // change.
-            let (uid, since) = (&h.users[info.user as usize], at.saturating_sub(TOKEN_KICK_TIMEOUT));
+            let uid = &h.users[info.user as usize];
+            let since = at.saturating_sub(TOKEN_KICK_TIMEOUT);
             let already_quitting = h.model().may_have_disconnected(uid, info.flag, since, at);
             let timeout = if already_quitting { TOKEN_KICK_TIMEOUT } else { 0 } + KICK_TIMEOUT + SEC;
             let windows = faults.of(Scope::conn(h, old) | Scope::conn(h, new));
@@ -81,7 +84,8 @@ pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
 
 /// Checks that every kick has a cause.
 pub fn check_causes(h: &History, _: &Logs) -> Result<u64, Violation> {
-    let (lifetimes, uncertain) = (conn_lifetimes(h), uncertain_logins(h));
+    let lifetimes = conn_lifetimes(h);
+    let uncertain = uncertain_logins(h);
     let logins = logins_by_device(h, &lifetimes, &uncertain);
     let mut checked = 0;
     for (at, event) in &h.events {
@@ -98,7 +102,8 @@ pub fn check_causes(h: &History, _: &Logs) -> Result<u64, Violation> {
                 && may_displace(h, *other, conn, lifetimes.connected[*other as usize].unwrap_or(*at))
         });
         let over_conn_limit = others.len() > wukong_api::limits::CONNS_PER_UID;
-        let (uid, since) = (&h.users[info.user as usize], connected.saturating_sub(TOKEN_KICK_TIMEOUT));
+        let uid = &h.users[info.user as usize];
+        let since = connected.saturating_sub(TOKEN_KICK_TIMEOUT);
         let quit = h.model().may_have_disconnected(uid, info.flag, since, *at) || is_banned(h, uid, since, *at).yes;
         if !displaced_by_login && !quit && !over_conn_limit {
             let message = format!("{} was kicked without a login, token change or ban", h.show_conn(conn));
@@ -130,8 +135,10 @@ pub(super) fn is_master(h: &History, conn: ConnIx, at: u64) -> Maybe {
 ///
 /// `new` displaces `old` if `new` was opened after `old` logged in, and is either a master or has the same device ID.
 fn displaced_at(h: &History, lifetimes: &ConnLifetimes, new: ConnIx, old: ConnIx) -> Option<u64> {
-    let (new_info, old_info) = (&h.conns[new as usize], &h.conns[old as usize]);
-    let (at, old_connected_at) = (lifetimes.connected[new as usize]?, lifetimes.connected[old as usize]?);
+    let new_info = &h.conns[new as usize];
+    let old_info = &h.conns[old as usize];
+    let at = lifetimes.connected[new as usize]?;
+    let old_connected_at = lifetimes.connected[old as usize]?;
     let same_device = new_info.has_device_id_of(old_info);
     let after = old_connected_at < new_info.opened && (h.is_cluster() || new_info.incarnation == old_info.incarnation);
     (after && (same_device || is_master(h, new, at).is_certain())).then_some(at)

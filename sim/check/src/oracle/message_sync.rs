@@ -25,7 +25,8 @@ fn unlimited_window(q: &MessageSync, last: u64) -> Option<(u64, u64)> {
 /// With `pull_up`, the sync reads from `start` toward newer messages, and otherwise toward older messages. `start` is
 /// inclusive and `end` is exclusive. If both are 0, the sync returns the newest messages.
 fn window_with_limit(q: &MessageSync, last: u64, n: u64) -> Option<(u64, u64)> {
-    let (start, end) = (q.start, q.end);
+    let start = q.start;
+    let end = q.end;
     let (from, to) = if last == 0 {
         return None;
     } else if start == 0 && end == 0 {

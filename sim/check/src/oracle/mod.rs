@@ -111,7 +111,8 @@ pub const IDLE_TIMEOUT_NS: u64 = wukong_api::limits::IDLE_TIMEOUT.as_nanos() as 
 /// message starts with `[oracle name]`.
 #[must_use]
 pub fn check_all(history: &History, logs: &Logs) -> (Vec<Violation>, Vec<(&'static str, Cases)>) {
-    let (mut violations, mut cases) = (Vec::new(), Vec::new());
+    let mut violations = Vec::new();
+    let mut cases = Vec::new();
     for oracle in ALL.iter().filter(|oracle| history.nodes.max(1) >= oracle.nodes_min) {
         match oracle.check(history, logs) {
             Ok(count) => cases.push((oracle.name, count)),
@@ -168,15 +169,19 @@ fn observed_sends(h: &History) -> Vec<ObservedSend> {
                 let (times, acked) = sends.entry((conn, intent)).or_default();
                 let from = times.get(acked.saturating_sub(1)).copied().unwrap_or(0);
                 *acked += 1;
-                let (node, is_rejected) = (h.conns[conn as usize].node(), is_rejection(ReasonCode(reason)));
-                let (reason, conn) = (Some(reason), Some(conn));
+                let node = h.conns[conn as usize].node();
+                let is_rejected = is_rejection(ReasonCode(reason));
+                let reason = Some(reason);
+                let conn = Some(conn);
                 out.push(ObservedSend { intent, from, to: *at, reason, id, seq, conn, node, is_rejected });
             }
             _ => {}
         }
     }
     for ((conn, intent), (times, acked)) in sends {
-        let (node, conn, to) = (h.conns[conn as usize].node(), Some(conn), u64::MAX);
+        let node = h.conns[conn as usize].node();
+        let conn = Some(conn);
+        let to = u64::MAX;
         for from in times.into_iter().skip(acked) {
             out.push(ObservedSend { intent, from, to, reason: None, id: 0, seq: 0, conn, node, is_rejected: false });
         }
@@ -197,7 +202,8 @@ fn observed_sends(h: &History) -> Vec<ObservedSend> {
         let to = if reason.is_some() { call.ended.unwrap_or(u64::MAX) } else { u64::MAX };
         let is_rejected =
             call.was_rejected() || matches!(&call.response, Some(ApiResponse::Sent(sent)) if is_rejection(sent.reason));
-        let (from, node) = (call.started, call.node as u8);
+        let from = call.started;
+        let node = call.node as u8;
         out.push(ObservedSend { intent, from, to, reason, id, seq, conn: None, node, is_rejected });
     }
     out

@@ -30,7 +30,8 @@ struct RateUsage {
 /// Returns a function that gives the time for which reduced rate limits may delay a frame that a connection has sent
 /// at a given time. Only the connection's own SENDs pause it: when they are decoded, and when they are charged.
 pub fn throttle_delays(h: &History) -> impl Fn(ConnIx, u64) -> u64 {
-    let (windows, mut times) = (FaultWindows::whole_run(h), vec![(Vec::new(), Vec::new()); h.conns.len()]);
+    let windows = FaultWindows::whole_run(h);
+    let mut times = vec![(Vec::new(), Vec::new()); h.conns.len()];
     for (at, event) in h.events.iter().filter(|_| h.rate_limits != wukong_api::config::UserLimits::default()) {
         match *event {
             Event::SendIn { conn, .. } => times[conn as usize].0.push(*at),
@@ -40,7 +41,8 @@ pub fn throttle_delays(h: &History) -> impl Fn(ConnIx, u64) -> u64 {
     }
     move |conn, at| {
         // The fan-out is charged after the SENDACK, and any slot may delay it.
-        let ((sends, acks), charged) = (&times[conn as usize], windows.completed_before(at, 3 * SEC));
+        let (sends, acks) = &times[conn as usize];
+        let charged = windows.completed_before(at, 3 * SEC);
         let recent = sends.partition_point(|t| *t <= at).saturating_sub(acks.partition_point(|t| *t < charged));
         2 * recent as u64 * limits::RATE_LIMIT_PAUSE_MAX.as_nanos() as u64
     }

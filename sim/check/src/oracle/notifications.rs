@@ -19,7 +19,8 @@ fn allows(call: &ChatCall, device: &DeviceNotification) -> Option<bool> {
 
 /// Returns the reason why the response to `prepare` must not contain `device`.
 fn find_objection(h: &History, prepare: &ChatCall, device: &DeviceNotification) -> Option<String> {
-    let (target, calls) = (&device.registration.target, &h.notification_calls);
+    let target = &device.registration.target;
+    let calls = &h.notification_calls;
     let own = || calls.iter().filter(|call| call.uid == prepare.uid && call.started <= prepare.ended);
     // Each registration has unique keys.
     let registration = own().find(|call| matches!(&call.request, ApiRequest::RegisterTarget(r) if r.target == *target));

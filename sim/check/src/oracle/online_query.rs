@@ -28,7 +28,8 @@ pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
         else {
             continue;
         };
-        let (from, to) = (call.started, call.ended.unwrap_or(call.started));
+        let from = call.started;
+        let to = call.ended.unwrap_or(call.started);
         for uid in uids {
             let Some(user) = h.user_ix(uid) else { continue };
             let user_conns = || h.conns.iter().enumerate().filter(move |(_, info)| info.user == user);

@@ -93,7 +93,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         if full != paged {
             let first_difference =
                 full.iter().zip(&paged).position(|(a, b)| a != b).unwrap_or(full.len().min(paged.len()));
-            let (expected, returned) = (full.get(first_difference), paged.get(first_difference));
+            let expected = full.get(first_difference);
+            let returned = paged.get(first_difference);
             let message = format!("paged read of the {name} returned {returned:?} instead of {expected:?}");
             return violation("INV-35", list.ended, message);
         }

@@ -11,7 +11,8 @@ use std::collections::BTreeMap;
 const PONG_TIMEOUT: u64 = 60 * SEC;
 
 pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
-    let (lifetimes, throttle_delay) = (conn_lifetimes(h), super::noisy_neighbor::throttle_delays(h));
+    let lifetimes = conn_lifetimes(h);
+    let throttle_delay = super::noisy_neighbor::throttle_delays(h);
     let end = h.events.last().map_or(0, |(at, _)| *at);
     // By connection: the times of its PINGs and of its PONGs.
     let mut times: BTreeMap<ConnIx, (Vec<u64>, Vec<u64>)> = BTreeMap::new();
@@ -27,10 +28,12 @@ pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
         if let Some(at) = pongs.get(pings.len()) {
             return violation("PING", *at, format!("{} got more PONGs than it sent PINGs", h.show_conn(conn)));
         }
-        let (ix, node) = (conn as usize, h.conns[conn as usize].node());
+        let ix = conn as usize;
+        let node = h.conns[conn as usize].node();
         let after_login = pings.iter().filter(|at| lifetimes.connected[ix].is_some_and(|since| since < **at));
         for (index, from) in after_login.enumerate() {
-            let (is_frozen, timeout) = (lifetimes.frozen[ix], PONG_TIMEOUT + throttle_delay(conn, *from));
+            let is_frozen = lifetimes.frozen[ix];
+            let timeout = PONG_TIMEOUT + throttle_delay(conn, *from);
             cases.count(is_frozen || timeout > PONG_TIMEOUT);
             let waited_until = pongs.get(index).copied().or(lifetimes.ended[ix]).unwrap_or(end);
             if !is_frozen && waited_until > from + timeout + paused_within(h, node, *from, waited_until) {

@@ -38,8 +38,10 @@ pub fn check_page(q: &MessageSync, page: &MessagePage, last_min: u64) -> Result<
         return Ok(());
     }
     // The page covers the existing seqs from the start of the request. If it is not full, it covers them all.
-    let (first, last) = (messages.union(&placeholders).min(), messages.union(&placeholders).max());
-    let (first, last) = (first.copied().unwrap_or(0), last.copied().unwrap_or(0));
+    let first = messages.union(&placeholders).min();
+    let last = messages.union(&placeholders).max();
+    let first = first.copied().unwrap_or(0);
+    let last = last.copied().unwrap_or(0);
     let is_full = page.more || (q.limit > 0 && messages.len() as i64 >= q.limit);
     let from = if is_full && !q.pull_up { first } else { requested.start };
     let to = if is_full && q.pull_up { last } else { last.max(last_min) };
@@ -57,7 +59,8 @@ pub(super) fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             continue;
         };
         checked += 1;
-        let (at, name) = (call.ended.unwrap_or(call.started), h.show_channel(channel));
+        let at = call.ended.unwrap_or(call.started);
+        let name = h.show_channel(channel);
         if let Err(message) = check_page(q, page, low) {
             return violation("INV-35", at, format!("{name}: {message}"));
         }

@@ -42,7 +42,8 @@ impl Presence {
     /// leader change alone causes no drop.
     fn find_possible_drops(&self, h: &History, fault_windows: &FaultWindows) -> Vec<u64> {
         let info = &h.conns[self.conn as usize];
-        let (slot, open) = (h.slot(&h.users[info.user as usize]), self.opened..=self.ended);
+        let slot = h.slot(&h.users[info.user as usize]);
+        let open = self.opened..=self.ended;
         // In a cluster, the first leader of a slot has no predecessor whose registry could have had the connection.
         let elections = || {
             let gains = h.leader_changes_of(slot).filter(|(.., on)| *on).map(|(at, ..)| at);
@@ -82,7 +83,9 @@ impl Presence {
 
 /// Returns, by uid, the connections that sent a CONNECT and may have been accepted.
 pub fn presences(h: &History) -> BTreeMap<&Text, Vec<Presence>> {
-    let (mut connacks, mut closed, mut crashes) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+    let mut connacks = BTreeMap::new();
+    let mut closed = BTreeMap::new();
+    let mut crashes = Vec::new();
     for (at, event) in &h.events {
         match *event {
             Event::Connack { conn, reason } => connacks.extend([(conn, (*at, reason))]),
@@ -91,7 +94,9 @@ pub fn presences(h: &History) -> BTreeMap<&Text, Vec<Presence>> {
             _ => {}
         }
     }
-    let (fault_windows, pauses, mut all) = (FaultWindows::whole_run(h), pauses(h), BTreeMap::<_, Vec<_>>::new());
+    let fault_windows = FaultWindows::whole_run(h);
+    let pauses = pauses(h);
+    let mut all = BTreeMap::<_, Vec<_>>::new();
     for (conn, info) in (0..).zip(&h.conns).filter(|(_, info)| info.token.is_some()) {
         let connack = connacks.get(&conn);
         let connected = connack.filter(|(_, reason)| *reason == 1).map(|(at, _)| *at);

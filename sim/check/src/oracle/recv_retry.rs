@@ -91,7 +91,8 @@ fn track_recvs(h: &History) -> Result<BTreeMap<(u32, i64), RecvState>, Violation
                 let state = recvs.entry((conn, id)).or_default();
                 state.transmissions += 1;
                 if state.transmissions == 1 {
-                    (state.first_at, state.intent) = (*at, intent);
+                    state.first_at = *at;
+                    state.intent = intent;
                     let (count, bytes) = retained.entry(conn).or_default();
                     *count += 1;
                     *bytes += h.intents.get(intent as usize).map_or(0, |i| i.bytes as usize);
@@ -137,7 +138,8 @@ fn track_recvs(h: &History) -> Result<BTreeMap<(u32, i64), RecvState>, Violation
 pub fn check_progress(h: &History, _: &Logs) -> Result<Cases, Violation> {
     // `check` reports a violation of INV-18.
     let recvs = track_recvs(h).unwrap_or_default();
-    let (lifetimes, mut cases) = (super::conn_lifetimes(h), Cases::default());
+    let lifetimes = super::conn_lifetimes(h);
+    let mut cases = Cases::default();
     let end = h.events.last().map_or(0, |(at, _)| *at);
     for ((conn, id), state) in &recvs {
         let is_persistent =
@@ -179,8 +181,8 @@ pub fn check_progress(h: &History, _: &Logs) -> Result<Cases, Violation> {
 /// The server writes retries in batches, one batch per `RECV_RETRY_BATCH_INTERVAL`. A gap of about that length between
 /// two retries therefore counts as waiting time.
 fn queueing_delay(h: &History, target_conn: u32, first_at: u64) -> u64 {
-    let (batch_interval, retry_at) =
-        (RECV_RETRY_BATCH_INTERVAL.as_nanos() as u64, first_at + RECV_RETRY_INTERVAL.as_nanos() as u64);
+    let batch_interval = RECV_RETRY_BATCH_INTERVAL.as_nanos() as u64;
+    let retry_at = first_at + RECV_RETRY_INTERVAL.as_nanos() as u64;
     let retries = h.events.iter().filter(|(at, event)| {
         *at >= retry_at && matches!(*event, Event::RecvOut { conn, dup: true, .. } if conn == target_conn)
     });

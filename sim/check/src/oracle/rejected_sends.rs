@@ -17,7 +17,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     for (intent, at) in h.intents.iter().zip(first_read_times(h)).filter(|(intent, _)| intent.device == BACKEND) {
         intent.channel.into_iter().for_each(|c| creatable_at[c as usize] = creatable_at[c as usize].min(at));
     }
-    let (faults, mut rejected) = (ScopedFaults::new(h), Vec::new());
+    let faults = ScopedFaults::new(h);
+    let mut rejected = Vec::new();
     for send in observed_sends(h) {
         let Some(channel) = h.intents[send.intent as usize].channel else { continue };
         let may_be_retried =

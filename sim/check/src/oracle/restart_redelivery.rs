@@ -33,7 +33,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     // The connection and message id of each RECV that the current processes have written.
     let mut written: BTreeSet<(ConnIx, i64)> = BTreeSet::new();
     let mut incarnations: BTreeMap<u8, Incarnation> = BTreeMap::new();
-    let (mut drained, mut checked) = (false, 0);
+    let mut drained = false;
+    let mut checked = 0;
     for (at, event) in &h.events {
         match *event {
             Event::Stored { id, node, .. } => {
@@ -44,7 +45,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             Event::Crash { node, .. } => {
                 let incarnation = incarnations.entry(node).or_default();
                 incarnation.after_clean_shutdown = std::mem::take(&mut drained);
-                (incarnation.number, incarnation.previous_exit_at) = (incarnation.number + 1, *at);
+                incarnation.number += 1;
+                incarnation.previous_exit_at = *at;
                 checked += u64::from(incarnation.after_clean_shutdown);
                 written.retain(|(conn, _)| node_of(h, *conn) != node);
             }
@@ -66,7 +68,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                     // A paused shard can write a RECV after the process has lost the leadership.
                     && leader_changes().rfind(|(at, ..)| *at < handled_at).is_none_or(|(.., gained)| gained)
                 {
-                    let (channel, conn) = (h.show_channel(channel), h.show_conn(conn));
+                    let channel = h.show_channel(channel);
+                    let conn = h.show_conn(conn);
                     let message = format!("{channel} seq {seq} was redelivered to {conn} after a graceful shutdown");
                     return violation("INV-18", *at, message);
                 }

@@ -52,7 +52,8 @@ pub fn acked_sends(h: &History) -> Vec<AckedSend> {
             Event::AckOut { conn, intent, reason, .. } => {
                 let times = pending.entry((conn, intent)).or_default();
                 let last_sent_at = times.back().copied().unwrap_or(*at);
-                let (first_sent_at, reason) = (times.pop_front().unwrap_or(*at), ReasonCode(reason));
+                let first_sent_at = times.pop_front().unwrap_or(*at);
+                let reason = ReasonCode(reason);
                 all.push(AckedSend { conn, intent, reason, first_sent_at, last_sent_at, acked_at: *at });
             }
             _ => {}
@@ -62,8 +63,10 @@ pub fn acked_sends(h: &History) -> Vec<AckedSend> {
 }
 
 pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
-    let (faults, storage_failures) = (ScopedFaults::new(h), storage_failures(h));
-    let (interceptor_calls, recovered_at) = (InterceptorCalls::new(h), recovered_at(h));
+    let faults = ScopedFaults::new(h);
+    let storage_failures = storage_failures(h);
+    let interceptor_calls = InterceptorCalls::new(h);
+    let recovered_at = recovered_at(h);
     let mut cases = Cases::default();
     // By connection and channel: the time of the last timeout, or of the last failure behind one (semantics 4.4.7).
     let mut barriers = BTreeMap::<_, u64>::new();
@@ -98,7 +101,8 @@ fn recovered_at(h: &History) -> u64 {
 
 /// Returns whether a fault or overload allows a SystemError for `send`. `windows` are the fault windows of the SEND.
 fn may_fail(h: &History, windows: &FaultWindows, storage_failures: &Intervals, send: &AckedSend) -> bool {
-    let (from, to) = (send.first_sent_at, send.acked_at);
+    let from = send.first_sent_at;
+    let to = send.acked_at;
     // In a cluster, the overload of a node is a fault window. On a standalone node, it excuses only a timeout.
     let overloaded = if !h.is_cluster() && to - from >= EARLIEST_TIMEOUT {
         Some(h.overloaded.duration_within(from, to))

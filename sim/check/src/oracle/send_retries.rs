@@ -15,10 +15,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use wukong_proto::ReasonCode;
 
 pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
-    let (faults, storage_failures, timeouts) = (ScopedFaults::new(h), storage_failures(h), timeouts_by_user(h));
+    let faults = ScopedFaults::new(h);
+    let storage_failures = storage_failures(h);
+    let timeouts = timeouts_by_user(h);
     let conflicts = h.intents.iter().filter(|i| i.defect == SendDefect::Conflict);
     let conflicting_keys: BTreeSet<_> = conflicts.map(|i| (i.from, &i.msg_no)).collect();
-    let (interceptors, mut cases) = (InterceptorCalls::new(h), Cases::default());
+    let interceptors = InterceptorCalls::new(h);
+    let mut cases = Cases::default();
     for AckedSend { conn, intent, reason, first_sent_at: from, acked_at: to, .. } in acked_sends(h) {
         let i = &h.intents[intent as usize];
         if i.msg_no.is_empty() || i.flags.no_persist() || !faults.of_send(conn, intent, from, to).has_cause(from, to) {

@@ -112,7 +112,8 @@ pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
                     let message = format!("message {intent} on {}: more SENDACKs than SENDs", h.show_conn(conn));
                     return violation("INV-7", *at, message);
                 };
-                let (unextended, deadline) = (deadline.to, deadline.extended(h, conn, *at));
+                let unextended = deadline.to;
+                let deadline = deadline.extended(h, conn, *at);
                 cases.count(lifetimes.frozen[conn as usize] || deadline > unextended);
                 if *at > deadline && !lifetimes.frozen[conn as usize] {
                     let late_secs = (at - deadline) / SEC;

@@ -74,7 +74,8 @@ fn may_use_wrong_time(h: &History, at: u64) -> bool {
 }
 
 pub fn check_expiry(h: &History, _: &Logs) -> Result<Cases, Violation> {
-    let (lifetimes, end) = (conn_lifetimes(h), h.events.last().map_or(0, |(at, _)| *at));
+    let lifetimes = conn_lifetimes(h);
+    let end = h.events.last().map_or(0, |(at, _)| *at);
     let mut cases = Cases::default();
     for (at, event) in &h.events {
         let Event::CloseOut { conn, reason: CloseReason::TokenExpired } = *event else { continue };

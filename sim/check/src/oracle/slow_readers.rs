@@ -36,11 +36,14 @@ const SLOW_SHARD_MSG_LATENCY: u64 = 10 * MS;
 fn is_catch_up_too_slow(h: &History, conn: ConnIx, closed_at: u64) -> bool {
     // `turn` is the time of the connection's latest RECV, and `written` counts its RECVs at that time. RECVs with the
     // same time belong to one turn (one iteration of the shard's event loop).
-    let (mut turn, mut written, mut caught_up) = (0, 0, 0);
+    let mut turn = 0;
+    let mut written = 0;
+    let mut caught_up = 0;
     for (at, event) in h.events.iter().filter(|(at, _)| *at <= closed_at && closed_at <= at + SEC) {
         match *event {
             Event::RecvOut { conn: to, .. } if to == conn => {
-                (turn, written) = (*at, if turn == *at { written + 1 } else { 1 });
+                written = if turn == *at { written + 1 } else { 1 };
+                turn = *at;
             }
             Event::CaughtUp { shard, messages } if shard == h.conns[conn as usize].shard && turn == *at => {
                 caught_up += messages.min(std::mem::take(&mut written));
@@ -52,7 +55,8 @@ fn is_catch_up_too_slow(h: &History, conn: ConnIx, closed_at: u64) -> bool {
 }
 
 pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
-    let (faults, pauses) = (ScopedFaults::new(h), pauses(h));
+    let faults = ScopedFaults::new(h);
+    let pauses = pauses(h);
     let mut disconnected = BTreeSet::new();
     // By connection: the time until which a close is justified, because the client is or was not reading.
     let mut excused_until: BTreeMap<ConnIx, u64> = BTreeMap::new();

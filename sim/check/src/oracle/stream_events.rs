@@ -102,7 +102,8 @@ impl<'a> Messages<'a> {
 
 /// Groups the appended events by message.
 fn events_by_message(h: &History) -> Messages<'_> {
-    let (mut all, mut senders) = (Messages::default(), BTreeMap::new());
+    let mut all = Messages::default();
+    let mut senders = BTreeMap::new();
     for intent in &h.intents {
         if *senders.entry(&intent.msg_no).or_insert(intent.from) != intent.from {
             all.shared.insert(intent.msg_no.as_str());

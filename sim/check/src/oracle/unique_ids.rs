@@ -18,7 +18,8 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         checked += 1;
         let first = *positions.entry(id).or_insert((channel, seq));
         if first != (channel, seq) {
-            let (a, b) = (h.show_channel(first.0), h.show_channel(channel));
+            let a = h.show_channel(first.0);
+            let b = h.show_channel(channel);
             return violation("INV-11", at, format!("id {id} is used by both {a} seq {} and {b} seq {seq}", first.1));
         }
     }

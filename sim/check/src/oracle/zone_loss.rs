@@ -80,7 +80,8 @@ impl<'a> Outage<'a> {
 
     /// Returns whether a connection may be closed as partitioned at the time `at`.
     fn may_close(&self, conn: ConnIx, at: u64) -> bool {
-        let (h, since) = (self.h, at.saturating_sub(TAKEOVER_TIMEOUT));
+        let h = self.h;
+        let since = at.saturating_sub(TAKEOVER_TIMEOUT);
         let slot = h.slot(&h.users[h.conns[conn as usize].user as usize]);
         let is_lost = |leader: Option<u8>| leader.is_none_or(|node| !self.zone.remaining.contains(node.into()));
         let leaderless: Intervals =
@@ -89,7 +90,8 @@ impl<'a> Outage<'a> {
     }
 
     fn check_conns(&self) -> Result<Cases, Violation> {
-        let (h, mut cases) = (self.h, Cases::default());
+        let h = self.h;
+        let mut cases = Cases::default();
         for (at, event) in h.events.iter().filter(|(at, _)| (self.zone.from..self.zone.to).contains(at)) {
             let (Event::CloseOut { conn, .. } | Event::Connack { conn, .. }) = *event else { continue };
             if !self.has_conn(conn) {
@@ -115,10 +117,12 @@ impl<'a> Outage<'a> {
     }
 
     fn check_sends(&self) -> Result<Cases, Violation> {
-        let (interceptors, mut cases) = (InterceptorCalls::new(self.h), Cases::default());
+        let interceptors = InterceptorCalls::new(self.h);
+        let mut cases = Cases::default();
         let is_during = |at: u64| (self.zone.from..self.zone.to).contains(&at);
         for send in acked_sends(self.h).iter().filter(|send| self.has_conn(send.conn) && is_during(send.acked_at)) {
-            let (from, to) = (send.first_sent_at, send.acked_at);
+            let from = send.first_sent_at;
+            let to = send.acked_at;
             let is_checked = self.must_serve(from, to) && !interceptors.may_affect(send.intent, from, to);
             cases.count(!is_checked);
             if is_checked && send.reason == ReasonCode::SYSTEM_ERROR {

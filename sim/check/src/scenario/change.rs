@@ -159,14 +159,16 @@ impl Scenario {
     }
 
     pub(super) fn check_changes(&self) -> Result<()> {
-        let (nodes, initial) = (self.node.nodes, self.initial_nodes());
+        let nodes = self.node.nodes;
+        let initial = self.initial_nodes();
         ensure!(
             initial <= nodes && usize::from(initial) <= BOOTSTRAP_NODES_MAX,
             "node: {initial} nodes cannot bootstrap; set initial to at most nodes, and at most {BOOTSTRAP_NODES_MAX}"
         );
         ensure!(REPLICATION_FACTORS.contains(&self.node.replicas), "node: replicas must be 1, 3 or 5");
         for change in &self.changes {
-            let (ChangeFields { node, count, to, .. }, line) = (&change.fields, change.line());
+            let ChangeFields { node, count, to, .. } = &change.fields;
+            let line = change.line();
             ensure!(nodes > 1, "`{line}` needs several nodes");
             ensure!(
                 *count > 0 && node.saturating_add(*count) <= nodes && *to < nodes,

@@ -138,11 +138,15 @@ impl Feed {
 
     fn config(&self, channel_types: ChannelTypes) -> FeedConfig {
         let mut c = FeedConfig::new(self.id().to, self.kind);
-        (c.batch_size, c.concurrency) = (self.batch, self.concurrency);
-        (c.timeout, c.max_backoff, c.max_retry_age) =
-            (duration(self.timeout), duration(self.max_backoff), duration(self.max_retry_age));
-        (c.channel_types, c.commands) = (channel_types, (!self.commands).then(Vec::new));
-        (c.any_connection, c.bots) = (self.any_connection, self.bot_uids());
+        c.batch_size = self.batch;
+        c.concurrency = self.concurrency;
+        c.timeout = duration(self.timeout);
+        c.max_backoff = duration(self.max_backoff);
+        c.max_retry_age = duration(self.max_retry_age);
+        c.channel_types = channel_types;
+        c.commands = (!self.commands).then(Vec::new);
+        c.any_connection = self.any_connection;
+        c.bots = self.bot_uids();
         c
     }
 }

@@ -84,7 +84,8 @@ impl Value for (u64, u64) {
         let (a, b) = word
             .split_once("..")
             .ok_or_else(|| anyhow!("invalid range `{word}`; expected a value such as 1ms..20ms"))?;
-        let (a, b) = (Nanos::parse(a)?.0, Nanos::parse(b)?.0);
+        let a = Nanos::parse(a)?.0;
+        let b = Nanos::parse(b)?.0;
         if a > b { Err(anyhow!("invalid range `{word}`: start is after end")) } else { Ok((a, b)) }
     }
 

@@ -110,7 +110,9 @@ impl SearchState {
             Plan { nodes, voters, channels, clients: 0, drift_ppm: 0, episodes: Vec::new(), ..Plan::generate(1, 0) };
         let mut cluster = Cluster::new(plan, RunOptions { trace: false, ..RunOptions::default() });
         cluster.target_voters = target_voters;
-        let (in_flight, disconnected, digests) = (Vec::new(), None, vec![None; nodes]);
+        let in_flight = Vec::new();
+        let disconnected = None;
+        let digests = vec![None; nodes];
         let mut state = Self {
             cluster,
             setup,
@@ -150,7 +152,8 @@ impl SearchState {
 
     /// Completes the slot's writes on the connected nodes and delivers its messages among them, until none is left.
     fn complete_slot_events(&mut self) {
-        let (nodes, disconnected) = (self.cluster.plan.nodes, self.disconnected);
+        let nodes = self.cluster.plan.nodes;
+        let disconnected = self.disconnected;
         let is_connected = |n: NodeNo| Some(n) != disconnected;
         let is_slot = |event: &Event| header_of(event).is_some_and(|header| usize::from(header.group) == SLOT);
         let is_deliverable = |event: &Event| {
@@ -227,7 +230,9 @@ impl SearchState {
 
     /// Returns a hash that is equal for equivalent states.
     pub fn hash(&mut self) -> u64 {
-        let (mut hasher, now, g) = (TraceHash::default(), self.cluster.now, self.group);
+        let mut hasher = TraceHash::default();
+        let now = self.cluster.now;
+        let g = self.group;
         for (node, cached) in self.cluster.nodes.iter().zip(&mut self.digests) {
             hasher.add_u64(*cached.get_or_insert_with(|| {
                 let live = node.groups[g].as_ref().map(|l| (&l.raft, &l.waiting_proposals, &l.waiting_reads));
@@ -250,9 +255,11 @@ impl SearchState {
 
     pub fn enabled_actions(&self) -> Vec<Action> {
         let mut actions: Vec<Action> = (0..self.in_flight.len()).map(|i| Action::Deliver(i as u16)).collect();
-        let (remaining, is_channel) = (self.remaining, self.group != SLOT);
+        let remaining = self.remaining;
+        let is_channel = self.group != SLOT;
         for (n, node) in (0_u8..).zip(&self.cluster.nodes) {
-            let (writes, replica) = (node.disk.queue.len() as u8, self.replica(node.index, self.group));
+            let writes = node.disk.queue.len() as u8;
+            let replica = self.replica(node.index, self.group);
             let leads_slot = node.slot_replica().is_some_and(RaftGroup::is_leader);
             let is_active = replica.is_some_and(RaftGroup::is_active);
             let candidates = [
@@ -296,7 +303,9 @@ impl SearchState {
     /// Applies `action` and checks the new state. Returns `false` if the action exceeds the bounds, in which case the
     /// caller must discard the state.
     pub fn apply(&mut self, action: Action) -> bool {
-        let (g, remaining, operations) = (self.group, &mut self.remaining, self.cluster.ghost.operations.len());
+        let g = self.group;
+        let remaining = &mut self.remaining;
+        let operations = self.cluster.ghost.operations.len();
         match action {
             Action::Deliver(i) => self.deliver(usize::from(i)),
             Action::Sync(n) => self.sync(usize::from(n)),
@@ -407,7 +416,8 @@ impl SearchState {
         match action {
             Action::Deliver(i) => match &self.in_flight[usize::from(i)].1 {
                 Event::Message { header, message } => {
-                    let (from, to) = (node_of(message.from), node_of(message.to));
+                    let from = node_of(message.from);
+                    let to = node_of(message.to);
                     format!("n{to} g{} <- n{from} {}", header.group, describe_message(message))
                 }
                 Event::Barrier { header, message } => {

@@ -28,7 +28,8 @@ impl ChatWorkload {
     /// Gives all access back for the final reads. Concurrent and abandoned calls may have left either state.
     pub(super) fn end_restrictions(&mut self) {
         (0..self.shared_channels()).for_each(|channel| self.set_restricted(channel, false));
-        let (channel, change) = (self.channels[ROOM].key.clone(), ListChange::Remove(vec![DENIED_UID.into()]));
+        let channel = self.channels[ROOM].key.clone();
+        let change = ListChange::Remove(vec![DENIED_UID.into()]);
         self.queue(ROOM, "", ChangeList { channel, list: ListKind::Denied, change });
     }
 

@@ -27,9 +27,11 @@ impl SettingsDevices {
 impl ChatWorkload {
     /// Sometimes queues a read, or concurrent changes from two devices of one user.
     pub(super) fn run_settings_action(&mut self) {
-        let (count, is_busy) = (self.shared_channels() - GROUP, self.jobs() >= JOBS_MAX);
+        let count = self.shared_channels() - GROUP;
+        let is_busy = self.jobs() >= JOBS_MAX;
         let rng = &mut self.settings.rng;
-        let (index, uid) = (GROUP + rng.index(count), *rng.pick(members(PERSON)));
+        let index = GROUP + rng.index(count);
+        let uid = *rng.pick(members(PERSON));
         if is_busy || !self.channels[index].is_created || !rng.chance(120) {
             return;
         }
@@ -51,7 +53,8 @@ impl ChatWorkload {
     }
 
     pub(super) fn sync_settings(&mut self, uid: &str) {
-        let (cursor, limit) = (self.settings.cursors.get(&Text::from(uid)).copied(), self.settings.rng.below(2) as u32);
+        let cursor = self.settings.cursors.get(&Text::from(uid)).copied();
+        let limit = self.settings.rng.below(2) as u32;
         self.queue(GROUP, uid, SyncConversationSettings { uid: uid.into(), cursor, limit });
     }
 

@@ -30,9 +30,12 @@ pub struct ChatDevice {
 impl<M: SimStateMachine> World<M> {
     /// Adds three devices of members and three of non-members. The third member is always offline.
     pub(super) fn add_chat_devices(&mut self) {
-        let (pair, [x, y]) = (members(channel_type::PERSON), OUTSIDERS);
+        let pair = members(channel_type::PERSON);
+        let [x, y] = OUTSIDERS;
         for (uid, flag) in [(pair[0], 0), (pair[0], 1), (pair[1], 0), (x, 0), (x, 1), (y, 0)] {
-            let (user, device, chat) = (self.history.intern_user(uid), self.devices.len() as u32, &mut self.chat);
+            let user = self.history.intern_user(uid);
+            let device = self.devices.len() as u32;
+            let chat = &mut self.chat;
             let mut followers = BTreeMap::new();
             for (index, channel) in chat.channels.iter().enumerate().filter(|(i, _)| *i == ROOM || pair.contains(&uid))
             {
@@ -40,10 +43,12 @@ impl<M: SimStateMachine> World<M> {
                 chat.followers.push(Follower::new(index, channel.locator(uid)));
             }
             chat.devices.push(ChatDevice { device, conn: None, offline_until: 0, followers });
-            let (version, json) = (chat.rng.between(5, 6) as u8, chat.rng.chance(300));
+            let version = chat.rng.between(5, 6) as u8;
+            let json = chat.rng.chance(300);
             let d = self.add_device(user, &format!("dev{flag}"), flag, version);
             // The server keeps a copy of each unacknowledged RECV, which a recall must stop.
-            (d.json, d.ack_share) = (json, 800);
+            d.json = json;
+            d.ack_share = 800;
         }
     }
 
@@ -75,14 +80,18 @@ impl<M: SimStateMachine> World<M> {
 
     /// Lets a random device act, if it is logged in.
     pub(super) fn run_chat_device_action(&mut self) {
-        let (chat, think) = (&mut self.chat, self.scenario.chat.think.0);
+        let chat = &mut self.chat;
+        let think = self.scenario.chat.think.0;
         let index = chat.rng.index(chat.devices.len());
-        let (rng, d) = (&mut chat.rng, &mut chat.devices[index]);
+        let rng = &mut chat.rng;
+        let d = &mut chat.devices[index];
         let Some(conn) = d.conn.filter(|c| self.devices[d.device as usize].state == DeviceState::Active(*c)) else {
             return;
         };
         let followers: Vec<usize> = d.followers.values().copied().collect();
-        let (topic, is_on, follower) = (*rng.pick(&HintTopic::ALL), rng.chance(600), *rng.pick(&followers));
+        let topic = *rng.pick(&HintTopic::ALL);
+        let is_on = rng.chance(600);
+        let follower = *rng.pick(&followers);
         match rng.weighted(&[40, 20, 8, 4, 4, 10, 6, 6]) {
             0 => chat.start_sync(follower),
             1 => self.send_sub(conn, ROOM, Sub::SUBSCRIBE),
@@ -107,7 +116,8 @@ impl<M: SimStateMachine> World<M> {
     }
 
     fn send_sub(&mut self, conn: ConnIx, channel: usize, action: u8) {
-        let (sub_no, key) = (Text::from(self.chat.next_number().to_string()), self.chat.channels[channel].key.clone());
+        let sub_no = Text::from(self.chat.next_number().to_string());
+        let key = self.chat.channels[channel].key.clone();
         let sub = Sub { sub_no, channel_id: key.id, channel_type: key.kind, action, ..Sub::default() };
         if self.conns[conn as usize].json {
             put_sub(&sub.sub_no, &sub, self.client_buffer(conn));

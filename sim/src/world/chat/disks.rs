@@ -32,7 +32,8 @@ impl<M: SimStateMachine> World<M> {
                 true
             }
             Write::Delete { family: Family::Log, key } => self.chat.channels.iter().any(|channel| {
-                let (slots, seq) = (self.scenario.node.slots, keys::parse_log_seq(key).unwrap_or_default());
+                let slots = self.scenario.node.slots;
+                let seq = keys::parse_log_seq(key).unwrap_or_default();
                 let head = channel_head_by_key(&self.nodes[n].storage.disk, slots, &channel.key);
                 head.is_some_and(|head| keys::log(slot_of(&channel.key.id, slots), head.channel_no, seq)[..] == *key)
                     && self.history.chat.is_deleted(channel.key.kind, seq)
@@ -45,10 +46,11 @@ impl<M: SimStateMachine> World<M> {
     pub(super) fn check_updates_removed(&mut self) {
         let leftover = self.chat.channels.iter().find_map(|channel| {
             let slot = slot_of(&channel.key.id, self.scenario.node.slots);
-            let (from, to) =
-                (keys::singleton(slot, table::MESSAGE_UPDATE), keys::table_end(slot, table::MESSAGE_UPDATE));
+            let from = keys::singleton(slot, table::MESSAGE_UPDATE);
+            let to = keys::table_end(slot, table::MESSAGE_UPDATE);
             self.nodes[self.newest_leader(slot)?].storage.disk.rows(Family::Meta, &from, &to).find_map(|(key, row)| {
-                let (seq, row) = (parse_update_seq(key)?, UpdateRow::decode(&row.value).ok()?);
+                let seq = parse_update_seq(key)?;
+                let row = UpdateRow::decode(&row.value).ok()?;
                 let is_deleted = self.history.chat.is_deleted(channel.key.kind, seq);
                 (is_deleted && channel.messages.get(&seq)?.id == row.message_id).then_some(row)
             })

@@ -34,7 +34,9 @@ impl ChatWorkload {
         let group = &self.channels[GROUP];
         let request: ApiRequest = match rng.weighted(&[12, 15, 6, 67]) {
             0 => {
-                let (locator, random, content_type) = (group.locator(UPLOADER), rng.u64().into(), "a/b".into());
+                let locator = group.locator(UPLOADER);
+                let random = rng.u64().into();
+                let content_type = "a/b".into();
                 CreateFile { random, content_type, size: 1, daily_quota: u64::MAX, ..CreateFile::new(locator) }.into()
             }
             1 if !ids.is_empty() => CheckFile { id: ids[rng.index(ids.len())].clone(), sweep: None }.into(),
@@ -58,7 +60,8 @@ impl ChatWorkload {
                 self.uploads.ids.push(id.clone());
                 if self.uploads.rng.chance(800) {
                     let ChannelKey { id: channel_id, kind: channel_type } = self.channels[GROUP].key.clone();
-                    let ((client_msg_no, payload), from_uid) = (self.new_content(id), UPLOADER.into());
+                    let (client_msg_no, payload) = self.new_content(id);
+                    let from_uid = UPLOADER.into();
                     let send = SendRequest { from_uid, channel_id, channel_type, client_msg_no, ..<_>::default() };
                     self.queue(GROUP, UPLOADER, SendRequest { payload, wait: true, check: true, ..send });
                 }

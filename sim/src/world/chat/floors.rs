@@ -82,14 +82,16 @@ impl ChatWorkload {
 
     fn queue_floors_send(&mut self, index: usize) {
         let ChannelKey { id: channel_id, kind: channel_type } = self.channels[index].key.clone();
-        let ((client_msg_no, payload), from_uid) = (self.new_content("sent"), SENDER.into());
+        let (client_msg_no, payload) = self.new_content("sent");
+        let from_uid = SENDER.into();
         let setting = if self.rng.chance(300) { Setting::STREAM } else { Setting::default() };
         let send = SendRequest { from_uid, channel_id, channel_type, client_msg_no, payload, ..<_>::default() };
         self.queue(index, SENDER, SendRequest { setting, wait: true, ..send });
     }
 
     fn queue_floors_edit(&mut self, index: usize, message: &ChatMessage) {
-        let ((request_id, payload), expected_version) = (self.new_content("edited"), message.version);
+        let (request_id, payload) = self.new_content("edited");
+        let expected_version = message.version;
         let change = MessageChange::Edit { expected_version, expected_content_epoch: 0, request_id, payload };
         let locator = self.channels[index].locator("");
         self.queue(index, "", UpdateMessage { locator, message_id: message.id, change, author_rule: None });
@@ -118,14 +120,17 @@ impl<M: SimStateMachine> World<M> {
     pub(super) fn add_floors_group(&mut self) {
         let channel = ChannelKey { id: format!("{PREFIX}{FLOORS_TYPE}").into(), kind: FLOORS_TYPE };
         let history = (!self.scenario.node.history_joined).then_some(Joined);
-        let (chat, flags) = (&mut self.chat, ChannelFlags { history, ..ChannelFlags::default() });
+        let chat = &mut self.chat;
+        let flags = ChannelFlags { history, ..ChannelFlags::default() };
         chat.queue(chat.channels.len(), "", SetChannel { channel: channel.clone(), flags });
         chat.channels.push(ChatChannel::new(channel, false));
         chat.floors = Some(FloorsGroup::default());
         for uid in &JOINERS[1..] {
-            let (user, device) = (self.history.intern_user(uid), self.devices.len() as u32);
+            let user = self.history.intern_user(uid);
+            let device = self.devices.len() as u32;
             let d = self.add_device(user, "dev0", 0, 5);
-            (d.wants_connection, d.ack_share) = (true, 800);
+            d.wants_connection = true;
+            d.ack_share = 800;
             self.schedule(SEC, Event::Reconnect { device, timer_generation: 0 });
         }
     }
@@ -135,12 +140,16 @@ impl<M: SimStateMachine> World<M> {
         let (Some(group), channel) = (&mut self.chat.floors, &mut self.chat.channels[job.channel]) else { return };
         match (&job.request, response) {
             (ApiRequest::SetChannel(_), _) => {
-                (group.is_changing, channel.is_created) = (false, true);
+                group.is_changing = false;
+                channel.is_created = true;
                 if std::mem::take(&mut group.is_disbanded) && self.history.strict {
                     self.coverage.hit("group recreated in strict mode");
                 }
             }
-            (ApiRequest::Disband(_), _) => (group.is_changing, group.is_disbanded) = (false, true),
+            (ApiRequest::Disband(_), _) => {
+                group.is_changing = false;
+                group.is_disbanded = true;
+            }
             (ApiRequest::ChangeList(_), _) => group.is_changing = false,
             (ApiRequest::Send(send), ApiResponse::Sent(sent)) if sent.seq > 0 => {
                 channel.messages.insert(sent.seq, ChatMessage::new(send, sent));

@@ -46,12 +46,15 @@ impl Follower {
     fn apply(&mut self, page: &UpdatePage) -> (bool, bool) {
         self.cursor = Some(page.next);
         if page.reset_required {
-            (self.cache, self.read_to) = (BTreeMap::new(), 0);
+            self.cache = BTreeMap::new();
+            self.read_to = 0;
         }
-        let (count, mut has_changed) = (self.cache.len(), false);
+        let count = self.cache.len();
+        let mut has_changed = false;
         for update in &page.updates {
             if let Some(cached) = self.cache.get_mut(&update.seq).filter(|cached| cached.version() < update.version()) {
-                (*cached, has_changed) = (update.clone(), true);
+                *cached = update.clone();
+                has_changed = true;
             }
         }
         self.cache.retain(|seq, _| !page.deleted.contains(*seq));
@@ -69,7 +72,8 @@ impl ChatWorkload {
     }
 
     fn read_feed(&mut self, index: usize) {
-        let (follower, limit) = (&self.followers[index], *self.rng.pick(&[0, 0, 1, 3]));
+        let follower = &self.followers[index];
+        let limit = *self.rng.pick(&[0, 0, 1, 3]);
         self.queue_for(
             index,
             ReadUpdates { locator: follower.locator.clone(), cursor: follower.cursor, limit, floor: 0 }.into(),
@@ -78,7 +82,8 @@ impl ChatWorkload {
 
     fn read_new_messages(&mut self, index: usize) {
         let ChannelLocator { actor, channel_id, channel_type } = self.followers[index].locator.clone();
-        let (start, limit) = (self.followers[index].read_to + 1, *self.rng.pick(&[8, 50]));
+        let start = self.followers[index].read_to + 1;
+        let limit = *self.rng.pick(&[8, 50]);
         self.queue_for(
             index,
             MessageSync { actor, channel_id, channel_type, start, end: 0, limit, pull_up: true, floor: 0 }.into(),
@@ -99,7 +104,8 @@ impl ChatWorkload {
 impl<M: SimStateMachine> World<M> {
     /// Continues the sync of a follower.
     pub(super) fn on_follower_response(&mut self, index: usize, response: &ApiResponse) {
-        let (is_final, follower) = (self.chat.is_final(), &mut self.chat.followers[index]);
+        let is_final = self.chat.is_final();
+        let follower = &mut self.chat.followers[index];
         match response {
             ApiResponse::Updates(page) => {
                 let (has_changed, has_removed) = follower.apply(page);
@@ -127,11 +133,13 @@ impl<M: SimStateMachine> World<M> {
             ApiResponse::Messages(_) if is_final => {
                 let messages = std::mem::take(&mut follower.cache);
                 if let Some(cached) = follower.final_cache.take() {
-                    let (kind, uid) = (follower.locator.channel_type, follower.locator.actor.login_uid().clone());
+                    let kind = follower.locator.channel_type;
+                    let uid = follower.locator.actor.login_uid().clone();
                     let page_times = follower.page_times.clone();
                     self.history.chat.caches.push(FinalCache { kind, uid, page_times, cached, reloaded: messages });
                 } else {
-                    (follower.final_cache, follower.read_to) = (Some(messages), 0);
+                    follower.final_cache = Some(messages);
+                    follower.read_to = 0;
                     self.chat.read_new_messages(index);
                 }
             }

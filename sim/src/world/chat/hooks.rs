@@ -21,10 +21,12 @@ impl<M: SimStateMachine> World<M> {
         }
         let channel_types = ChannelTypes::Only(self.scenario.chat.own_types());
         for kind in [FeedKind::Stored, FeedKind::Offline, FeedKind::Stream, FeedKind::Updated] {
-            let (channel_types, max_backoff) = (channel_types.clone(), Duration::from_millis(500));
+            let channel_types = channel_types.clone();
+            let max_backoff = Duration::from_millis(500);
             config.feeds.push(FeedConfig { channel_types, max_backoff, ..FeedConfig::new(RECEIVER, kind) });
         }
-        let (timeout, fail_open) = (Duration::from_secs(2), ChannelTypes::Only(Vec::new()));
+        let timeout = Duration::from_secs(2);
+        let fail_open = ChannelTypes::Only(Vec::new());
         config.interceptors.push(Interceptor {
             receiver: RECEIVER,
             timeout,
@@ -41,8 +43,9 @@ impl<M: SimStateMachine> World<M> {
         let result = match &call.payload {
             _ if call.to != RECEIVER => return false,
             HookPayload::Notify { feed, items } => {
-                let (at, feed, is_accepted) =
-                    (self.now, feed.kind, self.phase > Phase::Active || self.chat.rng.chance(750));
+                let at = self.now;
+                let feed = feed.kind;
+                let is_accepted = self.phase > Phase::Active || self.chat.rng.chance(750);
                 self.log_event(format_args!("n{n} reports {feed:?}, accepted {is_accepted}: {items:?}"));
                 let wall_ms = self.wall_clock_range().0;
                 let items = items.iter().cloned().map(|item| ChatHookItem { at, wall_ms, feed, item, is_accepted });
@@ -54,7 +57,8 @@ impl<M: SimStateMachine> World<M> {
             }
             _ => HookResult::Allowed(None),
         };
-        let (delay, incarnation) = (self.chat.rng.below(20 * MS), self.incarnation(n));
+        let delay = self.chat.rng.below(20 * MS);
+        let incarnation = self.incarnation(n);
         self.schedule(delay, Event::Arrive { node: n, shard, incarnation, input: Input::HookCompleted { id, result } });
         true
     }

@@ -113,24 +113,22 @@ pub struct ChatWorkload {
 impl ChatWorkload {
     /// Creates the workload without channels. `World::start_chat` adds them.
     pub fn new(seed: u64, slots: u16) -> Self {
-        let (channels, devices, followers, queued, attempts, bulk_left) = Default::default();
-        let (rng, stage) = (Rng::fork(seed, "chat workload", 0), Stage::RandomActions);
         Self {
-            rng,
+            rng: Rng::fork(seed, "chat workload", 0),
             reaction_rng: Rng::fork(seed, "chat reactions", 0),
             uploads: Uploads::new(seed),
             role_rng: Rng::fork(seed, "group roles", 0),
             slots,
-            channels,
-            devices,
-            followers,
+            channels: Vec::new(),
+            devices: Vec::new(),
+            followers: Vec::new(),
             settings: SettingsDevices::new(seed),
-            queued,
-            attempts,
+            queued: Vec::new(),
+            attempts: BTreeMap::new(),
             last_number: 0,
             busy_at: 0,
-            bulk_left,
-            stage,
+            bulk_left: None,
+            stage: Stage::RandomActions,
             floors: None,
         }
     }
@@ -189,7 +187,8 @@ impl<M: SimStateMachine> World<M> {
 
     /// Runs one random action and repeats the failed calls. After the active phase, advances the [`Stage`] instead.
     pub(super) fn on_chat_action(&mut self) {
-        let (now, is_active) = (self.now, self.phase == Phase::Active);
+        let now = self.now;
+        let is_active = self.phase == Phase::Active;
         if is_active || self.chat.jobs() > 0 || !self.is_cluster_healthy() {
             self.chat.busy_at = now;
         } else if self.chat.is_final() {
@@ -222,7 +221,8 @@ impl<M: SimStateMachine> World<M> {
     }
 
     fn run_random_chat_action(&mut self) {
-        let (chat, idle_from) = (&mut self.chat, self.scenario.run.length.0 / 3);
+        let chat = &mut self.chat;
+        let idle_from = self.scenario.run.length.0 / 3;
         let channel = chat.rng.index(chat.shared_channels());
         let is_idle =
             self.scenario.seed % 7 == channel as u64 && (idle_from..idle_from + IDLE_PERIOD).contains(&self.now);
@@ -255,10 +255,12 @@ impl<M: SimStateMachine> World<M> {
             let Job { channel, uid, request, .. } = job.clone();
             let leader = self.working_leader(request.serving_slot(self.scenario.node.slots).unwrap_or_default());
             let n = leader.filter(|_| self.chat.rng.chance(667)).unwrap_or_else(|| *self.chat.rng.pick(&running));
-            let (index, kind, started) =
-                (self.history.chat.calls.len(), self.chat.channels[channel].key.kind, self.now);
+            let index = self.history.chat.calls.len();
+            let kind = self.chat.channels[channel].key.kind;
+            let started = self.now;
             self.deliver_call(n, CallId(FIRST_CALL_ID + index as u64), request.clone());
-            let (ended, wall_ms) = (u64::MAX, self.wall_clock_range().0);
+            let ended = u64::MAX;
+            let wall_ms = self.wall_clock_range().0;
             self.history.chat.calls.push(ChatCall { kind, uid, request, started, ended, wall_ms, response: None });
             let attempt = Attempt { job, process: (n, self.incarnation(n)), retry_at: started + CALL_TIMEOUT };
             self.chat.attempts.insert(index, attempt);
@@ -270,7 +272,8 @@ impl<M: SimStateMachine> World<M> {
         let Some(index) = call.0.checked_sub(FIRST_CALL_ID).map(|index| index as usize) else { return false };
         let wall_ms = self.wall_clock_range().0;
         let Some(record) = self.history.chat.calls.get_mut(index) else { return false };
-        (record.ended, record.response) = (self.now, Some(response.clone()));
+        record.ended = self.now;
+        record.response = Some(response.clone());
         record.wall_ms = record.wall_ms.min(wall_ms);
         self.log_event(format_args!("call {call} returns {response:?}"));
         if is_transient_failure(response) {

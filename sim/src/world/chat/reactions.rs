@@ -9,11 +9,14 @@ use wukong_proto::Text;
 impl ChatWorkload {
     /// Sometimes queues a reaction to a recent message, or a read of the whole feed.
     pub(super) fn run_reaction_action(&mut self, index: usize) {
-        let (rng, channel) = (&mut self.reaction_rng, &self.channels[index]);
+        let rng = &mut self.reaction_rng;
+        let channel = &self.channels[index];
         let Some(message_id) = channel.messages.values().rev().nth(rng.index(3)).map(|m| m.id) else { return };
         let kind = channel.key.kind;
         let uids = if kind != PERSON && rng.chance(100) { &OUTSIDERS[..] } else { members(kind) };
-        let (uid, emoji, limit) = (*rng.pick(uids), *rng.pick(&["", "a", "b", "c"]), *rng.pick(&[0, 7]));
+        let uid = *rng.pick(uids);
+        let emoji = *rng.pick(&["", "a", "b", "c"]);
+        let limit = *rng.pick(&[0, 7]);
         let request =
             React { locator: channel.locator(uid), message_id, emoji: emoji.into(), floor: 0, as_backend: false };
         match rng.weighted(&[20, 2, 78]) {
@@ -32,7 +35,9 @@ impl ChatWorkload {
     pub(super) fn on_reaction_response(&mut self, job: &Job, response: &ApiResponse) {
         match (&job.request, response) {
             (ApiRequest::React(react), ApiResponse::Done) => {
-                let (locator, ids, from_uid) = (react.locator.clone(), vec![react.message_id], Text::EMPTY);
+                let locator = react.locator.clone();
+                let ids = vec![react.message_id];
+                let from_uid = Text::EMPTY;
                 let find = FindMessages { locator, seqs: Vec::new(), ids, client_msg_nos: Vec::new(), from_uid };
                 self.queue(job.channel, &job.uid, find);
             }

@@ -66,7 +66,8 @@ impl ChatChannel {
 
 impl ChatWorkload {
     pub(super) fn add_channel(&mut self, kind: u8) {
-        let (uids, is_created) = (members(kind), kind == PERSON);
+        let uids = members(kind);
+        let is_created = kind == PERSON;
         let id = if is_created { uids[1].to_owned() } else { format!("{PREFIX}{kind}") };
         let key = stored_key(uids[0], &id, kind).expect("the channel IDs of the workload are valid");
         if !is_created {
@@ -91,13 +92,15 @@ impl ChatWorkload {
 
     /// Returns a unique ID, and a unique payload of random size that starts with `word`.
     pub(super) fn new_content(&mut self, word: &str) -> (Text, Bytes) {
-        let (number, padding) = (self.next_number(), "x".repeat(*self.rng.pick(&[0, 0, 20, 200])));
+        let number = self.next_number();
+        let padding = "x".repeat(*self.rng.pick(&[0, 0, 20, 200]));
         (format!("{PREFIX}{number}").into(), format!("{word} {number} {padding}").into())
     }
 
     /// Queues a random request. Most requests refer to a recent message, so that they race with its delivery.
     pub(super) fn queue_random_request(&mut self, channel: usize, may_write: bool, recovery: RecoveryLength) {
-        let (rng, messages) = (&mut self.rng, &self.channels[channel].messages);
+        let rng = &mut self.rng;
+        let messages = &self.channels[channel].messages;
         let candidates = messages.len().min(*rng.pick(&[1, 4, 4, 30])).max(1);
         let Some(message) = messages.values().rev().nth(rng.index(candidates)).cloned() else {
             return self.queue_send(channel);
@@ -191,13 +194,16 @@ impl ChatWorkload {
         } else {
             ("stream.close".into(), Bytes::new())
         };
-        let (event_id, event_key, message_id) = (self.new_content("").0, "main".into(), message.id);
+        let event_id = self.new_content("").0;
+        let event_key = "main".into();
+        let message_id = message.id;
         let event = EventRequest { channel_id, channel_type, client_msg_no, message_id, ..EventRequest::default() };
         self.queue(channel, "", EventRequest { event_id, event_type, event_key, payload, ..event });
     }
 
     fn queue_deletion(&mut self, channel: usize, seq: u64) {
-        let (ids, client_msg_nos) = (Vec::new(), Vec::new());
+        let ids = Vec::new();
+        let client_msg_nos = Vec::new();
         let (selection, erase) = match self.rng.below(4) {
             0 => (Selection::Rule(RetentionRule { count: 20, ..RetentionRule::default() }), false),
             1 => (Selection::Range { from: seq, to: seq + 1 }, self.rng.chance(500)),
@@ -215,7 +221,8 @@ impl ChatWorkload {
     pub(super) fn queue_read_as(&mut self, channel: usize, locator: ChannelLocator, message: &ChatMessage) {
         let ChannelLocator { actor, channel_id, channel_type } = locator.clone();
         let uid = actor.login_uid().clone();
-        let (reader, client_msg_no) = (uid.clone(), message.send.client_msg_no.clone());
+        let reader = uid.clone();
+        let client_msg_no = message.send.client_msg_no.clone();
         let request: ApiRequest = match self.rng.below(10) {
             _ if message.send.setting.stream() && self.rng.chance(400) => {
                 let actor = if channel_type == FLOORS_TYPE { actor } else { Actor::Backend };
@@ -233,11 +240,14 @@ impl ChatWorkload {
             2 => ListConversations { uid, ..ListConversations::default() }.into(),
             3 => RetryConversations { uid, channels: vec![ChannelKey { id: channel_id, kind: channel_type }] }.into(),
             4 | 5 => {
-                let (seqs, ids) = (vec![self.rng.between(1, message.seq)], vec![message.id]);
+                let seqs = vec![self.rng.between(1, message.seq)];
+                let ids = vec![message.id];
                 FindMessages { locator, seqs, ids, client_msg_nos: Vec::new(), from_uid: Text::EMPTY }.into()
             }
             _ => {
-                let (start, limit, pull_up) = (message.seq, *self.rng.pick(&[1, 5, 20]), self.rng.chance(500));
+                let start = message.seq;
+                let limit = *self.rng.pick(&[1, 5, 20]);
+                let pull_up = self.rng.chance(500);
                 MessageSync { actor, channel_id, channel_type, start, end: 0, limit, pull_up, floor: 0 }.into()
             }
         };
@@ -249,7 +259,8 @@ impl ChatWorkload {
         let locator = self.random_locator(channel, 100);
         let ChannelLocator { actor, channel_id, channel_type } = locator.clone();
         let uid = actor.login_uid().clone();
-        let (user, rng) = (uid.clone(), &mut self.rng);
+        let user = uid.clone();
+        let rng = &mut self.rng;
         let request: ApiRequest = match rng.weighted(&[16, 6, 10, 1, 1, 1]) {
             0 => MarkRead { uid, channel_id, channel_type, seq: if rng.chance(50) { seq + 1_000 } else { seq } }.into(),
             1 => {

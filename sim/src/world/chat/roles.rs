@@ -20,7 +20,8 @@ const USERS: [&str; 4] = ["role-a", "role-b", "role-c", "role-d"];
 const REQUEST_ID: &str = "r";
 
 fn creation() -> ApiRequest {
-    let (owner, uids) = (USERS[0].into(), USERS.map(Text::from).into());
+    let owner = USERS[0].into();
+    let uids = USERS.map(Text::from).into();
     CreateGroup { owner, request_id: REQUEST_ID.into(), uids, patch: GroupPatch::default() }.into()
 }
 
@@ -65,7 +66,8 @@ impl<M: SimStateMachine> World<M> {
         if !self.scenario.chat.roles || self.history.person_whitelist || !self.chat.role_rng.chance(80) {
             return;
         }
-        let (running, channel) = (self.running_nodes(), group_key(USERS[0], REQUEST_ID, self.chat.slots));
+        let running = self.running_nodes();
+        let channel = group_key(USERS[0], REQUEST_ID, self.chat.slots);
         if running.is_empty() {
             return;
         }
@@ -77,11 +79,14 @@ impl<M: SimStateMachine> World<M> {
             Some(record) => random_request(&mut self.chat.role_rng, channel.clone(), record),
             None => creation(),
         });
-        let (kind, started) = (channel.kind, self.now);
+        let kind = channel.kind;
+        let started = self.now;
         let read = ReadMembers { viewer: Actor::from_login_uid(USERS[3]), channel, after: Text::EMPTY, limit: 10 };
         for request in [first, second, read.into()] {
-            let (n, index) = (*self.chat.role_rng.pick(&running), self.history.chat.role_calls.len());
-            let (uid, ended) = (Text::EMPTY, u64::MAX);
+            let n = *self.chat.role_rng.pick(&running);
+            let index = self.history.chat.role_calls.len();
+            let uid = Text::EMPTY;
+            let ended = u64::MAX;
             let call = ChatCall { kind, uid, request: request.clone(), started, ended, wall_ms: 0, response: None };
             self.history.chat.role_calls.push(call);
             self.deliver_call(n, CallId(FIRST_CALL_ID + index as u64), request);
@@ -92,7 +97,8 @@ impl<M: SimStateMachine> World<M> {
     pub(in crate::world) fn try_take_role_response(&mut self, call: CallId, response: &ApiResponse) -> bool {
         let Some(index) = call.0.checked_sub(FIRST_CALL_ID) else { return false };
         let Some(record) = self.history.chat.role_calls.get_mut(index as usize) else { return false };
-        (record.ended, record.response) = (self.now, Some(response.clone()));
+        record.ended = self.now;
+        record.response = Some(response.clone());
         self.log_event(format_args!("call {call} returns {response:?}"));
         if matches!(response, ApiResponse::Members(page) if page.record.role_of(USERS[0]) != Role::Owner) {
             self.coverage.hit("group has a new owner");

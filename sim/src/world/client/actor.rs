@@ -92,7 +92,8 @@ impl<M: SimStateMachine> World<M> {
     }
 
     pub(crate) fn send_disconnect(&mut self, conn: ConnIx) {
-        let (json, out) = (self.conns[conn as usize].json, self.client_buffer(conn));
+        let json = self.conns[conn as usize].json;
+        let out = self.client_buffer(conn);
         if json {
             put_disconnect_request(&DISCONNECT_ID, &Disconnect::default(), out);
         } else {
@@ -126,7 +127,8 @@ impl<M: SimStateMachine> World<M> {
     }
 
     pub(crate) fn send_ping(&mut self, conn: ConnIx) {
-        let (json, out) = (self.conns[conn as usize].json, self.client_buffer(conn));
+        let json = self.conns[conn as usize].json;
+        let out = self.client_buffer(conn);
         if json {
             put_ping(&PING_ID, out);
         } else {
@@ -167,11 +169,14 @@ impl<M: SimStateMachine> World<M> {
         };
         let info = &mut self.history.conns[conn as usize];
         info.token = Some(token.clone());
-        let (version, device_flag, device_id) = (d.version, d.flag, d.id.clone());
+        let version = d.version;
+        let device_flag = d.flag;
+        let device_id = d.id.clone();
         self.conns[conn as usize].wrong_token = wrong_token;
         let key_pair = self.key_pair(device);
         if self.conns[conn as usize].json {
-            let (flags, client_key) = (Flags::default(), key_pair.public().clone());
+            let flags = Flags::default();
+            let client_key = key_pair.public().clone();
             let connect = Connect { flags, version, device_flag, device_id, uid, token, client_timestamp, client_key };
             put_connect(&CONNECT_ID, &connect, self.client_buffer(conn));
         } else {
@@ -237,7 +242,8 @@ impl<M: SimStateMachine> World<M> {
         let d = &mut self.devices[device as usize];
         let share = d.population.and_then(|p| self.scenario.populations.get(p)).map_or(0, |p| p.unencrypted);
         if self.phase == Phase::Active && d.rng.chance(share * 4) && !d.peers.is_empty() {
-            let (user, peer) = (d.user, *d.rng.pick(&d.peers));
+            let user = d.user;
+            let peer = *d.rng.pick(&d.peers);
             let channel = Some(self.history.intern_person_channel(user, peer));
             let intent = self.add_intent(device, Draft { channel, bytes: 8, ..Draft::default() });
             self.send(device, conn, intent, true);
@@ -267,7 +273,8 @@ impl<M: SimStateMachine> World<M> {
         let d = &mut self.devices[device as usize];
         let token = Text::from(format!("token {n}"));
         let level = u8::from(d.rng.chance(200));
-        let (user, device_flag) = (d.user, d.flag);
+        let user = d.user;
+        let device_flag = d.flag;
         self.set_token(user, device_flag, token, level);
     }
 

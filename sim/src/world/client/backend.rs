@@ -146,7 +146,8 @@ impl<M: SimStateMachine> World<M> {
         let uids = self.random_uids(index);
         let logs = self.logs_of(channel);
         let build_request = |change| ApiRequest::ChangeList(ChangeList { channel: key.clone(), list, change });
-        let (add, remove) = (build_request(ListChange::Add(uids.clone())), build_request(ListChange::Remove(uids)));
+        let add = build_request(ListChange::Add(uids.clone()));
+        let remove = build_request(ListChange::Remove(uids));
         // For a member list, the request usually removes users and the undo adds them back, so that they miss the
         // messages in between. For a deny or allow list, the request usually adds users.
         let should_add = self.backends[index].rng.chance(if list == ListKind::Members { 300 } else { 700 });
@@ -200,10 +201,13 @@ impl<M: SimStateMachine> World<M> {
 
     fn change_flags(&mut self, index: usize) {
         let rng = &mut self.backends[index].rng;
-        let (ban, send_ban, large) = (rng.chance(400), rng.chance(400), rng.chance(300));
+        let ban = rng.chance(400);
+        let send_ban = rng.chance(400);
+        let large = rng.chance(300);
         let is_person = rng.chance(250);
         let key = if is_person {
-            let (a, b) = (self.random_user(index).1, self.random_user(index).1);
+            let a = self.random_user(index).1;
+            let b = self.random_user(index).1;
             ChannelKey { id: channel::compose(&a, &b), kind: t::PERSON }
         } else {
             let Some(channel) = self.random_channel(index) else { return };
@@ -240,7 +244,9 @@ impl<M: SimStateMachine> World<M> {
     fn change_user_flags(&mut self, index: usize) {
         let (_, uid) = self.random_user(index);
         let rng = &mut self.backends[index].rng;
-        let (ban, send_ban, allow_stranger) = (rng.chance(300), rng.chance(500), rng.chance(400));
+        let ban = rng.chance(300);
+        let send_ban = rng.chance(500);
+        let allow_stranger = rng.chance(400);
         let whitelist_only = rng.chance(self.scenario.backends[index].whitelist_only);
         let flags = ChannelFlags { ban, send_ban, allow_stranger, whitelist_only, ..ChannelFlags::default() };
         self.set_flags_with_undo(index, user_channel_key(&uid), flags);
@@ -378,8 +384,9 @@ impl<M: SimStateMachine> World<M> {
     /// Records the choice in `intent`. Returns a request with the chosen options and with default values in all other
     /// fields.
     pub(super) fn random_send_options(&mut self, index: usize, intent: IntentIx) -> SendRequest {
-        let (config, i, rng) =
-            (&self.scenario.backends[index], &self.history.intents[intent as usize], &mut self.backends[index].rng);
+        let config = &self.scenario.backends[index];
+        let i = &self.history.intents[intent as usize];
+        let rng = &mut self.backends[index].rng;
         let is_person = i.channel.is_none_or(|c| self.history.channels[c as usize].key.kind == t::PERSON);
         let check = rng.chance(config.check_permissions);
         let has_audience = !is_person && !i.flags.sync_once() && rng.chance(config.audience);
@@ -388,8 +395,8 @@ impl<M: SimStateMachine> World<M> {
         let subscribers = if has_audience { self.random_uids(index) } else { Vec::new() };
         let audience: Vec<UserIx> = subscribers.iter().map(|uid| self.history.intern_user(uid)).collect();
         let i = &mut self.history.intents[intent as usize];
-        (i.check_permissions, i.audience) =
-            (check, audience.into_iter().chain(has_audience.then_some(i.from)).collect());
+        i.check_permissions = check;
+        i.audience = audience.into_iter().chain(has_audience.then_some(i.from)).collect();
         SendRequest { subscribers, check, ..SendRequest::default() }
     }
 
@@ -417,7 +424,8 @@ impl<M: SimStateMachine> World<M> {
             // Only the two participants of an agent channel can address it.
             Some(c) if self.history.channels[c as usize].key.kind != t::AGENT => c,
             _ => {
-                let (a, b) = (self.history.intern_user(&from), self.history.intern_user(&to));
+                let a = self.history.intern_user(&from);
+                let b = self.history.intern_user(&to);
                 self.history.intern_person_channel(a, b)
             }
         };
@@ -425,7 +433,8 @@ impl<M: SimStateMachine> World<M> {
         let mut flags = Flags(if rng.chance(500) { Flags::RED_DOT.0 } else { 0 });
         flags.0 |= if rng.chance(250) { Flags::SYNC_ONCE.0 } else { 0 };
         flags.0 |= if rng.chance(100) { Flags::NO_PERSIST.0 } else { 0 };
-        let (wait, has_msg_no) = (rng.chance(config.wait), rng.chance(600));
+        let wait = rng.chance(config.wait);
+        let has_msg_no = rng.chance(600);
         let log = if flags.sync_once() { self.history.intern_command_channel(channel) } else { channel };
         let msg_no = if has_msg_no { Text::from(format!("m{}", self.history.intents.len())) } else { Text::default() };
         let intent = self.add_api_intent(&from, log, flags, msg_no.clone(), Vec::new());
@@ -471,7 +480,8 @@ impl<M: SimStateMachine> World<M> {
         subscribers.dedup();
         let audience = subscribers.iter().map(|u| self.history.intern_user(u)).collect();
         let rng = &mut self.backends[index].rng;
-        let (no_persist, wait) = (rng.chance(300), rng.chance(config.wait));
+        let no_persist = rng.chance(300);
+        let wait = rng.chance(config.wait);
         let mut flags = Flags::SYNC_ONCE;
         let key = if no_persist {
             flags.0 |= Flags::NO_PERSIST.0;

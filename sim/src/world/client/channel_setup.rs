@@ -52,7 +52,8 @@ impl<M: SimStateMachine> World<M> {
                 return;
             }
         }
-        let (request, channels) = (retried.request.clone(), retried.channels.clone());
+        let request = retried.request.clone();
+        let channels = retried.channels.clone();
         let call = self.call(request, false, channels);
         self.retried_calls[index as usize].call = call;
         self.schedule(SEC, Event::PollRetriedCall { index });

@@ -51,7 +51,10 @@ impl<M: SimStateMachine> World<M> {
         for n in nodes {
             let device = self.devices.len() as u32;
             let d = self.add_device(user, &format!("stranger{device}"), flag, 5);
-            (d.token, d.node, d.is_impostor, d.wants_connection) = (token.clone(), Some(*n), true, true);
+            d.token = token.clone();
+            d.node = Some(*n);
+            d.is_impostor = true;
+            d.wants_connection = true;
             self.reconnect(device, 0);
             self.devices[device as usize].wants_connection = false;
         }

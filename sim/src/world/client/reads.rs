@@ -82,7 +82,8 @@ impl<M: SimStateMachine> World<M> {
         let peer = if d.peers.is_empty() { user } else { *d.rng.pick(&d.peers) };
         let limit = *d.rng.pick(&[0, 1, 2, 5, 100]);
         let pull_up = d.rng.chance(500);
-        let (random_start, random_end) = (d.rng.u64(), d.rng.u64());
+        let random_start = d.rng.u64();
+        let random_end = d.rng.u64();
         let group = if d.groups.is_empty() || random_start & 1 == 0 {
             None
         } else {
@@ -112,9 +113,14 @@ impl<M: SimStateMachine> World<M> {
             1 => query.version = 1,
             2 => query.exclude_types = vec![1],
             // Page 1 has another size than in the final syncs, which would otherwise use the order that it saves.
-            4 => (query.page, query.page_size) = (1 + (msg_count + 2) % 3, msg_count),
+            4 => {
+                query.page = 1 + (msg_count + 2) % 3;
+                query.page_size = msg_count;
+            }
             3 => {
-                let (user, groups, seq_max) = (d.user, d.groups.clone(), d.rng.below(20));
+                let user = d.user;
+                let groups = d.groups.clone();
+                let seq_max = d.rng.below(20);
                 let is_agent = |c: &ChannelIx| self.history.channels[*c as usize].key.kind == channel_type::AGENT;
                 query.last_seqs = groups
                     .into_iter()
@@ -156,7 +162,8 @@ impl<M: SimStateMachine> World<M> {
         for start in (1..=last_seq).step_by(SYNC_MESSAGES_MAX as usize) {
             let actor = Actor::from_login_uid(channel::SYSTEM_UID);
             let channel_id = key.id.clone();
-            let (channel_type, limit) = (key.kind, SYNC_MESSAGES_MAX);
+            let channel_type = key.kind;
+            let limit = SYNC_MESSAGES_MAX;
             let query = MessageSync { actor, channel_id, channel_type, start, end: 0, limit, pull_up: true, floor: 0 };
             self.call(ApiRequest::MessageSync(query), false, vec![channel]);
         }

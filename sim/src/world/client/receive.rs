@@ -47,7 +47,8 @@ impl<M: SimStateMachine> World<M> {
         if d.state != DeviceState::Connecting(conn) || ack.reason != ReasonCode::SUCCESS {
             return;
         }
-        (d.state, d.connect_failures) = (DeviceState::Active(conn), 0);
+        d.state = DeviceState::Active(conn);
+        d.connect_failures = 0;
         // The JavaScript SDK resends all unacknowledged messages sorted by `client_seq` as a string, for example in the
         // order 10, 11, 8, 9.
         let mut resends: Vec<_> = d.pending.values().copied().collect();
@@ -112,7 +113,8 @@ impl<M: SimStateMachine> World<M> {
 
     fn send_recv_ack(&mut self, device: u32, conn: ConnIx, message_id: i64, message_seq: u64) {
         let d = &self.devices[device as usize];
-        let (json, version) = (d.json, d.version.min(6));
+        let json = d.json;
+        let version = d.version.min(6);
         let ack = RecvAck { message_id, message_seq, ..RecvAck::default() };
         let out = self.client_buffer(conn);
         if json {
@@ -157,7 +159,9 @@ impl<M: SimStateMachine> World<M> {
         if let (ApiRequest::SetToken(SetToken { uid, token, device_flag, .. }), Some(ApiResponse::Refused(_)) | None) =
             (&c.request, &c.response)
         {
-            let (uid, token, flag): (Text, Text, u8) = (uid.clone(), token.clone(), *device_flag);
+            let uid: Text = uid.clone();
+            let token: Text = token.clone();
+            let flag: u8 = *device_flag;
             // In a cluster, a ban that was sent through another node can be applied after the call that was meant to
             // lift it. Lift the ban again, or the user could never log in.
             let banned = matches!(c.response, Some(ApiResponse::Refused(Refusal::Reason(ReasonCode::BAN))));

@@ -47,13 +47,16 @@ impl<M: SimStateMachine> World<M> {
 
     fn generate_script(&mut self, device: u32, p: &Population) -> VecDeque<ScriptStep> {
         let mut rng = Rng::fork(self.scenario.seed, "script", u64::from(device));
-        let (mut script, mut msg_nos): (_, Vec<Text>) = (VecDeque::new(), Vec::new());
+        let mut script = VecDeque::new();
+        let mut msg_nos: Vec<Text> = Vec::new();
         while msg_nos.len() < p.scripted_sends as usize {
             let burst_max = (p.scripted_sends as u64 - msg_nos.len() as u64).min(4);
             let mut messages = Vec::new();
             for _ in 0..rng.between(1, burst_max) {
                 let d = &self.devices[device as usize];
-                let (user, peers, groups) = (d.user, d.peers.clone(), d.groups.clone());
+                let user = d.user;
+                let peers = d.peers.clone();
+                let groups = d.groups.clone();
                 let channel = match rng.index(peers.len() + groups.len()) {
                     index if index < peers.len() => self.history.intern_person_channel(user, peers[index]),
                     index => groups[index - peers.len()],
@@ -82,7 +85,8 @@ impl<M: SimStateMachine> World<M> {
             for (index, (a, b)) in pairs.iter().enumerate() {
                 let [sender, recipient] = if round.is_multiple_of(2) { [*a, *b] } else { [*b, *a] };
                 let user = |d: u32| -> UserIx { self.devices[d as usize].user };
-                let (from, to) = (user(sender), user(recipient));
+                let from = user(sender);
+                let to = user(recipient);
                 let channel = self.history.intern_person_channel(from, to);
                 let msg_no = Text::from(format!("p{index}r{round}"));
                 let script = &mut self.devices[sender as usize].script;

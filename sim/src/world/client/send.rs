@@ -191,7 +191,8 @@ impl<M: SimStateMachine> World<M> {
         let i = self.history.intents[intent as usize].clone();
         debug_assert_ne!(i.device, BACKEND, "an API message cannot be sent as a SEND frame");
         let d = &self.devices[device as usize];
-        let (version, json) = (d.version.min(6), d.json);
+        let version = d.version.min(6);
+        let json = d.json;
         let (channel_id, channel_type) = self.send_target(&i);
         let mut send = Send {
             flags: i.flags,
@@ -204,7 +205,8 @@ impl<M: SimStateMachine> World<M> {
             ..Send::default()
         };
         let body = payload(intent, i.bytes);
-        let (c, mut out) = (&self.conns[conn as usize], BytesMut::new());
+        let c = &self.conns[conn as usize];
+        let mut out = BytesMut::new();
         let skip_encryption = unencrypted || i.defect == SendDefect::Size;
         let encoded = match &c.session {
             Some(session) if !skip_encryption && i.defect != SendDefect::Signature => {
@@ -214,7 +216,10 @@ impl<M: SimStateMachine> World<M> {
                 match c.keys.as_ref().filter(|_| !skip_encryption) {
                     _ if json => send.payload = Bytes::from(body),
                     Some(keys) => keys.seal(&mut send, &body),
-                    None => (send.setting, send.payload) = (Setting::NO_ENCRYPT, Bytes::from(body)),
+                    None => {
+                        send.setting = Setting::NO_ENCRYPT;
+                        send.payload = Bytes::from(body);
+                    }
                 }
                 if i.defect == SendDefect::Signature {
                     send.msg_key = Text::from_static("00000000000000000000000000000000");
@@ -251,7 +256,8 @@ impl<M: SimStateMachine> World<M> {
         }
         let (device, conn) = *self.rng.clients.pick(&candidates);
         let d = &self.devices[device as usize];
-        let (user, peer) = (d.user, d.peers.first().copied().unwrap_or(d.user));
+        let user = d.user;
+        let peer = d.peers.first().copied().unwrap_or(d.user);
         let channel = Some(self.history.intern_person_channel(user, peer));
         for _ in 0..count {
             let intent = self.add_intent(device, Draft { channel, bytes, flags: Flags::RED_DOT, ..Draft::default() });
@@ -270,7 +276,8 @@ impl<M: SimStateMachine> World<M> {
             if d.is_impostor || d.is_scripted {
                 continue;
             }
-            let (user, groups) = (d.user, d.groups.clone());
+            let user = d.user;
+            let groups = d.groups.clone();
             let peer = d.peers.first().copied().unwrap_or(user);
             let choices = groups.len() + 1;
             let channel = match groups.get(device as usize % choices) {

@@ -121,7 +121,8 @@ impl<M: SimStateMachine> World<M> {
             event.visibility = "private".into();
         }
         if let Some(message_id) = message_id.filter(|_| !stream.is_twin && rng.chance(500)) {
-            (event.from_uid, event.message_id) = (Text::EMPTY, if rng.chance(500) { message_id } else { 0 });
+            event.from_uid = Text::EMPTY;
+            event.message_id = if rng.chance(500) { message_id } else { 0 };
         }
         event
     }
@@ -134,7 +135,8 @@ impl<M: SimStateMachine> World<M> {
         let channel: ChannelIx = match group {
             Some(c) if self.history.channels[c as usize].key.kind != t::AGENT => c,
             _ => {
-                let (a, b) = (self.history.intern_user(&from), self.history.intern_user(&to));
+                let a = self.history.intern_user(&from);
+                let b = self.history.intern_user(&to);
                 self.history.intern_person_channel(a, b)
             }
         };

@@ -61,7 +61,8 @@ impl SyncChat {
 
     /// Returns a valid action of `user`. `number` counts the earlier actions in the chat.
     fn random_action(&self, rng: &mut Rng, user: usize, number: usize) -> Action {
-        let (is_group, payload) = (self.index != DIRECT_CHAT, Bytes::from(format!("text {number}")));
+        let is_group = self.index != DIRECT_CHAT;
+        let payload = Bytes::from(format!("text {number}"));
         if is_group && number == 0 {
             return Action::Create;
         }
@@ -124,7 +125,9 @@ impl SyncChat {
             Action::Recall(seq) => self.update(seq, MessageChange::Recall),
             Action::DeleteMessage(seq) => {
                 self.messages[seq as usize - 1].is_deleted = true;
-                let (seqs, ids, client_msg_nos) = (vec![seq], Vec::new(), Vec::new());
+                let seqs = vec![seq];
+                let ids = Vec::new();
+                let client_msg_nos = Vec::new();
                 Deletion::new(channel, Selection::Explicit { seqs, ids, client_msg_nos, from_uid: Text::EMPTY }).into()
             }
             Action::Read(seq) => MarkRead { uid, channel_id, channel_type, seq }.into(),
@@ -149,7 +152,8 @@ impl SyncChat {
 impl<M: SimStateMachine> World<M> {
     /// Starts a random action, unless an attempt of the chat's previous action may still take effect.
     pub(super) fn start_action_in(&mut self, chat: usize) {
-        let (workload, actions) = (&mut self.device_sync, &mut self.history.device_sync.actions[chat]);
+        let workload = &mut self.device_sync;
+        let actions = &mut self.history.device_sync.actions[chat];
         if workload.jobs.contains_key(&JobOwner::Chat(chat)) || workload.chats[chat].abandoned_at.is_some() {
             return;
         }
@@ -162,9 +166,12 @@ impl<M: SimStateMachine> World<M> {
 
     /// Continues or ends the action in a chat after a definite response.
     pub(super) fn continue_action_in(&mut self, chat: usize, response: &ApiResponse) -> Result<(), &'static str> {
-        let (workload, owner, now) = (&mut self.device_sync, JobOwner::Chat(chat), self.now);
+        let workload = &mut self.device_sync;
+        let owner = JobOwner::Chat(chat);
+        let now = self.now;
         let record = self.history.device_sync.actions[chat].last_mut().ok_or("no action")?;
-        let (state, channels) = (&mut workload.chats[chat], ConversationChannels { uid: USERS[record.user].into() });
+        let state = &mut workload.chats[chat];
+        let channels = ConversationChannels { uid: USERS[record.user].into() };
         match (&record.action, response) {
             // The user's conversations may follow the member list only after the response (semantics 6.2.8).
             (Action::SetListed(ListKind::Members, _), ApiResponse::Done) => workload.queue(owner, channels.into(), now),

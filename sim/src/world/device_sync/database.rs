@@ -40,7 +40,8 @@ impl LocalChat {
             return;
         }
         self.last_seq = entry.recents.first().map_or(0, |newest| newest.seq);
-        (self.version, self.unread) = (entry.version, entry.unread);
+        self.version = entry.version;
+        self.unread = entry.unread;
         for record in entry.recents.iter().filter(|record| !record.is_tombstone()) {
             self.messages.entry(record.seq).or_insert_with(|| record.payload.clone());
         }
@@ -52,7 +53,8 @@ impl LocalChat {
             return;
         }
         self.messages.insert(seq, payload.clone());
-        (self.is_listed, self.last_seq) = (true, seq);
+        self.is_listed = true;
+        self.last_seq = seq;
         self.unread += u64::from(is_unread);
     }
 

@@ -79,7 +79,8 @@ impl SyncDevice {
     fn feed_request(&mut self, from: usize) -> Option<ApiRequest> {
         let chat = (from..CHATS).find(|chat| self.chats[*chat].is_listed && !self.is_fresh)?;
         self.feed_chat = chat;
-        let (locator, cursor) = (locator(chat, self.user), self.chats[chat].cursor);
+        let locator = locator(chat, self.user);
+        let cursor = self.chats[chat].cursor;
         Some(ReadUpdates { locator, cursor, limit: 0, floor: 0 }.into())
     }
 
@@ -153,9 +154,13 @@ impl<M: SimStateMachine> World<M> {
             return;
         }
         let d = &mut self.device_sync.devices[device];
-        let (user, is_fresh, started) = (d.user, d.is_fresh, self.now);
+        let user = d.user;
+        let is_fresh = d.is_fresh;
+        let started = self.now;
         if is_fresh {
-            (d.chats, d.read_state, d.read_cursor) = Default::default();
+            d.chats = Default::default();
+            d.read_state.clear();
+            d.read_cursor = None;
         }
         let request = d.sync_request();
         d.sync = SyncRecord { device, user, is_fresh, started, request: request.clone(), ..SyncRecord::default() };

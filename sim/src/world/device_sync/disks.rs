@@ -27,7 +27,8 @@ impl DeviceSyncWorkload {
 impl<M: SimStateMachine> World<M> {
     /// Returns `true` if node `n` deletes messages of this workload with `write`, or prunes a deleted one.
     pub(in crate::world) fn is_device_sync_deletion(&self, n: usize, write: &Write) -> bool {
-        let (workload, slots) = (&self.device_sync, self.scenario.node.slots);
+        let workload = &self.device_sync;
+        let slots = self.scenario.node.slots;
         workload.chats.iter().any(|chat| match *write {
             Write::Put { family: Family::Meta, key, value } if key[2] == table::DELETIONS => {
                 Deletions::decode(&Bytes::copy_from_slice(value)).is_ok_and(|row| row.channel == chat.key)

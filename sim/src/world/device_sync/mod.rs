@@ -63,9 +63,16 @@ pub struct DeviceSyncWorkload {
 impl DeviceSyncWorkload {
     /// Creates the workload without chats and devices. `World::start_device_sync` adds them.
     pub fn new(seed: u64) -> Self {
-        let (chats, devices, jobs) = Default::default();
         let rng = Rng::fork(seed, "device sync workload", 0);
-        Self { rng, chats, devices, jobs, last_call_id: FIRST_CALL_ID, disrupted_at: 0, is_final: false }
+        Self {
+            rng,
+            chats: Vec::new(),
+            devices: Vec::new(),
+            jobs: BTreeMap::new(),
+            last_call_id: FIRST_CALL_ID,
+            disrupted_at: 0,
+            is_final: false,
+        }
     }
 
     /// Returns the number of unfinished calls. A device counts as one call until its final syncs have ended.
@@ -100,11 +107,14 @@ impl<M: SimStateMachine> World<M> {
 
     /// May start an action and a sync, and repeats the failed calls. After the active phase, runs the final syncs.
     pub(super) fn on_device_sync_step(&mut self) {
-        let (is_active, is_stable) = (self.phase == Phase::Active, self.poll_abandoned_actions());
+        let is_active = self.phase == Phase::Active;
+        let is_stable = self.poll_abandoned_actions();
         if is_active && !self.is_workload_paused() {
             let DeviceSyncWorkload { rng, chats, devices, .. } = &mut self.device_sync;
-            let (chat, device) = (rng.index(chats.len()), rng.index(devices.len()));
-            let (acts, syncs) = (rng.chance(600), rng.chance(400));
+            let chat = rng.index(chats.len());
+            let device = rng.index(devices.len());
+            let acts = rng.chance(600);
+            let syncs = rng.chance(400);
             if acts {
                 self.start_action_in(chat);
             }
@@ -154,10 +164,12 @@ impl<M: SimStateMachine> World<M> {
     /// Starts the attempts that are due. A device uses any running node. An action goes to the leader, because a node
     /// that forwards a call may abandon an attempt without reporting it.
     fn start_device_sync_calls(&mut self) {
-        let (now, running) = (self.now, self.running_nodes());
+        let now = self.now;
+        let running = self.running_nodes();
         for (owner, mut job) in std::mem::take(&mut self.device_sync.jobs) {
             if job.attempt.is_some_and(|(_, n, incarnation)| now >= job.due_at || !self.is_alive(n, incarnation)) {
-                (job.attempt, job.due_at) = (None, now);
+                job.attempt = None;
+                job.due_at = now;
                 self.device_sync.abandon_attempt(owner, now);
             }
             let node = match owner {
@@ -168,7 +180,8 @@ impl<M: SimStateMachine> World<M> {
             if let Some(n) = node {
                 self.device_sync.last_call_id += 1;
                 let call = CallId(self.device_sync.last_call_id);
-                (job.attempt, job.due_at) = (Some((call, n, self.incarnation(n))), now + CALL_TIMEOUT);
+                job.attempt = Some((call, n, self.incarnation(n)));
+                job.due_at = now + CALL_TIMEOUT;
                 self.deliver_call(n, call, job.request.clone());
             }
             self.device_sync.jobs.insert(owner, job);

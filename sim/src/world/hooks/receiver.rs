@@ -39,7 +39,8 @@ impl<M: SimStateMachine> World<M> {
         let index = self.history.hooks.exchanges.len();
         let rng = &mut Rng::fork(self.scenario.seed, "hook call", index as u64);
         self.check_hook_call(&call);
-        let (fault_mode, poison) = (self.hook_fault_mode(call.to, rng), self.poison_items(&call));
+        let fault_mode = self.hook_fault_mode(call.to, rng);
+        let poison = self.poison_items(&call);
         let result = match (fault_mode, &call.payload) {
             (Some(HookFaultMode::Down), _) => HookResult::Unavailable("down".into()),
             (Some(HookFaultMode::Error | HookFaultMode::Ignore), _) => HookResult::Failed("error".into()),
@@ -48,7 +49,8 @@ impl<M: SimStateMachine> World<M> {
             (_, HookPayload::CheckSend(check)) => self.intercept_send(call.to, check, rng),
             (_, HookPayload::CheckToken(check)) => intercept_login(check),
         };
-        let (timeout, incarnation) = (call.timeout.as_nanos() as u64, self.incarnation(n));
+        let timeout = call.timeout.as_nanos() as u64;
+        let incarnation = self.incarnation(n);
         let delay = match fault_mode {
             Some(HookFaultMode::Slow) => rng.between(timeout / 2, timeout),
             Some(HookFaultMode::Late) => timeout + rng.below(SEC),
@@ -70,7 +72,9 @@ impl<M: SimStateMachine> World<M> {
         self.coverage.hook_responded_late += u64::from(fault_mode == Some(HookFaultMode::Late));
         self.coverage.hook_accepted_without_response +=
             u64::from(accepted && fault_mode == Some(HookFaultMode::NoResponse));
-        let (process, at, wall_max_ms) = (global_process_id(n, incarnation), self.now, self.wall_clock_max_so_far());
+        let process = global_process_id(n, incarnation);
+        let at = self.now;
+        let wall_max_ms = self.wall_clock_max_so_far();
         let hooks = &mut self.history.hooks;
         hooks.exchanges.push(HookExchange { process, shard, at, wall_max_ms, call, accepted, poison, result: None });
         if hooks.in_flight.insert((process, shard, id), index).is_some() {
@@ -80,7 +84,8 @@ impl<M: SimStateMachine> World<M> {
 
     /// Records hook results and closed connections in the hook history, just before a shard handles `input`.
     pub(crate) fn observe_hook_input(&mut self, n: usize, shard: u8, input: &Input) {
-        let (process, hooks) = (global_process_id(n, self.incarnation(n)), &mut self.history.hooks);
+        let process = global_process_id(n, self.incarnation(n));
+        let hooks = &mut self.history.hooks;
         match input {
             Input::HookCompleted { id, result } => {
                 if let Some(index) = hooks.in_flight.remove(&(process, shard, *id)) {

@@ -80,7 +80,8 @@ impl<M: SimStateMachine> World<M> {
         self.coverage.hit("copies from earlier epochs checked");
         let copy = self.log_row(leader, channel, record.seq).map(|row| Record::decode(record.seq, &row.value));
         if !copy.is_some_and(|copy| copy.is_ok_and(|copy| copy.message_id == record.message_id)) {
-            let (name, seq) = (self.history.show_channel(channel), record.seq);
+            let name = self.history.show_channel(channel);
+            let seq = record.seq;
             let message = format!("n{n} in {epoch:?} stored seq {seq} of {name}, which its leader n{leader} lacks");
             self.report_violation("FENCE", message);
         }
@@ -218,7 +219,8 @@ impl<M: SimStateMachine> World<M> {
             return;
         }
         // The worker ID is in the 10 bits above the shard ID and the counter.
-        let (n, worker) = (self.host_at(send.conn.shard), (send.message_id >> 12) & 1_023);
+        let n = self.host_at(send.conn.shard);
+        let worker = (send.message_id >> 12) & 1_023;
         self.coverage.hit("worker IDs checked");
         let first = *self.membership.worker_ids.entry(worker).or_insert(n);
         if first != n {
@@ -236,7 +238,8 @@ impl<M: SimStateMachine> World<M> {
     }
 
     fn find_unrequested_change(&self) -> Option<String> {
-        let (topology, effective) = (&self.membership.newest, &self.membership.requests.effective);
+        let topology = &self.membership.newest;
+        let effective = &self.membership.requests.effective;
         let factor = topology.replication_factor;
         let set_factor = ClusterChange::SetReplicationFactor { factor, is_confirmed: true };
         if factor != self.scenario.node.replicas && !effective.values().any(|change| *change == set_factor) {
@@ -262,9 +265,11 @@ impl<M: SimStateMachine> World<M> {
         if self.scenario.changes.is_empty() {
             return None;
         }
-        let (membership, work) = (&self.membership, self.pending_work());
+        let membership = &self.membership;
+        let work = self.pending_work();
         if !membership.requests.is_empty() || !work.is_empty() || membership.newest.is_paused {
-            let (requests, topology) = (&membership.requests.active, &membership.newest);
+            let requests = &membership.requests.active;
+            let topology = &membership.newest;
             return Some(format!("{requests:?} and {work:?} are pending in {topology:?}"));
         }
         let is_stale = |n: &usize| self.cached_topology(*n).version < membership.newest.version;
@@ -275,15 +280,18 @@ impl<M: SimStateMachine> World<M> {
 
     /// Describes how the members of `slot` or the rows on the disks differ from its target, if they do.
     fn find_misplacement(&self, slot: SlotId) -> Option<String> {
-        let (topology, config) = (&self.membership.newest, self.slot_config(slot));
+        let topology = &self.membership.newest;
+        let config = self.slot_config(slot);
         let target = &topology.placement(slot)?.target;
-        let (voters, learners) = (hosts_of(&target.voters), hosts_of(&target.learners));
+        let voters = hosts_of(&target.voters);
+        let learners = hosts_of(&target.learners);
         if config != (SlotConfig { version: config.version, voters, voters_out: NodeSet::default(), learners }) {
             return Some(format!(
                 "slot {slot} has {config:?} instead of the voters {voters:?} and learners {learners:?}"
             ));
         }
-        let (members, factor) = (self.membership.members, usize::from(topology.replication_factor));
+        let members = self.membership.members;
+        let factor = usize::from(topology.replication_factor);
         let is_complete = if slot == topology.cluster_slot() {
             config.members() == members
         } else {
@@ -295,7 +303,8 @@ impl<M: SimStateMachine> World<M> {
                 "slot {slot} has {config:?}, but the nodes are {members:?} and the factor is {factor}"
             ));
         }
-        let ((from, to), kept) = (keys::slot_range(slot), keys::singleton(slot, table::REPLICA));
+        let (from, to) = keys::slot_range(slot);
+        let kept = keys::singleton(slot, table::REPLICA);
         members.except(config.members()).iter().find_map(|n| {
             let disk = &self.nodes[n].storage.disk;
             let (family, key) = Family::ALL.into_iter().find_map(|family| {

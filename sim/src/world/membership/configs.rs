@@ -92,7 +92,8 @@ pub(super) struct SlotConfigs {
 impl SlotConfigs {
     /// Returns the state of a slot that has the members `initial` at the bootstrap.
     pub fn new(initial: &SlotTarget) -> Self {
-        let (voters, learners) = (hosts_of(&initial.voters), hosts_of(&initial.learners));
+        let voters = hosts_of(&initial.voters);
+        let learners = hosts_of(&initial.learners);
         let committed = SlotConfig { voters, learners, ..SlotConfig::default() };
         Self { committed, pending: BTreeMap::new(), changed_at: 0 }
     }
@@ -129,7 +130,8 @@ impl<M: SimStateMachine> World<M> {
     /// Returns the host that has `role` in the move of `slot`, according to the newest topology.
     pub(in crate::world) fn move_party(&self, slot: SlotId, role: Role) -> Option<usize> {
         let placement = self.membership.newest.placement(slot)?;
-        let (old, new) = (hosts_of(&placement.moving_from), hosts_of(&placement.target.voters));
+        let old = hosts_of(&placement.moving_from);
+        let new = hosts_of(&placement.target.voters);
         let leader: NodeSet = self.newest_leader(slot).into_iter().collect();
         let hosts = match role {
             Role::Newcomer => new.except(old),
@@ -150,7 +152,8 @@ impl<M: SimStateMachine> World<M> {
 
     /// Records the current sets of voters of `slot` in the history, unless they are unchanged.
     pub(super) fn record_voters(&mut self, slot: SlotId) {
-        let (configs, mut sets) = (&mut self.membership.slots[usize::from(slot.0)], Vec::new());
+        let configs = &mut self.membership.slots[usize::from(slot.0)];
+        let mut sets = Vec::new();
         for set in configs.voter_sets() {
             if !sets.contains(&set) {
                 sets.push(set);
@@ -185,7 +188,8 @@ impl<M: SimStateMachine> World<M> {
 
     /// Updates the configurations of `slot` from the disk of node `n`.
     fn read_configs(&mut self, n: usize, slot: SlotId) {
-        let (stored, applied) = (self.stored_replica(n, slot).configs, self.applied_index(n, slot));
+        let stored = self.stored_replica(n, slot).configs;
+        let applied = self.applied_index(n, slot);
         let mut newest_first = stored.iter().rev().map(|(index, row)| (*index, SlotConfig::from_row(row)));
         let Some((index, last)) = newest_first.next() else { return };
         // A leader appends a configuration only after the previous one is committed.

@@ -84,7 +84,8 @@ pub(super) struct Membership {
 impl Membership {
     /// Returns the state after the bootstrap.
     pub fn new(scenario: &Scenario) -> Self {
-        let (node, initial) = (&scenario.node, usize::from(scenario.initial_nodes()));
+        let node = &scenario.node;
+        let initial = usize::from(scenario.initial_nodes());
         let replica = |n: usize| Replica {
             node: NodeId(FIRST_NODE_ID + n as u16),
             store: StoreId(u128::from(scenario.seed) | (n as u128 + 1) << 64),
@@ -148,7 +149,8 @@ impl<M: SimStateMachine> World<M> {
             return;
         }
         self.log_event(format_args!("new topology: {topology:?}"));
-        let (now, membership) = (self.now, &mut self.membership);
+        let now = self.now;
+        let membership = &mut self.membership;
         let members: NodeSet = topology.admitted_nodes().map(|record| host_of(record.replica.store)).collect();
         for n in membership.members.except(members).iter() {
             membership.stores[n].retired_at = Some(now);

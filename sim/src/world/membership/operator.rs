@@ -59,7 +59,8 @@ impl<M: SimStateMachine> World<M> {
             }
             return;
         }
-        let (now, next) = (self.now, self.membership.operator.next);
+        let now = self.now;
+        let next = self.membership.operator.next;
         if self.membership.operator.is_busy {
             if self.scenario.changes[next - 1].fields.wait && !self.pending_work().is_empty() {
                 return;
@@ -103,7 +104,8 @@ impl<M: SimStateMachine> World<M> {
     fn try_start_change(&mut self, change: &Change) -> bool {
         let f = &change.fields;
         let id = |index: u8| self.node_replica(usize::from(index)).node;
-        let (node, nodes): (NodeId, Vec<NodeId>) = (id(f.node), (f.node..f.node + f.count).map(id).collect());
+        let node: NodeId = id(f.node);
+        let nodes: Vec<NodeId> = (f.node..f.node + f.count).map(id).collect();
         let store = self.membership.newest.node(node).map(|record| record.replica.store);
         let command = match change.kind {
             ChangeKind::Join => return self.try_join(&nodes),
@@ -169,7 +171,8 @@ impl<M: SimStateMachine> World<M> {
     /// Returns whether node `n` is a joining or active member without which all current and planned sets of voters
     /// keep a majority.
     fn tolerates_loss_of(&self, n: usize) -> bool {
-        let (membership, topology) = (&self.membership, &self.membership.newest);
+        let membership = &self.membership;
+        let topology = &self.membership.newest;
         let is_intact = |other: &usize| *other != n && membership.stores[*other].failure == Failure::None;
         let intact: NodeSet = membership.members.iter().filter(is_intact).collect();
         let planned = topology.slots.iter().flat_map(|p| [hosts_of(&p.target.voters), hosts_of(&p.moving_from)]);
@@ -196,7 +199,8 @@ impl<M: SimStateMachine> World<M> {
     /// Starts an empty store for each node that awaits one. After a repair, the old process must have exited, because
     /// the real node restarts itself with the empty store.
     pub(super) fn start_awaited_stores(&mut self) {
-        let (topology, stores) = (&self.membership.newest, &self.membership.stores);
+        let topology = &self.membership.newest;
+        let stores = &self.membership.stores;
         let awaiting = topology.nodes.iter().filter(|record| record.state == NodeState::AwaitingStore);
         let due = awaiting.map(|record| record.replica).filter(|old| {
             let has_exited = stores[host_of(old.store)].stage == StoreStage::Stopped;
@@ -212,12 +216,15 @@ impl<M: SimStateMachine> World<M> {
         let stores = &mut self.membership.stores;
         let mut hosts = [node_index(node)].into_iter().chain((0..stores.len()).rev());
         let Some(n) = hosts.find(|n| stores[*n].stage == StoreStage::Unused) else { return };
-        (stores[n].replica.node, stores[n].stage) = (node, StoreStage::Joining);
+        stores[n].replica.node = node;
+        stores[n].stage = StoreStage::Joining;
         // The numbers of the links between two node IDs must increase, also across stores.
         for link in self.node_links.iter_mut().filter(|link| link.endpoints.contains(&n)) {
             link.session = self.now;
         }
-        let (replica, addr, zone) = (self.node_replica(n), super::peer_addr(n), String::from_iter(self.zone(n)));
+        let replica = self.node_replica(n);
+        let addr = super::peer_addr(n);
+        let zone = String::from_iter(self.zone(n));
         self.add_request(ClusterChange::Join { replica, addr, zone }, u64::MAX);
     }
 }

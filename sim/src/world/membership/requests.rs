@@ -140,7 +140,8 @@ impl<M: SimStateMachine> World<M> {
                 && joiner.is_none_or(|from| !self.node_links[self.link_between(from, *n).0].is_partitioned())
         };
         let members: Vec<usize> = self.membership.members.iter().filter(is_reachable).collect();
-        let (rng, requests) = (&mut self.membership.rng, &mut self.membership.requests);
+        let rng = &mut self.membership.rng;
+        let requests = &mut self.membership.requests;
         let random = members.get(rng.index(members.len())).copied();
         let n = requests.controller.filter(|n| members.contains(n)).or(random)?;
         // The command line names no store. An automatic replacement does.
@@ -158,7 +159,8 @@ impl<M: SimStateMachine> World<M> {
 
     /// Handles the end of an attempt, which may have no response. Returns `false` if the request has ended.
     fn on_attempt_ended(&mut self, request: &mut Request, attempt: Attempt) -> bool {
-        (request.retry_at, self.membership.requests.controller) = (self.now + RETRY_DELAY, None);
+        request.retry_at = self.now + RETRY_DELAY;
+        self.membership.requests.controller = None;
         let response = match attempt.response {
             Some(ApiResponse::ClusterChanged(response)) => *response,
             Some(ApiResponse::Refused(Refusal::Busy)) => {
@@ -176,7 +178,8 @@ impl<M: SimStateMachine> World<M> {
         };
         match response {
             ChangeResponse::Accepted { topology, .. } => {
-                (request.retry_at, self.membership.requests.controller) = (self.now, Some(attempt.node));
+                request.retry_at = self.now;
+                self.membership.requests.controller = Some(attempt.node);
                 std::mem::take(&mut request.is_dry_run) || self.on_accepted(request, &Arc::new(*topology))
             }
             ChangeResponse::Upgraded { .. } => false,
@@ -213,7 +216,8 @@ impl<M: SimStateMachine> World<M> {
         match (error, &request.change) {
             (ChangeError::NotController(None), _) => {}
             (ChangeError::NotController(Some(leader)), _) => {
-                (request.retry_at, self.membership.requests.controller) = (self.now, self.peer_host(n, *leader));
+                request.retry_at = self.now;
+                self.membership.requests.controller = self.peer_host(n, *leader);
             }
             (ChangeError::StoreMismatch(_), _) => self.coverage.hit("empty store waited for replacement"),
             (_, ClusterChange::Join { replica, .. }) => {
@@ -237,8 +241,9 @@ impl<M: SimStateMachine> World<M> {
         let incarnation_min = record.incarnation_min.0.max(1);
         self.check_incarnation_is_new(n, incarnation_min);
         let store = &mut self.membership.stores[n];
-        (store.stage, store.cached, store.incarnation_min) =
-            (StoreStage::Started, Arc::clone(topology), incarnation_min);
+        store.stage = StoreStage::Started;
+        store.cached = Arc::clone(topology);
+        store.incarnation_min = incarnation_min;
         self.nodes[n].process.incarnation = incarnation_min - 1;
         self.boot(n);
     }

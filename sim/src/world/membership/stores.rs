@@ -175,13 +175,15 @@ impl<M: SimStateMachine> World<M> {
     }
 
     fn set_known_topology(&mut self, n: usize, topology: Arc<Topology>) {
-        let (store, rng) = (&mut self.membership.stores[n], &mut self.membership.rng);
+        let store = &mut self.membership.stores[n];
+        let rng = &mut self.membership.rng;
         if !topology.admits(store.replica) && store.exit_at.is_none() {
             // A process that is slow to exit shows that it serves nothing in the meantime.
             store.exit_at = Some(self.now + if rng.chance(300) { rng.below(4 * SEC) } else { 0 });
             self.coverage.hit("retirement learned");
         }
-        (store.sufficient_sets, store.known) = (sufficient_sets(&topology), topology);
+        store.sufficient_sets = sufficient_sets(&topology);
+        store.known = topology;
     }
 
     /// Handles `Output::Topology` of node `n`.
@@ -192,7 +194,8 @@ impl<M: SimStateMachine> World<M> {
         self.record_cluster_status();
         self.start_waiting_faults(ProtocolPhase::NewTopology, PhaseSite { node: n, shard: 0, slot: None, peer: None });
         let delay_max = if self.membership.rng.chance(50) { 500 * MS } else { 5 * MS };
-        let (delay, incarnation) = (self.membership.rng.below(delay_max), self.incarnation(n));
+        let delay = self.membership.rng.below(delay_max);
+        let incarnation = self.incarnation(n);
         self.schedule(delay, Event::CacheTopology { node: n, incarnation });
     }
 
@@ -212,7 +215,8 @@ impl<M: SimStateMachine> World<M> {
     /// Returns whether two running nodes accept a link. If they do not, but one of them has dialed the other, the node
     /// with the older topology gets the newer one.
     pub(in crate::world) fn run_handshake(&mut self, [a, b]: [usize; 2]) -> bool {
-        let (first, second) = (&self.membership.stores[a], &self.membership.stores[b]);
+        let first = &self.membership.stores[a];
+        let second = &self.membership.stores[b];
         if first.is_isolated || second.is_isolated || first.replica.node == second.replica.node {
             return false;
         }
@@ -262,13 +266,15 @@ impl<M: SimStateMachine> World<M> {
     /// Kills the process of node `n`, which then does not restart.
     fn stop_store(&mut self, n: usize) {
         let store = &mut self.membership.stores[n];
-        (store.stage, store.open_fault) = (StoreStage::Stopped, None);
+        store.stage = StoreStage::Stopped;
+        store.open_fault = None;
         self.crash(n, CrashSurvival::Prefix, 0);
     }
 
     /// Stops the process of node `n` if its store is retired, or lets a retired store return when that is due.
     pub(super) fn update_store(&mut self, n: usize) {
-        let (now, is_active) = (self.now, self.phase == Phase::Active);
+        let now = self.now;
+        let is_active = self.phase == Phase::Active;
         let store = &mut self.membership.stores[n];
         if let Some(fault) = store.open_fault {
             self.history.faults[fault].2 = now + TICK;
@@ -279,8 +285,10 @@ impl<M: SimStateMachine> World<M> {
             return self.stop_store(n);
         }
         if is_active && store.retired_at.zip(store.returns_after).is_some_and(|(at, delay)| at + delay <= now) {
-            (store.stage, store.is_isolated) = (StoreStage::Started, false);
-            (store.returns_after, store.open_fault) = (None, None);
+            store.stage = StoreStage::Started;
+            store.is_isolated = false;
+            store.returns_after = None;
+            store.open_fault = None;
             self.coverage.hit(if self.nodes[n].process.up {
                 "retired process reconnected"
             } else {

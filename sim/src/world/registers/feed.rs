@@ -97,7 +97,8 @@ impl<M: SimStateMachine> World<M> {
                 entry.deliveries.delivered_at.insert(record.seq, self.now);
             }
         }
-        let (delay, incarnation) = (self.registers.rng.below(20 * MS), self.incarnation(n));
+        let delay = self.registers.rng.below(20 * MS);
+        let incarnation = self.incarnation(n);
         let input = Input::HookCompleted { id, result: HookResult::Accepted };
         self.schedule(delay, Event::Arrive { node: n, shard, incarnation, input });
         true

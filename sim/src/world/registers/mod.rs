@@ -109,7 +109,8 @@ impl RegisterWorkload {
         let has_only_transfers = scenario.changes.is_empty()
             && kinds().any(|kind| kind == FaultKind::Transfer)
             && kinds().all(|kind| matches!(kind, FaultKind::Transfer | FaultKind::Hook | FaultKind::RemoveFeed));
-        let (entries, calls) = (Vec::new(), BTreeMap::new());
+        let entries = Vec::new();
+        let calls = BTreeMap::new();
         Self { rng, entries, calls, last_call_id: FIRST_CALL_ID, has_only_transfers, is_feed_removed: false }
     }
 
@@ -142,7 +143,8 @@ impl<M: SimStateMachine> World<M> {
 
     fn add_register(&mut self, kind: Kind, delay: u64) {
         let index = self.registers.entries.len();
-        let (register, deliveries) = (Register::new(kind, index, self.scenario.node.slots), Deliveries::default());
+        let register = Register::new(kind, index, self.scenario.node.slots);
+        let deliveries = Deliveries::default();
         let entry = Entry { register, writing_at: None, has_lost_write: false, is_retired: false, deliveries };
         self.registers.entries.push(entry);
         self.schedule(delay, Event::RegisterAction { index, action: Action::Random });
@@ -190,7 +192,8 @@ impl<M: SimStateMachine> World<M> {
     }
 
     fn run_random_register_action(&mut self, index: usize) {
-        let (rng, line) = (&mut self.registers.rng, &self.scenario.registers);
+        let rng = &mut self.registers.rng;
+        let line = &self.scenario.registers;
         let Register { kind, confirmed, slot, .. } = self.registers.entries[index].register;
         // Frequent reads keep a cached value and its lease in use.
         let (think, write_share) = if kind.is_cached() { (line.think.0 / 2, 300) } else { (line.think.0, 700) };
@@ -199,7 +202,8 @@ impl<M: SimStateMachine> World<M> {
         } else {
             rng.around(think)
         };
-        let (is_write, is_extra) = (confirmed == 0 || rng.chance(write_share), rng.chance(200));
+        let is_write = confirmed == 0 || rng.chance(write_share);
+        let is_extra = rng.chance(200);
         self.schedule(delay, Event::RegisterAction { index, action: Action::Random });
         match kind {
             _ if self.is_workload_paused() => {}
@@ -232,7 +236,8 @@ impl<M: SimStateMachine> World<M> {
     /// Writes the next version, or repeats the last write if it failed. Does nothing while a write is in flight.
     fn write_register(&mut self, index: usize) {
         let entry = &self.registers.entries[index];
-        let (version, writing_at) = (entry.register.confirmed + 1, entry.writing_at);
+        let version = entry.register.confirmed + 1;
+        let writing_at = entry.writing_at;
         let Some(request) = entry.register.write(version) else {
             return self.read_register(index);
         };
@@ -258,14 +263,17 @@ impl<M: SimStateMachine> World<M> {
     fn start_write(&mut self, index: usize, n: usize, version: u64, request: ApiRequest) {
         let incarnation = self.incarnation(n);
         let entry = &mut self.registers.entries[index];
-        (entry.register.started, entry.writing_at) = (entry.register.started.max(version), Some((n, incarnation)));
+        entry.register.started = entry.register.started.max(version);
+        entry.writing_at = Some((n, incarnation));
         self.call_register(PendingCall { index, node: n, request, purpose: Purpose::Write(version) });
     }
 
     /// Reads a register through every running node.
     fn read_register(&mut self, index: usize) {
         let register = &self.registers.entries[index].register;
-        let (reads, confirmed, slot) = (register.reads(), register.confirmed, register.slot);
+        let reads = register.reads();
+        let confirmed = register.confirmed;
+        let slot = register.slot;
         if confirmed < register.kind.first_readable() {
             return;
         }
@@ -302,7 +310,8 @@ impl<M: SimStateMachine> World<M> {
     /// must repair it. Returns `None` if there is no such message.
     pub(super) fn pending_register_work(&self) -> Option<String> {
         self.registers.entries.iter().find_map(|Entry { register, deliveries, .. }| {
-            let (key, message) = (&register.channel, register.last_message?);
+            let key = &register.channel;
+            let message = register.last_message?;
             if let Some(seq) = deliveries.first_missing(message.seq) {
                 return Some(format!("the feed has not delivered or replayed seq {seq} of {}", key.id));
             }

@@ -78,7 +78,9 @@ impl Register {
     /// Returns the request that produces `version`, or `None` if the kind has no writes. The `client_msg_no` of each
     /// message is the seq that the message must get.
     pub fn write(&self, version: u64) -> Option<ApiRequest> {
-        let (channel, uid, is_odd) = (self.channel.clone(), self.user.clone(), version % 2 == 1);
+        let channel = self.channel.clone();
+        let uid = self.user.clone();
+        let is_odd = version % 2 == 1;
         let ChannelKey { id: channel_id, kind: channel_type } = self.channel.clone();
         let toggle = |list| {
             let uids = vec![self.sender.clone()];
@@ -123,8 +125,10 @@ impl Register {
 
     fn event(&self, version: u64, event_type: &str, payload: &'static str) -> ApiRequest {
         let ChannelKey { id: channel_id, kind: channel_type } = self.channel.clone();
-        let (client_msg_no, event_id) = ("1".into(), Text::from(version.to_string()));
-        let (event_type, payload) = (event_type.into(), payload.into());
+        let client_msg_no = "1".into();
+        let event_id = Text::from(version.to_string());
+        let event_type = event_type.into();
+        let payload = payload.into();
         EventRequest { channel_id, channel_type, client_msg_no, event_id, event_type, payload, ..<_>::default() }.into()
     }
 
@@ -141,13 +145,16 @@ impl Register {
             Kind::SendBan => ChannelKey { kind: CHANNEL_TYPE, ..self.channel.clone() },
             _ => self.channel.clone(),
         };
-        let (from_uid, check) = (self.sender.clone(), self.kind != Kind::ChannelBan);
+        let from_uid = self.sender.clone();
+        let check = self.kind != Kind::ChannelBan;
         SendRequest { from_uid, flags: Flags::NO_PERSIST, check, ..message_to(&to) }.into()
     }
 
     /// Returns the requests that read the register. A request that is listed twice is used twice as often.
     pub fn reads(&self) -> Vec<ApiRequest> {
-        let (channel, uid, slot) = (self.channel.clone(), self.user.clone(), self.slot);
+        let channel = self.channel.clone();
+        let uid = self.user.clone();
+        let slot = self.slot;
         let ChannelKey { id: channel_id, kind: channel_type } = self.channel.clone();
         // A scan that starts after this key starts with the register's channel.
         let after = Some(ChannelKey { kind: channel_type - 1, ..self.channel.clone() });
@@ -207,7 +214,8 @@ impl Register {
         let ChannelKey { id: channel_id, kind: channel_type } = self.channel.clone();
         let locator = ChannelLocator::new(Actor::Backend, channel_id, channel_type);
         let client_msg_nos = (self.confirmed..=self.started).map(|seq| Text::from(seq.to_string())).collect();
-        let (seqs, ids) = (Vec::new(), Vec::new());
+        let seqs = Vec::new();
+        let ids = Vec::new();
         let find = FindMessages { locator: locator.clone(), seqs, ids, client_msg_nos, from_uid: Text::EMPTY };
         let mut reads = vec![self.newest_message().into(), LastMessage { locator }.into(), find.into()];
         // A channel is listed before its first message is stored.
@@ -288,7 +296,8 @@ fn message_to(channel: &ChannelKey) -> SendRequest {
 }
 
 fn imported_record(seq: u64) -> Record {
-    let (client_msg_no, payload) = (Text::from(seq.to_string()), Bytes::from_static(b"value"));
+    let client_msg_no = Text::from(seq.to_string());
+    let payload = Bytes::from_static(b"value");
     Record { seq, timestamp_ms: IMPORTED_AT_MS, from_uid: WRITER.into(), client_msg_no, payload, ..<_>::default() }
 }
 

@@ -81,7 +81,8 @@ impl<M: SimStateMachine> World<M> {
             return self.schedule(RETRY_DELAY, Event::RegisterAction { index, action: Action::Write });
         }
         let entry = &mut self.registers.entries[index];
-        (entry.register.confirmed, entry.writing_at) = (entry.register.confirmed.max(version), None);
+        entry.register.confirmed = entry.register.confirmed.max(version);
+        entry.writing_at = None;
         entry.is_retired = entry.has_lost_write;
         let kind = entry.register.kind;
         if entry.is_retired {
@@ -123,12 +124,14 @@ impl<M: SimStateMachine> World<M> {
     fn check_read(&mut self, call: &PendingCall, confirmed: u64, response: &ApiResponse) {
         let register = &mut self.registers.entries[call.index].register;
         let Some(value) = register.value_of(&call.request, response) else { return };
-        let (kind, started) = (register.kind, register.started);
+        let kind = register.kind;
+        let started = register.started;
         match register.find_version(&call.request, value, confirmed..=started) {
             Some(version) if kind.has_monotonic_reads() => register.confirmed = register.confirmed.max(version),
             Some(_) => {}
             None => {
-                let (id, PendingCall { node, request, .. }) = (&register.channel.id, call);
+                let id = &register.channel.id;
+                let PendingCall { node, request, .. } = call;
                 let message = format!(
                     "{id} ({kind:?}) had version {confirmed} before a read at n{node}, and at most version {started} \
                      after it, but {request:?} returned {response:?}"

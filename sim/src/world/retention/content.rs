@@ -37,7 +37,8 @@ impl ChannelModel {
     /// Returns `None` if the channel has no messages.
     pub fn stream_request(&self, rng: &mut Rng, event_number: u64) -> Option<ApiRequest> {
         let ack = self.acks.values().rev().nth(rng.index(STREAMED_MESSAGES))?;
-        let (channel_id, channel_type) = (self.key.id.clone(), self.key.kind);
+        let channel_id = self.key.id.clone();
+        let channel_type = self.key.kind;
         let client_msg_no = Text::from(ack.index.to_string());
         let (event_type, payload) = match rng.below(10) {
             0..5 => ("stream.delta", r#"{"kind":"text","delta":"x"}"#),

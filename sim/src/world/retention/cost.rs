@@ -43,12 +43,15 @@ impl<M: SimStateMachine> World<M> {
         let Some(channel) = restored.filter(|_| self.retention.cost.kind < REQUEST_KINDS) else {
             return self.run_check_stage(2);
         };
-        let (totals, kind, mut delay) = (self.total_costs(), self.retention.cost.kind, 5 * MS);
+        let totals = self.total_costs();
+        let kind = self.retention.cost.kind;
+        let mut delay = 5 * MS;
         if !self.retention.jobs.is_empty() {
             return self.schedule(delay, Event::Check { stage: 9 });
         }
         if let Some(before) = self.retention.cost.before.take() {
-            let (mut limits, has_small_pages) = (LIMITS, self.scenario.node.page_size.0.is_some());
+            let mut limits = LIMITS;
+            let has_small_pages = self.scenario.node.page_size.0.is_some();
             limits[0].1 += self.scenario.retention.expired / if has_small_pages { 1 } else { ROWS_PER_LOAD };
             let costs = [0, 1, 2].map(|i| totals[i].saturating_sub(before[i]));
             self.log_event(format_args!("request kind {kind} costs {costs:?}"));

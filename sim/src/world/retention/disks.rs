@@ -51,7 +51,8 @@ impl<M: SimStateMachine> World<M> {
     /// Returns the model and the head row of the channel that a log key on node `n` belongs to. Returns `None` if the
     /// channel is not part of the retention workload.
     fn model_for_log_key(&mut self, n: usize, key: &[u8]) -> Option<(&mut ChannelModel, ChannelHead)> {
-        let (disk, slots) = (&self.nodes[n].storage.disk, self.scenario.node.slots);
+        let disk = &self.nodes[n].storage.disk;
+        let slots = self.scenario.node.slots;
         self.retention.models.iter_mut().find_map(|model| {
             let head = channel_head_by_key(disk, slots, &model.key)?;
             // The first 10 bytes of a log key are the slot and the channel number.

@@ -20,10 +20,12 @@ const PUSH_GRACE: u64 = SEC;
 impl<M: SimStateMachine> World<M> {
     /// Adds the listener's device, which stays connected throughout the run.
     pub(crate) fn add_retention_listener(&mut self) {
-        let (user, device) = (self.history.intern_user(LISTENER), self.devices.len() as u32);
+        let user = self.history.intern_user(LISTENER);
+        let device = self.devices.len() as u32;
         // Protocol version 4 has no EVENT frames, which the history could not attribute to a call.
         let d = self.add_device(user, "dev0", 0, 4);
-        (d.wants_connection, d.ack_share) = (true, 200);
+        d.wants_connection = true;
+        d.ack_share = 200;
         self.schedule(SEC, Event::Reconnect { device, timer_generation: 0 });
     }
 

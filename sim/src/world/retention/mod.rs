@@ -155,7 +155,8 @@ impl RetentionWorkload {
 
     /// Builds a request that erases all messages of a channel.
     fn erase_request(&mut self, channel: usize) -> ApiRequest {
-        let (model, selection) = (&mut self.models[channel], Selection::Range { from: 1, to: u64::MAX });
+        let model = &mut self.models[channel];
+        let selection = Selection::Range { from: 1, to: u64::MAX };
         model.on_delete_requested(&selection);
         model.has_erasure = true;
         ApiRequest::from(Deletion { erase: true, ..Deletion::new(model.key.clone(), selection) })
@@ -163,13 +164,15 @@ impl RetentionWorkload {
 
     /// Builds a request that sends a new message or, occasionally, resends a recent one.
     fn send_request(&mut self, channel: usize, now: u64) -> ApiRequest {
-        let (rng, model) = (&mut self.rng, &mut self.models[channel]);
+        let rng = &mut self.rng;
+        let model = &mut self.models[channel];
         let resend_index = model.sent.len().checked_sub(1 + rng.index(25)).filter(|_| rng.chance(200));
         let index = resend_index.unwrap_or(model.sent.len());
         if resend_index.is_none() {
             let expire = if rng.chance(150) && !model.is_restored() { rng.between(1, 6) as u32 } else { 0 };
             let audience = if rng.chance(100) { vec![Text::from(*rng.pick(&SENDERS))] } else { Vec::new() };
-            let (from, bytes) = (Text::from(*rng.pick(&SENDERS)), rng.between(1, 120));
+            let from = Text::from(*rng.pick(&SENDERS));
+            let bytes = rng.between(1, 120);
             model.sent.push(SentMessage { from, audience, bytes, expire, first_sent_at: now });
         }
         let message = &model.sent[index];
@@ -192,11 +195,16 @@ impl RetentionWorkload {
             let kind = if may_write { self.rng.index(20) } else { 2 };
             return self.restored_request(channel, kind, now);
         }
-        let (rng, last_seq) = (&mut self.rng, self.models[channel].last_acked());
+        let rng = &mut self.rng;
+        let last_seq = self.models[channel].last_acked();
         let ChannelKey { id: channel_id, kind: channel_type } = self.models[channel].key.clone();
         let seqs: Vec<u64> = (0..3).map(|_| (last_seq + 2).saturating_sub(rng.around(8))).collect();
-        let (uid, limit, pull_up) = (Text::from(*rng.pick(&SENDERS)), *rng.pick(&[1, 3, 8, 100]), rng.chance(500));
-        let (seq, ids, client_msg_nos) = (seqs[0], Vec::new(), Vec::new());
+        let uid = Text::from(*rng.pick(&SENDERS));
+        let limit = *rng.pick(&[1, 3, 8, 100]);
+        let pull_up = rng.chance(500);
+        let seq = seqs[0];
+        let ids = Vec::new();
+        let client_msg_nos = Vec::new();
         if may_write && rng.chance(250) {
             let request = self.models[channel].stream_request(rng, self.last_call_id);
             return request.unwrap_or_else(|| self.send_request(channel, now));
@@ -243,9 +251,11 @@ impl<M: SimStateMachine> World<M> {
     /// deletion, adds one job per channel. Like a retention pass, the job enforces the channel's rule only if a scan of
     /// the slot reports the channel.
     pub(crate) fn on_retention_action(&mut self) {
-        let (now, active) = (self.now, self.phase == Phase::Active);
+        let now = self.now;
+        let active = self.phase == Phase::Active;
         let needs_rule_pass = !active && self.retention.jobs.is_empty() && self.find_unmet_rule().is_some();
-        let (is_paused, workload) = (self.is_workload_paused(), &mut self.retention);
+        let is_paused = self.is_workload_paused();
+        let workload = &mut self.retention;
         let channel = workload.rng.index(workload.models.len());
         if active && workload.jobs.len() < JOBS_MAX && workload.models[channel].pending_setup_calls == 0 {
             // After a third of the run, the first channel gets no more messages or stream events, so that it becomes
@@ -308,7 +318,9 @@ impl<M: SimStateMachine> World<M> {
 
     fn on_job_response(&mut self, call: CallId, job: Job, response: &ApiResponse) -> Result<(), String> {
         let ended_at = self.must_hide_by_true_age().then_some(self.now);
-        let (now, coverage, model) = (self.now, &mut self.coverage, &mut self.retention.models[job.channel]);
+        let now = self.now;
+        let coverage = &mut self.coverage;
+        let model = &mut self.retention.models[job.channel];
         match (&job.request, response) {
             (ApiRequest::AppendEvent(event), _) => {
                 model.on_stream_response(coverage, event.message_id, response, job.started_at)?;

@@ -86,22 +86,20 @@ fn is_selected(selection: &Selection, seq: u64, message: &SentMessage) -> bool {
 
 impl ChannelModel {
     pub fn new(key: ChannelKey, rule: RetentionRule) -> Self {
-        let (sent, acks, written_sizes, has_erasure, confirmed_erased_at, content) = Default::default();
-        let (deleted, deleted_when_idle, delete_requests, confirmed_deleted_at) = Default::default();
         Self {
             key,
             rule,
             pending_setup_calls: 2,
-            sent,
-            acks,
-            written_sizes,
-            deleted,
-            deleted_when_idle,
-            delete_requests,
-            confirmed_deleted_at,
-            has_erasure,
-            confirmed_erased_at,
-            content,
+            sent: Vec::new(),
+            acks: BTreeMap::new(),
+            written_sizes: BTreeMap::new(),
+            deleted: SeqSet::default(),
+            deleted_when_idle: SeqSet::default(),
+            delete_requests: Vec::new(),
+            confirmed_deleted_at: BTreeMap::new(),
+            has_erasure: false,
+            confirmed_erased_at: BTreeMap::new(),
+            content: ContentModel::default(),
             skipped: 0..0,
         }
     }
@@ -256,9 +254,11 @@ impl ChannelModel {
     /// a message exceeds the rule's count or byte limit. If `check_ages` is set, a message also qualifies if it has an
     /// expiry or if the rule has an age limit, however young the message is.
     pub fn first_overdue(&self, check_ages: bool) -> Option<u64> {
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         self.messages().rev().filter(|(seq, ..)| !self.deleted.contains(*seq)).find_map(|(seq, _, m)| {
-            (count, bytes) = (count + u64::from(m.expire == 0), bytes + if m.expire == 0 { m.bytes } else { 0 });
+            count += u64::from(m.expire == 0);
+            bytes += if m.expire == 0 { m.bytes } else { 0 };
             let exceeds = |limit: u64, value: u64| limit > 0 && value > limit;
             let will_expire = check_ages && (m.expire > 0 || self.rule.age_ms > 0);
             (will_expire || exceeds(self.rule.count, count) || exceeds(self.rule.bytes, bytes)).then_some(seq)

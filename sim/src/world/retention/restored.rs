@@ -24,21 +24,30 @@ const AGE_MS: u64 = 3_000_000;
 
 /// Returns the rows of the restored channel and of its slot.
 fn restored_rows(slot: SlotId, model: &ChannelModel) -> WriteBatch {
-    let (generation, channel_no, epoch) = (BASE.index, ChannelNo(BASE.index), BASE.epoch);
-    let (mut batch, last, hw) = (WriteBatch::new(), model.skipped.start - 1, model.skipped.end - 1);
-    let (timestamp_ms, from) = (Clock::new(0).now(0).wall.0 - AGE_MS, SENDERS[0]);
+    let generation = BASE.index;
+    let channel_no = ChannelNo(BASE.index);
+    let epoch = BASE.epoch;
+    let mut batch = WriteBatch::new();
+    let last = model.skipped.start - 1;
+    let hw = model.skipped.end - 1;
+    let timestamp_ms = Clock::new(0).now(0).wall.0 - AGE_MS;
+    let from = SENDERS[0];
     for seq in 1..=last {
-        let (message_id, expire, mut row) = (seq as i64, u32::from(seq > 1 && seq < last), Vec::new());
+        let message_id = seq as i64;
+        let expire = u32::from(seq > 1 && seq < last);
+        let mut row = Vec::new();
         Record { epoch, message_id, timestamp_ms, expire, from_uid: from.into(), ..Record::default() }.encode(&mut row);
         batch.put(Family::Log, &keys::log(slot, channel_no, seq), &row);
         let location = rows::MessageLocation { channel_no, seq };
         batch.put(Family::Index, &keys::message_id(slot, message_id), &location.to_bytes());
     }
-    let (end, expiring_to) = (Position { epoch, index: hw }, last - 1);
+    let end = Position { epoch, index: hw };
+    let expiring_to = last - 1;
     let head = ChannelHead { channel_no, generation, epoch, end, hw, distributed: hw, expiring_to, ..<_>::default() };
     let channel = GenerationRow { generation, has_deletions: true, ..GenerationRow::default() };
     let deletions = Deletions { seqs: model.deleted.clone(), ..Deletions::empty(&model.key) };
-    let (marker, key) = (rows::EpochMarkerRow { at: 0 }, |table| keys::singleton(slot, table));
+    let marker = rows::EpochMarkerRow { at: 0 };
+    let key = |table| keys::singleton(slot, table);
     batch.put(Family::EpochMarkers, &keys::epoch_marker(slot, channel_no, epoch), &marker.to_bytes());
     batch.put(Family::Index, &keys::sender(slot, channel_no, from), &Counter { value: last }.to_bytes());
     batch.put(Family::Index, &keys::log_identity(slot, channel_no), &head.identity(&model.key).to_bytes());
@@ -60,7 +69,8 @@ impl ChannelModel {
 
     /// Checks that a read of the restored channel has returned the next lasting message.
     pub(super) fn check_restored_read(&self, query: &MessageSync, page: &MessagePage) -> Result<(), String> {
-        let (last, seqs) = (self.skipped.start - 1, Vec::from_iter(page.messages.iter().map(|record| record.seq)));
+        let last = self.skipped.start - 1;
+        let seqs = Vec::from_iter(page.messages.iter().map(|record| record.seq));
         let expected = if query.pull_up || query.start > last { last } else { 1 };
         if seqs == [expected] { Ok(()) } else { Err(format!("{query:?} returned {seqs:?} instead of {expected}")) }
     }

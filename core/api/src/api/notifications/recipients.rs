@@ -117,7 +117,8 @@ impl Recipients {
         let listed = BTreeSet::from_iter(members.uids.iter().chain(&named));
         let audiences = BTreeSet::from_iter(group.messages.iter().flat_map(|(record, _)| record.audience()));
         for &uid in listed.union(&audiences).filter(|uid| check_uid(uid).is_ok()) {
-            let (is_listed, needs_mention) = (listed.contains(uid), members.is_large && !named.contains(uid));
+            let is_listed = listed.contains(uid);
+            let needs_mention = members.is_large && !named.contains(uid);
             let key = (uid.clone(), channel.clone());
             let mut new = self.0.remove(&key).unwrap_or_default();
             for (record, mentions) in group.messages.iter().filter(|(record, _)| record.from_uid != *uid) {

@@ -193,7 +193,8 @@ impl EraseRows {
     /// Returns the first request of each scan that `subject` needs. `slots` is the number of all slots.
     pub fn all(subject: &RowSubject, slots: u16, dry_run: bool) -> impl Iterator<Item = Self> {
         TABLES.iter().flat_map(move |table| {
-            let (slots, table) = (subject.slots(table, slots), table.table_id.unwrap_or_default());
+            let slots = subject.slots(table, slots);
+            let table = table.table_id.unwrap_or_default();
             slots.map(move |slot| Self { slot, table, subject: subject.clone(), after: None, dry_run })
         })
     }

@@ -144,7 +144,8 @@ impl PendingPushes {
     fn fail_push(&mut self, ctx: &mut Ctx, position: usize, slot: SlotId, outcome: PushOutcome) {
         let push = &mut self.pushes[position];
         // If the push had several pages, the slot may have accepted another page.
-        let (number, maybe_delivered) = (push.number, outcome == PushOutcome::Unknown || push.paged);
+        let number = push.number;
+        let maybe_delivered = outcome == PushOutcome::Unknown || push.paged;
         if let Some((_, slots)) = self.current.as_mut().filter(|(current, _)| *current == number) {
             slots.remove(slot);
         }

@@ -88,7 +88,8 @@ impl PendingPushes {
     /// Evicts old pushes of stored messages, abandons expired pushes of transient messages, and merges adjacent evicted
     /// pushes.
     pub(super) fn compact(&mut self, ctx: &mut Router) {
-        let (current, full) = (self.current.as_ref().map(|(number, _)| *number), self.is_full());
+        let current = self.current.as_ref().map(|(number, _)| *number);
+        let full = self.is_full();
         // Rotate the queue once: pop each push from the front, and add it to the back if it is retained.
         let mut any_retained = false;
         for _ in 0..self.len() {
@@ -136,7 +137,8 @@ impl PendingPushes {
 
     /// Schedules a retry of the load that has failed.
     pub const fn on_load_failed(&mut self, retry_at: Instant) {
-        (self.loading, self.retry_at) = (None, retry_at);
+        self.loading = None;
+        self.retry_at = retry_at;
     }
 
     /// Attaches the loaded messages to the push that requested them.
@@ -167,7 +169,8 @@ impl PendingPushes {
             let origin = origin.filter(|_| !record.is_tombstone());
             push.deliveries.push(Arc::new(Delivery::message(channel.clone(), record, origin)));
         }
-        (push.seqs.end, push.in_memory_since) = (end, ctx.now.mono);
+        push.seqs.end = end;
+        push.in_memory_since = ctx.now.mono;
         self.bytes += push.bytes();
         if let Some(rest) = rest {
             self.offline_count += rest.offline.len();

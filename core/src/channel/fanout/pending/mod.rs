@@ -164,7 +164,8 @@ impl PendingPushes {
     /// Adds a new push that must be sent to `missing_slots`, and returns its position in the queue. The caller must
     /// then call [`Self::start_send`].
     pub fn add(&mut self, ctx: &Ctx, deliveries: Deliveries, missing_slots: SlotSet, targets: PushTargets) -> usize {
-        let (number, count) = (self.next_number, deliveries.len() as u64);
+        let number = self.next_number;
+        let count = deliveries.len() as u64;
         let first_seq = deliveries.first().map_or(0, |d| d.seq());
         // Transient messages have seq 0, which gives an empty range.
         let seqs = first_seq..deliveries.last().filter(|_| first_seq > 0).map_or(0, |d| d.seq() + 1);
@@ -186,7 +187,8 @@ impl PendingPushes {
     /// Adds a range of seqs that earlier channel leaders may not have distributed completely. The leader does not know
     /// which slots received these messages, so all slots get them as a redelivery.
     pub fn add_redelivery(&mut self, ctx: &Ctx, seqs: Range<u64>) {
-        let (number, missing_slots) = (self.next_number, SlotSet::all(ctx.config.slots));
+        let number = self.next_number;
+        let missing_slots = SlotSet::all(ctx.config.slots);
         self.next_number += seqs.end - seqs.start;
         missing_slots.iter().for_each(|slot| self.mark_missed(slot, number));
         self.pushes.push_back(PendingPush {
@@ -244,7 +246,8 @@ impl PendingPushes {
     pub fn start_send(&mut self, ctx: &mut Router, position: usize, all_targets: Option<&PushTargets>) -> bool {
         self.update_routes(ctx);
         let push = &mut self.pushes[position];
-        let (number, mut missing_slots) = (push.number, core::mem::take(&mut push.missing_slots));
+        let number = push.number;
+        let mut missing_slots = core::mem::take(&mut push.missing_slots);
         push.paged |= all_targets.is_none();
         if let Some(all_targets) = all_targets {
             missing_slots = missing_slots.intersection(&slots_of(all_targets));
@@ -291,11 +294,17 @@ impl PendingPushes {
     /// Each local shard and each remote node gets at most one shard message.
     pub fn send_page(&mut self, ctx: &mut Router, source: PushSource<'_>, page: &PushTargets) {
         let Some((number, slots)) = &self.current else { return };
-        let (number, position, attempt) = (*number, self.position_of(*number), ctx.pushes.next_attempt_id());
-        let (push, mut sent, mut lost) = (&mut self.pushes[position], SlotSet::default(), None);
+        let number = *number;
+        let position = self.position_of(number);
+        let attempt = ctx.pushes.next_attempt_id();
+        let push = &mut self.pushes[position];
+        let mut sent = SlotSet::default();
+        let mut lost = None;
         let mut msgs: SmallVec<[(ShardAddr, PushRecipients); 2]> = SmallVec::new();
         for (slot, uids) in page.iter().filter(|(slot, _)| slots.contains(*slot)) {
-            let (slot, uids, route) = (*slot, push.unsent_uids(*slot, uids, source.visitor), ctx.routes().get(*slot));
+            let slot = *slot;
+            let uids = push.unsent_uids(slot, uids, source.visitor);
+            let route = ctx.routes().get(slot);
             if uids.is_empty() {
                 continue;
             }
@@ -317,8 +326,8 @@ impl PendingPushes {
         if !sent.is_empty() {
             push.awaited_acks.push(AwaitedAcks { attempt, slots: sent });
         }
-        let (id, source_route) =
-            (PushId { reply_to: ctx.local_address(source.channel), number, attempt }, ctx.routes().get(source.slot));
+        let id = PushId { reply_to: ctx.local_address(source.channel), number, attempt };
+        let source_route = ctx.routes().get(source.slot);
         let with_floors = source.floors.map(|floors| {
             let mut deliveries = push.deliveries.clone();
             deliveries.iter_mut().for_each(|delivery| floors.apply(delivery));

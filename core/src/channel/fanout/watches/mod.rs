@@ -103,7 +103,8 @@ impl Channels {
         let WatchOp::Fetch { owner, cursor } = request.op else { return authorize::load(ctx, request, Box::default()) };
         let WatchRequest { reply_to, channel: key, .. } = *request;
         let distributed = self.find(&key).filter(|channel| channel.is_serving()).map_or(0, Channel::distributed);
-        let (slot, watches) = (slot_of(&key.id, ctx.config.slots), &mut self.fanout.watches);
+        let slot = slot_of(&key.id, ctx.config.slots);
+        let watches = &mut self.fanout.watches;
         let has_capacity = watches.channels.len() < limits::CHANNELS_MAX || watches.channels.contains_key(&key);
         let Some(epoch) = slots.authority_epoch(slot).filter(|_| has_capacity && slots.leads(slot)) else {
             return respond(ctx, reply_to, WatchResponse::Unavailable);

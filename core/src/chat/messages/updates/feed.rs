@@ -44,7 +44,8 @@ impl Execute for ReadUpdates {
         let channel = self.locator.resolve()?;
         let slot = env.led_slot_of(&channel.id)?;
         env.load(table::generation_row::get(slot, &channel)).while_leading(slot).then(move |env, row| {
-            let (generation, limit) = (live_generation(row), self.page_size() as u32);
+            let generation = live_generation(row);
+            let limit = self.page_size() as u32;
             let feed = FeedRead::of_log(slot, (&channel, generation), table::MESSAGE_UPDATE, self.cursor, limit);
             let queries = (&feed, table::recent_deletions::get(slot, generation));
             env.load(queries).while_leading(slot).then(move |env, (rows, deletions)| {
@@ -60,12 +61,14 @@ impl Execute for ReadUpdates {
 impl ReadUpdatesCall {
     /// Selects the changes that follow the request's cursor, or requires a reset if the feed may lack one of them.
     fn select_changes(&mut self, ctx: &mut Ctx, feed: &FeedRead, rows: FeedRows, deletions: RecentDeletions) {
-        let (last_position, updates) = (rows.head.last, feed.page(ctx.config.content_epoch, rows));
+        let last_position = rows.head.last;
+        let updates = feed.page(ctx.config.content_epoch, rows);
         self.page.next = updates.next;
         let Some(cursor) = feed.cursor.filter(|c| !updates.is_reset && c.position >= deletions.dropped_to) else {
             ctx.counters.channel.update_feed_resets += u64::from(feed.cursor.is_some());
             // The reader gets the earlier changes with the messages themselves.
-            (self.page.next.position, self.page.reset_required) = (last_position, true);
+            self.page.next.position = last_position;
+            self.page.reset_required = true;
             return;
         };
         let is_in_page = |run: &DeletedRun| cursor.position < run.position && run.position <= updates.next.position;
@@ -106,7 +109,8 @@ impl ReadUpdatesCall {
         check_access(&response)?;
         truncate_to_snapshots(&mut response);
         let repeat_from = self.position_to_repeat(env.ctx.now.wall.0, &response.records);
-        let (mut page, mut deleted) = (self.page, Vec::new());
+        let mut page = self.page;
+        let mut deleted = Vec::new();
         // If the read has reached its size limit, the page ends with the last message that it has returned.
         let last_seq = response.records.last().filter(|_| response.full).map(|record| record.seq);
         for (position, change) in self.changes {
@@ -120,7 +124,8 @@ impl ReadUpdatesCall {
                 }
             }
         }
-        let (more, deleted) = (page.more || response.full, SeqSet::from_iter(deleted));
+        let more = page.more || response.full;
+        let deleted = SeqSet::from_iter(deleted);
         // A reader that is told to continue must make progress.
         page.next.position = repeat_from.filter(|_| !more).unwrap_or(page.next.position);
         respond(UpdatePage { updates: response.records, events: response.events, deleted, more, ..page })

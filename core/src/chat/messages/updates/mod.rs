@@ -166,7 +166,8 @@ impl UpdateCall {
             if let Some(reason) = read.denial {
                 return Err(Refusal::Reason(reason));
             }
-            let (hooks, is_trusted) = (&env.ctx.config.hooks, self.actor(env).is_backend());
+            let hooks = &env.ctx.config.hooks;
+            let is_trusted = self.actor(env).is_backend();
             let has_interceptor = hooks.interceptors.iter().any(|hook| hook.applies_to(self.channel.kind, is_trusted));
             let must_intercept = has_interceptor && !is_intercepted && self.author_rule.is_some();
             match self.edit.clone() {
@@ -178,7 +179,8 @@ impl UpdateCall {
 
     /// Passes `payload` to the interceptors like a new message, so that an edit cannot bypass moderation.
     fn intercept(mut self, env: &mut CallEnv<'_>, id: EditId, payload: Bytes) -> StepResult {
-        let (record, key) = (&self.record, &self.channel);
+        let record = &self.record;
+        let key = &self.channel;
         // The request may have used the stored id, but interceptors expect the id that a SEND has.
         let peer = kind::pair(key).and_then(|_| channel::peer(&key.id, &record.from_uid));
         let message = SendCheck {
@@ -206,7 +208,8 @@ impl UpdateCall {
     fn propose(self, env: &mut CallEnv<'_>) -> StepResult {
         let payloads = self.edit.iter().map(|(_, payload)| payload).chain([&self.record.payload]);
         let links = payloads.flat_map(|payload| FileLink::find(self.slot, &self.record, payload)).collect();
-        let (channel, generation) = (self.channel.clone(), self.generation);
+        let channel = self.channel.clone();
+        let generation = self.generation;
         let found = FoundLinks { channel, generation, links, ..FoundLinks::default() };
         record_links(env, found, move |env, ()| self.propose_update(env))
     }

@@ -63,13 +63,23 @@ impl SetAttribute for ChangeConversation {
         // Some users read a channel without having a row, such as the viewers of an info channel.
         row.live |= *row == Membership::default() && self.op != ConversationOp::Hide(0);
         match self.op {
-            ConversationOp::Hide(to) => (row.deleted_to, row.activated_ms) = (row.deleted_to.max(to), 0),
+            ConversationOp::Hide(to) => {
+                row.deleted_to = row.deleted_to.max(to);
+                row.activated_ms = 0;
+            }
             _ if !row.live => {}
             // Any read ends the mark, because the messages above the read position may have been deleted.
-            ConversationOp::Read(to) => (row.read_seq, row.marked_seq) = (to.max(row.read_seq), 0),
-            ConversationOp::Rewind(to) => (row.read_seq, row.marked_seq) = (to.max(row.deleted_to), 0),
+            ConversationOp::Read(to) => {
+                row.read_seq = to.max(row.read_seq);
+                row.marked_seq = 0;
+            }
+            ConversationOp::Rewind(to) => {
+                row.read_seq = to.max(row.deleted_to);
+                row.marked_seq = 0;
+            }
             ConversationOp::MarkUnread { to, last_seq } => {
-                (row.read_seq, row.marked_seq) = (to.max(row.deleted_to), last_seq)
+                row.read_seq = to.max(row.deleted_to);
+                row.marked_seq = last_seq;
             }
             ConversationOp::Activate => row.activated_ms = row.activated_ms.max(self.now_ms),
         }

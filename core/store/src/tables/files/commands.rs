@@ -96,7 +96,8 @@ impl FoundLinks {
     fn apply(&self, slot: SlotId, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
         let [scanned, files @ ..] = rows else { return Err(CorruptRow) };
         let added: SeqSet = once(self.scanned.0..self.scanned.1).collect();
-        let (mut scanned, mut written) = (decode::<SeqSet>(scanned)?.unwrap_or_default().union(&added), Vec::new());
+        let mut scanned = decode::<SeqSet>(scanned)?.unwrap_or_default().union(&added);
+        let mut written = Vec::new();
         for (id, row) in self.ids().into_iter().zip(files) {
             let Some(FileRow { created, info: Some(mut info) }) = decode::<FileRow>(row)? else { continue };
             let is_for_log = !info.is_avatar && info.channel == self.channel && info.generation <= self.generation;
@@ -104,7 +105,9 @@ impl FoundLinks {
                 continue;
             }
             if info.generation < self.generation {
-                (info.generation, info.scanned_to, info.message) = (self.generation, 0, None);
+                info.generation = self.generation;
+                info.scanned_to = 0;
+                info.message = None;
             }
             // Another user could otherwise keep the file alive, or delete it with a recall.
             let own = self.links.iter().filter(|link| link.id == *id && link.from_uid == info.uploader);
@@ -139,7 +142,8 @@ impl SlotCommand for FileCommand {
             Self::Charge { uid, bytes, bytes_max, now_ms } => {
                 let current = decode::<UploadQuota>(stored)?.filter(|quota| quota.since_ms.abs_diff(*now_ms) < DAY_MS);
                 let mut quota = current.unwrap_or(UploadQuota { since_ms: *now_ms, bytes: 0, files: 0 });
-                (quota.bytes, quota.files) = (quota.bytes.saturating_add(*bytes), quota.files.saturating_add(1));
+                quota.bytes = quota.bytes.saturating_add(*bytes);
+                quota.files = quota.files.saturating_add(1);
                 if quota.bytes > *bytes_max || quota.files > FILES_PER_DAY_MAX {
                     return Ok(ApplyResult::new(Outcome::Updated(Err(ErrorCode::FileQuotaExceeded)), Vec::new()));
                 }

@@ -185,7 +185,8 @@ impl GroupCommand {
             GroupOp::SetRole(Role::Owner) => (MemberAction::MadeOwner, &self.edit.uids[..]),
             GroupOp::SetRole(Role::Admin) => (MemberAction::MadeAdmin, &self.edit.uids[..]),
         };
-        let (channel, actor) = (self.edit.channel.clone(), self.actor.clone());
+        let channel = self.edit.channel.clone();
+        let actor = self.actor.clone();
         Some(MemberChange { channel, actor, action, uids: uids.to_vec(), version: new.version })
     }
 }
@@ -206,7 +207,8 @@ impl SlotCommand for Box<GroupCommand> {
 
     fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
         let [profile_row, actor_row, edit_rows @ ..] = rows else { return Err(CorruptRow) };
-        let (stored, mut written) = (decode::<ChannelRecord>(&edit_rows[0])?, Vec::new());
+        let stored = decode::<ChannelRecord>(&edit_rows[0])?;
+        let mut written = Vec::new();
         let changed = if let GroupOp::Create(_) = self.op {
             let day = self.edit.now_ms / DAY_MS;
             let used = decode::<GroupQuota>(actor_row)?.filter(|quota| quota.day == day).map_or(0, |quota| quota.count);

@@ -344,7 +344,8 @@ impl ListEdit {
         }
         let generation = if self.starts_generation() { index } else { self.generation };
         let add = self.op != ListOp::Remove;
-        let (mut changed, mut obsolete_generations) = (Vec::new(), Vec::new());
+        let mut changed = Vec::new();
+        let mut obsolete_generations = Vec::new();
         let new_row = add.then(|| ListEntryRow { since_ms: self.now_ms, floor: self.floor }.to_bytes());
         // Write only the entries that change: missing entries when adding, and existing entries when removing.
         for user in self.users(rows).filter(|user| self.op != ListOp::Replaced && user.is_listed != add) {
@@ -359,7 +360,10 @@ impl ListEdit {
                     if self.list == ListKind::Members { ErrorCode::GroupFull } else { ErrorCode::TooManyBlocked };
                 return ApplyResult::new(Outcome::Rejected(code), Vec::new());
             }
-            ListOp::Add => (head.generation, head.count) = (generation, head.count.saturating_add(n)),
+            ListOp::Add => {
+                head.generation = generation;
+                head.count = head.count.saturating_add(n);
+            }
             ListOp::Remove if removes_all => head.count = 0,
             ListOp::Remove => head.count = head.count.saturating_sub(n),
             // `Replaced` changes no list. It only writes the outbox entry below.
@@ -369,10 +373,15 @@ impl ListEdit {
                 // Starting a staged list abandons the previous staged list. Completing it replaces the current list.
                 obsolete_generations.extend((first && head.staged != 0).then_some(head.staged));
                 obsolete_generations.extend((last && head.generation != 0).then_some(head.generation));
-                (head.staged, head.staged_by, head.staged_count) = (generation, staged_by, count);
+                head.staged = generation;
+                head.staged_by = staged_by;
+                head.staged_count = count;
                 if last {
-                    (head.generation, head.count) = (generation, count);
-                    (head.staged, head.staged_by, head.staged_count) = (0, 0, 0);
+                    head.generation = generation;
+                    head.count = count;
+                    head.staged = 0;
+                    head.staged_by = 0;
+                    head.staged_count = 0;
                 }
             }
         }

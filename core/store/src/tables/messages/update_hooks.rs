@@ -48,7 +48,8 @@ impl UpdateHookParams {
         written: &mut Vec<WrittenRow>,
     ) -> Vec<ChangedHookTask> {
         let add = |(part, to): (u16, &Receiver)| {
-            let (feed, subject) = (Feed { to: *to, kind }, subject.clone());
+            let feed = Feed { to: *to, kind };
+            let subject = subject.clone();
             let task = HookTask { feed, delivered_to: seq - 1, pending_to: seq, since_ms: self.now_ms, subject };
             let key = numbered_task(slot, feed, index, part);
             written.push((key.clone(), Some(task.to_bytes())));

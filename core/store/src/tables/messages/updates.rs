@@ -66,7 +66,8 @@ message!(UpdateCommand { 1 channel, 2 generation, 3 seq, 4 message_id, 5 now_ms,
 impl UpdateCommand {
     /// Returns the version of the message that follows `row`.
     fn next_row(&self, row: UpdateRow) -> UpdateRow {
-        let (version, mut recent_edits) = (row.revision.version.saturating_add(1), row.recent_edits);
+        let version = row.revision.version.saturating_add(1);
+        let mut recent_edits = row.recent_edits;
         recent_edits.extend(self.edit.as_ref().map(|(edit, _)| (*edit, self.now_ms)));
         recent_edits.drain(..recent_edits.len().saturating_sub(RECENT_EDITS_MAX));
         UpdateRow {
@@ -110,7 +111,8 @@ impl SetAttribute for Box<UpdateCommand> {
             return unchanged(result);
         }
         *row = self.next_row(UpdateRow { position: row.position, ..old });
-        let ((slot, _), is_recall) = (at, self.edit.is_none());
+        let (slot, _) = at;
+        let is_recall = self.edit.is_none();
         let updated_to = Counter { value: decode::<Counter>(updated_to)?.unwrap_or_default().value.max(seq) };
         let mut written = vec![table::updated_to::put(slot, generation, &updated_to)];
         // Each replica removes the original payload later (`core/src/channel/gc/redact.rs`).
@@ -173,7 +175,8 @@ impl SlotCommand for Box<DeleteCommand> {
     command_type!(121);
 
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
-        let (channel, generation) = (&self.deletions.channel, self.generation);
+        let channel = &self.deletions.channel;
+        let generation = self.generation;
         let mut keys = vec![
             keys::generation_row(slot, channel),
             keys::deletions(slot, generation),
@@ -189,7 +192,8 @@ impl SlotCommand for Box<DeleteCommand> {
     }
 
     fn apply(&self, slot: SlotId, _: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
-        let (Deletions { channel, seqs, non_expiring_to, .. }, generation) = (self.deletions.clone(), self.generation);
+        let Deletions { channel, seqs, non_expiring_to, .. } = self.deletions.clone();
+        let generation = self.generation;
         let [generation_row, deletions, head, recent, rest @ ..] = rows else { return Err(CorruptRow) };
         let (sender_rows, message_rows) = rest.split_at_checked(self.senders.len()).ok_or(CorruptRow)?;
         let is_current = |row: &GenerationRow| row.generation == generation;

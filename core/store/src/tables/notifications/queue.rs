@@ -75,7 +75,8 @@ impl NotificationState {
         }
         // The backoff of a failing target must not delay the new message on the other targets.
         self.due_ms = self.due_ms.min(due_ms);
-        (self.last_seq, self.last_due_ms) = (new.last_seq, due_ms);
+        self.last_seq = new.last_seq;
+        self.last_due_ms = due_ms;
     }
 
     fn finish_attempt(&mut self, attempt: &NotificationAttempt, next_ms: u64, retry_ms: u64) {
@@ -86,10 +87,12 @@ impl NotificationState {
             self.due_ms = retry_ms;
         } else {
             self.ahead.retain(|(_, seq)| *seq > attempt.seq);
-            (self.done_seq, self.due_ms) = (self.done_seq.max(attempt.seq), 0);
+            self.done_seq = self.done_seq.max(attempt.seq);
+            self.due_ms = 0;
         }
         if self.last_seq > attempt.seq {
-            (self.first_seq, self.due_ms) = (self.last_seq, next_ms);
+            self.first_seq = self.last_seq;
+            self.due_ms = next_ms;
         }
     }
 }

@@ -217,7 +217,8 @@ impl SlotCommand for TargetCommand {
                 vec![table::user_targets::put(slot, hash(uid), &UserTargets { uid: uid.clone(), ..row })]
             }
             Self::Add { uid, registration, nonce } => {
-                let (mut row, new) = (decode::<UserTargets>(&rows[0])?.unwrap_or_default(), &registration.target);
+                let mut row = decode::<UserTargets>(&rows[0])?.unwrap_or_default();
+                let new = &registration.target;
                 let reservation = (new.id(), *nonce);
                 if !row.reserved.contains(&reservation) {
                     return Ok(ApplyResult::new(Outcome::Stale, Vec::new()));

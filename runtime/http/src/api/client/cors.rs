@@ -30,7 +30,8 @@ impl ClientApi {
     /// which another host can reach a loopback port: a page of another site, DNS rebinding, and a proxy.
     pub(super) fn check_origin(&self, head: &Parts) -> Result<(), HttpError> {
         let reject = |msg: &str| Err(error(StatusCode::FORBIDDEN, "origin_not_allowed", msg));
-        let (policy, headers) = (&self.manager.cross_origin_policy, origin_headers(&head.uri, &head.headers));
+        let policy = &self.manager.cross_origin_policy;
+        let headers = origin_headers(&head.uri, &head.headers);
         let is_unlisted = |origin: &&&str| !policy.origins.0.is_empty() && !policy.origins.allows(origin);
         if let Some(origin) = headers.origins.iter().find(is_unlisted) {
             return reject(&format!("origin {origin:.100} is not allowed; add it to --allowed-origins"));

@@ -110,7 +110,8 @@ impl ClientApi {
 
     /// Checks that the credentials of an authenticated request are still valid. The request is not counted again.
     pub(super) async fn authenticate_again(self: &Arc<Self>, head: &Parts) -> Result<(), HttpError> {
-        let (client, credentials) = (Arc::clone(self), Credentials::parse(&head.headers)?);
+        let client = Arc::clone(self);
+        let credentials = Credentials::parse(&head.headers)?;
         let source = self.manager.caller(&head.extensions, &head.headers).source;
         run_to_completion(async move { client.verify(credentials, source).await.map(drop) }).await
     }
@@ -155,7 +156,8 @@ impl ClientApi {
 
     /// Returns the user who owns `credentials`, and records the result in the throttles.
     async fn verify(&self, credentials: Credentials, source: Source) -> Result<Uid, HttpError> {
-        let (Credentials { uid, token, device_flag }, address) = (credentials, Network::from_ip(source.client));
+        let Credentials { uid, token, device_flag } = credentials;
+        let address = Network::from_ip(source.client);
         let result = self.manager.authenticate_user(uid.as_deref(), &token, device_flag).await;
         match result {
             Ok(user) => {

@@ -48,10 +48,12 @@ impl ClientApi {
         let files = self.api.files.as_ref().ok_or(Refusal::Coded(ErrorCode::FilesDisabled))?;
         let id = head.uri.path().strip_prefix(LINK_PREFIX).unwrap_or_default();
         let address = Network::from_ip(self.manager.caller(&head.extensions, &head.headers).source.client);
-        let (deadline, mut delays) = (Instant::now() + QUEUE_TIMEOUT, LINK_DELAYS_MS.into_iter());
+        let deadline = Instant::now() + QUEUE_TIMEOUT;
+        let mut delays = LINK_DELAYS_MS.into_iter();
         while Instant::now() < deadline {
             let Ok(Some(permits)) = timeout_at(deadline, self.downloads.acquire(address)).await else { break };
-            let (api, request) = (self.api.clone(), CheckFile { id: id.into(), sweep: None });
+            let api = self.api.clone();
+            let request = CheckFile { id: id.into(), sweep: None };
             let state = run_to_completion(async move {
                 let _permits = permits;
                 call_shard(&api, request).await.map_err(HttpError::from)

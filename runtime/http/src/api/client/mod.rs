@@ -135,7 +135,8 @@ struct ClientApi {
 
 /// Builds the service of the client API. `manager` is the state of the node's HTTP API.
 pub fn router(manager: Arc<Api>, options: &ClientApiOptions) -> Router {
-    let (core, addresses) = (manager.core.clone(), manager.addresses.clone());
+    let core = manager.core.clone();
+    let addresses = manager.addresses.clone();
     let api = Arc::new(Api {
         settings: manager.settings.clone(),
         files: manager.files.clone(),

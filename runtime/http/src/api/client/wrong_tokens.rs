@@ -37,7 +37,8 @@ impl WrongTokens {
 
     /// Remembers a correct token. If the table is full, it replaces an arbitrary entry.
     pub fn record_success(&self, address: Network, uid: &str, token: &str) {
-        let (hash, mut known) = (self.hasher.hash_one((address, uid, token)), lock(&self.known));
+        let hash = self.hasher.hash_one((address, uid, token));
+        let mut known = lock(&self.known);
         if known.insert(hash)
             && known.len() > KNOWN_CREDENTIALS_MAX
             && let Some(&evicted) = known.range(..hash).next_back().or(known.last())

@@ -74,11 +74,13 @@ async fn read_backup(
     request: Parts,
     body: Result<Body<ReadBackupRequest>, HttpError>,
 ) -> Result<Response, HttpError> {
-    let (snapshots, Body(body)) = (authorize(&api, &request)?, body?);
+    let snapshots = authorize(&api, &request)?;
+    let Body(body) = body?;
     let (Ok(node_id @ 1..), false) = (u16::try_from(body.node_id), body.ranges.0.is_empty()) else {
         return Err(HttpError::new("ranges and a node_id from 1 to 65535 are required"));
     };
-    let (snapshot, ranges) = (body.snapshot.0.to_string(), Base64Bytes::encode(&body.ranges.0));
+    let snapshot = body.snapshot.0.to_string();
+    let ranges = Base64Bytes::encode(&body.ranges.0);
     let read_request = ReadRequest { snapshot, node_id: NodeId(node_id), ranges };
     let page = match cluster::remote_node(&api, body.node_id)? {
         None => snapshots.handle(SnapshotRequest::Read(read_request)).await.map_err(HttpError::new)?,

@@ -132,7 +132,8 @@ struct BenchAccepted {
 impl BatchId {
     /// Returns the response for a batch of `accepted` items. Fails if the batch is empty.
     fn accept(self, accepted: usize, accepted_subscribers: Option<usize>) -> HandlerResult<BenchAccepted> {
-        let (run_id, batch_id) = (self.run_id.0.to_string(), self.batch_id.0.to_string());
+        let run_id = self.run_id.0.to_string();
+        let batch_id = self.batch_id.0.to_string();
         let response =
             (accepted > 0).then(|| Json::new(&BenchAccepted { run_id, batch_id, accepted, accepted_subscribers }));
         response.ok_or_else(|| HttpError::new("the batch is empty; add items to it"))
@@ -182,7 +183,8 @@ struct BenchChannelsRequest {
 #[utoipa::path(post, path = "/bench/v1/channels")]
 async fn bench_create_channels(api: ApiState, Body(body): Body<BenchChannelsRequest>) -> HandlerResult<BenchAccepted> {
     let channels = if body.channels.0.is_empty() { body.items.0 } else { body.channels.0 };
-    let (response, mut requests) = (body.id.accept(channels.len(), None)?, Vec::new());
+    let response = body.id.accept(channels.len(), None)?;
+    let mut requests = Vec::new();
     for settings in channels {
         let (channel, flags) = split_settings(settings)?;
         requests.push(SetChannel { channel: channel.reject_reserved_chars()?.into_key(), flags });
@@ -227,7 +229,8 @@ async fn change_members(
     body: BenchSubscribersRequest,
     make_change: fn(Vec<Text>) -> ListChange,
 ) -> HandlerResult<BenchAccepted> {
-    let (mut changes, mut accepted) = (Vec::new(), 0);
+    let mut changes = Vec::new();
+    let mut accepted = 0;
     for item in &body.items.0 {
         let item = item.parse("items[]")?;
         if item.reset {

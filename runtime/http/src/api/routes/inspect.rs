@@ -152,7 +152,8 @@ struct Membership {
 #[utoipa::path(get, path = "/user/membership")]
 async fn get_membership(api: ApiState, uri: Uri, Query(query): Query<MembershipQuery>) -> HandlerResult<Membership> {
     check_lengths(&uri)?;
-    let (uid, channel) = (query.uid.0.as_str(), query.channel.require_type()?.into_key());
+    let uid = query.uid.0.as_str();
+    let channel = query.channel.require_type()?.into_key();
     let key = access::resolve(uid, &channel.id, channel.kind).map_err(HttpError::new)?;
     let lists_owner = peer(&key.id, uid).filter(|_| key.kind == channel_type::PERSON).unwrap_or(key.id.as_str());
     let lists = InspectRequest::Lists { uid: uid.to_owned(), channel: EntityKey::new(lists_owner, key.kind) };
@@ -225,8 +226,8 @@ pub(super) async fn collect_slot_reports(api: &Api) -> Vec<SlotReport> {
 async fn list_slots(api: ApiState) -> HandlerResult<Array<SlotStatus>> {
     let slots = collect_slot_reports(&api).await.into_iter().map(|report| {
         let SlotReport { slot, leader, epoch, committed, voters, behind, moving_to, out_of_sync, .. } = report;
-        let (moving_to, out_of_sync) =
-            (moving_to.map_or(0, |node| node.0), out_of_sync.iter().map(|p| p.node).collect());
+        let moving_to = moving_to.map_or(0, |node| node.0);
+        let out_of_sync = out_of_sync.iter().map(|p| p.node).collect();
         SlotStatus {
             id: slot.0,
             leader_id: leader.0,

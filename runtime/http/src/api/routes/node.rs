@@ -95,7 +95,8 @@ async fn get_varz(api: ApiState, Query(query): Query<VarzQuery>) -> HandlerResul
 
 /// Builds the `/varz` response for this node.
 pub(super) async fn local_varz(api: &Api, query: VarzQuery) -> Result<Varz, HttpError> {
-    let (totals, process) = (shard_totals(api).await, ProcessStats::read());
+    let totals = shard_totals(api).await;
+    let process = ProcessStats::read();
     let limit = super::page_size(query.conn_limit, ROWS_DEFAULT, ROWS_MAX);
     let connections = ConnzQuery { limit, sort: query.sort, ..ConnzQuery::default() };
     Ok(Varz {

@@ -15,7 +15,8 @@ pub(super) fn routes() -> Vec<Route> {
 /// Slots without a leader cause only a warning, because other nodes could not serve those slots either. If no slot has
 /// a leader, the node is not ready.
 pub(super) async fn check_readiness(api: &Api) -> Result<Vec<(&'static str, String)>, String> {
-    let (health, member) = (api.core.health(), api.core.member_state());
+    let health = api.core.health();
+    let member = api.core.member_state();
     if member != MemberState::Active {
         return Err(member.to_string());
     }
@@ -44,7 +45,8 @@ pub(super) async fn stored_revision(api: &Api) -> Option<u64> {
 
 /// Returns a `(name, message)` warning if this node's settings show that a rolling change is unfinished.
 async fn settings_warning(api: &Api) -> Option<(&'static str, String)> {
-    let (revision, keys) = (api.settings.status.revision, &api.settings.status.transitional_keys);
+    let revision = api.settings.status.revision;
+    let keys = &api.settings.status.transitional_keys;
     let message = match stored_revision(api).await {
         Some(stored) if stored != revision => {
             format!("not all nodes run settings revision {revision} yet; the stored revision is {stored}")

@@ -77,7 +77,8 @@ impl RuleScope {
         // An accidentally empty `channel_id` is rejected, so that it does not create a rule for a whole channel type.
         let scope = match (self.channel_id, self.login_uid, self.channel_type, self.all) {
             (Some(channel_id), login_uid, channel_type, false) => {
-                let (channel, login_uid) = (ChannelParam { channel_id, channel_type }, login_uid.unwrap_or_default());
+                let channel = ChannelParam { channel_id, channel_type };
+                let login_uid = login_uid.unwrap_or_default();
                 // A command channel has no rule of its own, so `base_key` maps it to the channel that it belongs to.
                 channel::base_key(&TargetParam { channel, login_uid }.authorize(api).await?)
             }
@@ -156,7 +157,8 @@ async fn get_retention(api: ApiState, Query(query): Query<RetentionQuery>) -> Ha
         let channel_rule = retention.read_rules(key.id.clone()).await?.into_iter().find(|(kind, _)| *kind == key.kind);
         rules.extend(channel_rule.map(|rule| Rule::new(&key.id, rule)));
     }
-    let (unpruned, clock) = (retention.count_unpruned().await?, clock::report(clock::status(&api).await));
+    let unpruned = retention.count_unpruned().await?;
+    let clock = clock::report(clock::status(&api).await);
     Ok(Json::new(&RetentionStatus { rules, unpruned, last_pass: retention.last_pass(), clock }))
 }
 
@@ -215,8 +217,11 @@ impl DeleteMessagesRequest {
     fn into_selection(self) -> Result<Selection, HttpError> {
         // A negative seq becomes 0, which matches no message.
         let seqs = Vec::from_iter(self.lists.message_seqs.0.into_iter().map(|seq| seq.max(0).unsigned_abs()));
-        let (ids, client_msg_nos) = (self.lists.ids.get_exact()?, self.lists.client_msg_nos.0);
-        let (from, to, sender) = (self.from_seq, self.to_seq, self.from_uid);
+        let ids = self.lists.ids.get_exact()?;
+        let client_msg_nos = self.lists.client_msg_nos.0;
+        let from = self.from_seq;
+        let to = self.to_seq;
+        let sender = self.from_uid;
         match (seqs.len() + ids.len() + client_msg_nos.len() > 0, from.max(to) > 0, !sender.is_empty()) {
             (true, false, has_sender) => {
                 // A `client_msg_no` identifies a message only together with its sender.
@@ -246,7 +251,8 @@ async fn delete_messages(
     api: ApiState,
     StrictBody(body): StrictBody<DeleteMessagesRequest>,
 ) -> HandlerResult<DeletedMessages> {
-    let (channel, retention) = (body.target.authorize(&api).await?, api.retention.clone());
+    let channel = body.target.authorize(&api).await?;
+    let retention = api.retention.clone();
     let actor = Actor::from_login_uid(body.target.login_uid.as_str());
     let dry_run = body.dry_run;
     let deletion = Deletion { actor, dry_run, ..Deletion::new(channel, body.into_selection()?) };

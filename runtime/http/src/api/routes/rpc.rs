@@ -91,7 +91,8 @@ impl NodeRequest {
 pub async fn serve_node_rpc(api: Arc<Api>, cluster: Arc<Cluster>, requests: IncomingRpcs) {
     tokio::spawn(hooks::run_receiver_comparison(api.clone()));
     let handle = |request: Bytes| {
-        let (api, cluster) = (api.clone(), cluster.clone());
+        let api = api.clone();
+        let cluster = cluster.clone();
         async move {
             let response = dispatch(&api, &cluster, &request).await;
             response.unwrap_or_else(|error| rpc::encode_response::<()>(Err(rpc::RpcError::new(error.msg))))

@@ -55,7 +55,8 @@ pub(super) async fn query_nodes<T: DeserializeOwned + Send + 'static>(
 
 /// Returns this node's contribution to `/stats`.
 pub(super) async fn local_report(api: &Api) -> Result<StatsReport, HttpError> {
-    let (monitor, not_ready_reason) = (monitor(api)?, probes::check_readiness(api).await.err());
+    let monitor = monitor(api)?;
+    let not_ready_reason = probes::check_readiness(api).await.err();
     Ok(monitor.report(&metrics::collect(api).await, not_ready_reason.as_deref()))
 }
 

@@ -71,7 +71,8 @@ fn start_lookup(host: &str, query: fn(&str) -> LookupResult) -> io::Result<Looku
         Some(finished) => finished.result.borrow().clone(),
         None => Err(format!("the lookup of {host} has no result")),
     });
-    let (name, lookup) = (host.to_owned(), Lookup { started_at: Instant::now(), result });
+    let name = host.to_owned();
+    let lookup = Lookup { started_at: Instant::now(), result };
     std::thread::Builder::new().name("dns".to_owned()).spawn(move || {
         let found = query(&name);
         if found.is_ok() || sender.borrow().is_err() {

@@ -32,7 +32,8 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let (tls, addr) = (self.tls.clone(), self.addr.clone());
+        let tls = self.tls.clone();
+        let addr = self.addr.clone();
         Box::pin(async move {
             let tcp = dns::connect(uri).await.map_err(TlsError::Connect)?;
             tls.connect(&addr, tcp).await.map(TokioIo::new)

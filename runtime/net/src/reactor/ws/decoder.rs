@@ -67,7 +67,10 @@ impl Decoder {
         let max = if unauthenticated { limits::UNAUTHENTICATED_BYTES_MAX } else { limits::INBOUND_BYTES_MAX };
         if self.message_bytes_max != max {
             self.message_bytes_max = max;
-            self.context.set_config(|c| (c.max_message_size, c.max_frame_size) = (Some(max), Some(max)));
+            self.context.set_config(|c| {
+                c.max_message_size = Some(max);
+                c.max_frame_size = Some(max);
+            });
         }
     }
 

@@ -68,7 +68,9 @@ fn generate_stream(rng: &mut FuzzRng) -> Vec<u8> {
 
 /// Processes `chunks` like `Reactor::on_bytes`, including dropping or reusing an idle decoder.
 fn serve(chunks: &[&[u8]]) -> Vec<Outcome> {
-    let (mut outcomes, mut pending_handshake, mut spare_decoder) = (Vec::new(), Some(Handshake::default()), None);
+    let mut outcomes = Vec::new();
+    let mut pending_handshake = Some(Handshake::default());
+    let mut spare_decoder = None;
     for chunk in chunks {
         let mut rest = chunk.to_vec();
         if let Some(handshake) = &mut pending_handshake {
@@ -82,7 +84,8 @@ fn serve(chunks: &[&[u8]]) -> Vec<Outcome> {
                 HandshakeProgress::Accepted(accepted) => {
                     assert!(accepted.response.starts_with("HTTP/1.1 101") && accepted.rest.len() <= chunk.len());
                     outcomes.push(Outcome::Accepted);
-                    (pending_handshake, rest) = (None, accepted.rest);
+                    pending_handshake = None;
+                    rest = accepted.rest;
                 }
             }
         }

@@ -276,7 +276,8 @@ impl Model {
         if let Some(fault_windows) = &self.fault_windows {
             return fault_windows.deadline(op.ended, slack);
         }
-        let (mut ended, mut down) = (op.ended.saturating_add(slack), false);
+        let mut ended = op.ended.saturating_add(slack);
+        let mut down = false;
         for (at, event) in &h.events {
             match event {
                 Event::Crash { .. } => down = (op.started..=ended).contains(at),
@@ -294,7 +295,8 @@ impl Model {
     fn apply_row_changes(&mut self, h: &History, call: &Call, op: Op, key: &ChannelKey, change: &ListChange) {
         let rows_updated_at = self.rows_updated_at(h, op);
         let (ListChange::Add(uids) | ListChange::Remove(uids) | ListChange::Set(uids)) = change;
-        let (named, adds) = (uids.iter().collect::<BTreeSet<_>>(), !matches!(change, ListChange::Remove(_)));
+        let named = uids.iter().collect::<BTreeSet<_>>();
+        let adds = !matches!(change, ListChange::Remove(_));
         for uid in &h.users {
             let is_party = access::named_users(key).contains(&uid.as_str());
             let row_change = match (named.contains(uid), adds) {
@@ -384,7 +386,8 @@ impl Model {
     /// The first element of the returned pair is for device flag `flag`, and the second is for all other device flags.
     #[must_use]
     pub fn has_token(&self, uid: &Text, flag: u8, from: u64, to: u64) -> (Maybe, Maybe) {
-        let (mut own, mut others) = (Maybe::NO, Maybe::NO);
+        let mut own = Maybe::NO;
+        let mut others = Maybe::NO;
         for ((_, device_flag), all) in self.tokens.range((uid.clone(), 0)..=(uid.clone(), u8::MAX)) {
             let issued = all.iter().filter(|c| !c.value.0.is_empty());
             let issued = register::possible_flag(

@@ -68,7 +68,8 @@ impl Model {
             return v;
         };
         let c = &h.channels[h.origin(channel) as usize];
-        let (key, uid) = (&c.key, &h.users[i.from as usize]);
+        let key = &c.key;
+        let uid = &h.users[i.from as usize];
         let unchecked = i.device == BACKEND && !i.check_permissions;
         if !unchecked {
             // A user's own flags, such as a ban, are stored on the person channel whose ID is the uid.
@@ -112,7 +113,8 @@ impl Model {
         (from, to): (u64, u64),
         v: &mut PossibleReasons,
     ) {
-        let (key, uid) = (&c.key, &h.users[from_user as usize]);
+        let key = &c.key;
+        let uid = &h.users[from_user as usize];
         let is_named = c.users.contains(&from_user);
         // The lists of a user also apply to the user's own person channel.
         let other = c.users.iter().copied().find(|u| *u != from_user).or((key.kind == t::PERSON).then_some(from_user));

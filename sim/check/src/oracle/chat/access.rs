@@ -119,7 +119,9 @@ impl Permissions {
 
 /// Checks all responses and frames. Returns the number of calls that had to be refused.
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
-    let (messages, permissions, mut checked) = (messages(h), Permissions::new(h), 0);
+    let messages = messages(h);
+    let permissions = Permissions::new(h);
+    let mut checked = 0;
     for call in calls(h) {
         let Some(access) = permissions.has_access(h, call) else { continue };
         let is_justified = match call.response {

@@ -18,7 +18,8 @@ pub fn check_versions<'a, K: Ord + Debug>(
     acks: impl IntoIterator<Item = (&'a ChatCall, K, u64)>,
     reads: impl IntoIterator<Item = (&'a ChatCall, K, u64)>,
 ) -> Result<(), Violation> {
-    let (acks, reads) = (Vec::from_iter(acks), Vec::from_iter(reads));
+    let acks = Vec::from_iter(acks);
+    let reads = Vec::from_iter(reads);
     let mut first_seen = BTreeMap::new();
     for (call, key, version) in acks.iter().chain(&reads) {
         let at = first_seen.entry((key, *version)).or_insert(call.ended);

@@ -19,7 +19,9 @@ type SettingsRead<'a> = (&'a ChatCall, u8, ConversationSettingsRow);
 
 /// Returns the results of the lookups, and the cache of a device whenever it reaches the end of the feed.
 fn reads(h: &History) -> Result<Vec<SettingsRead<'_>>, Violation> {
-    let (mut reads, mut caches, mut calls) = (Vec::new(), BTreeMap::new(), Vec::from_iter(calls(h)));
+    let mut reads = Vec::new();
+    let mut caches = BTreeMap::new();
+    let mut calls = Vec::from_iter(calls(h));
     calls.sort_by_key(|call| call.ended);
     for call in calls {
         match (&call.request, &call.response) {

@@ -23,7 +23,8 @@ type Versions<'a> = BTreeMap<(i64, u64), &'a [u8]>;
 
 /// Checks all updates and all copies of messages. Returns the number of updates and of reads that followed one.
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
-    let (messages, mut checked) = (messages(h), 0);
+    let messages = messages(h);
+    let mut checked = 0;
     let versions = observed_versions(h, &messages)?;
     for (call, record) in read_records(h) {
         let Some(message) = messages.get(&record.message_id) else { continue };
@@ -58,7 +59,8 @@ fn payload_of(change: &MessageChange) -> &[u8] {
 
 /// Returns whether the server may apply `update` for a user with access. The direct chat has no interceptor.
 fn is_permitted(message: &Message<'_>, update: &UpdateMessage) -> bool {
-    let (uid, kind) = (update.locator.actor.login_uid(), message.send.channel_type);
+    let uid = update.locator.actor.login_uid();
+    let kind = message.send.channel_type;
     let is_spam = kind != channel_type::PERSON && payload_of(&update.change).starts_with(SPAM.as_bytes());
     message.is_visible_to(uid)
         && (update.author_rule.is_none() || (*uid == message.send.from_uid && !is_spam))

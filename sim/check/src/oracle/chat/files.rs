@@ -35,7 +35,8 @@ fn may_be_swept(h: &History, id: &str, at: u64) -> bool {
 
 /// Checks every state of a file. Returns the number of those for which only one answer was correct.
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
-    let (messages, mut checked) = (messages(h), 0);
+    let messages = messages(h);
+    let mut checked = 0;
     for call in calls(h) {
         let (ApiRequest::CheckFile(request), Some(ApiResponse::FileState(state))) = (&call.request, &call.response)
         else {

@@ -172,7 +172,8 @@ fn disclosures(h: &History) -> Vec<Disclosure<'_>> {
     let mut all: Vec<_> = reads.chain(frames).collect();
     for hook in &h.chat.hook_items {
         let HookItem::Offline { record, to, .. } = &hook.item else { continue };
-        let (message_id, at) = (record.message_id, hook.at);
+        let message_id = record.message_id;
+        let at = hook.at;
         all.extend(to.iter().map(|offline| Disclosure { message_id, uid: &offline.uid, requested_at: None, at }));
     }
     all
@@ -180,7 +181,8 @@ fn disclosures(h: &History) -> Vec<Disclosure<'_>> {
 
 /// Checks all reads, frames and offline reports. Returns the number of reads that had to return or omit a message.
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
-    let (group, messages) = (Group::new(h), messages_of(h, calls(h)));
+    let group = Group::new(h);
+    let messages = messages_of(h, calls(h));
     for Disclosure { message_id, uid, requested_at, at } in disclosures(h) {
         let Some(message) = messages.get(&message_id) else { continue };
         let from = requested_at.unwrap_or(message.sent_at);

@@ -45,7 +45,8 @@ fn may_depose(request: &ApiRequest, owner: Option<&Text>, is_disbanded: bool) ->
 
 /// Checks every read of the members, and returns their number.
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
-    let (calls, mut reads) = (&h.chat.role_calls, Vec::new());
+    let calls = &h.chat.role_calls;
+    let mut reads = Vec::new();
     for call in calls {
         let Some(ApiResponse::Members(page)) = &call.response else { continue };
         if !has_valid_roles(page) {
@@ -65,7 +66,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             || any_request(&|r: &ApiRequest| matches!(r, ApiRequest::ChangeGroup(c) if c.op == GroupOp::Disband));
         let is_reset =
             |r: &ApiRequest| matches!(r, ApiRequest::ChangeList(ChangeList { change: ListChange::Set(_), .. }));
-        let (old, new) = (before.owner(), after.owner());
+        let old = before.owner();
+        let new = after.owner();
         let is_allowed = any_request(&|r: &ApiRequest| may_depose(r, old, is_disbanded))
             && (new.is_some() || any_request(&is_reset));
         if old != new && !is_allowed {

@@ -42,11 +42,14 @@ fn is_justified(h: &History, messages: &Messages<'_>, (uid, kind): (&str, u8), h
 
 /// Checks every EVENT of the server. Returns the number of hints.
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
-    let (messages, mut checked) = (messages(h), 0);
-    let (mut requests, mut enabled) = (BTreeMap::<_, VecDeque<(HintTopic, bool)>>::new(), BTreeMap::new());
+    let messages = messages(h);
+    let mut checked = 0;
+    let mut requests = BTreeMap::<_, VecDeque<(HintTopic, bool)>>::new();
+    let mut enabled = BTreeMap::new();
     for (at, conn, frame) in &h.chat.frames {
         let Frame::Event(event) = frame else { continue };
-        let (uid, pending) = (uid_of(h, *conn), requests.entry(*conn).or_default());
+        let uid = uid_of(h, *conn);
+        let pending = requests.entry(*conn).or_default();
         let is_valid = if let Some(request) = HintTopic::parse_enable(event) {
             pending.push_back(request);
             true

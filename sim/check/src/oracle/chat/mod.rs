@@ -92,7 +92,8 @@ fn messages(h: &History) -> Messages<'_> {
 }
 
 fn messages_of<'a>(h: &History, calls: impl Iterator<Item = &'a ChatCall>) -> Messages<'a> {
-    let (mut all, mut first_attempts) = (Messages::new(), BTreeMap::new());
+    let mut all = Messages::new();
+    let mut first_attempts = BTreeMap::new();
     for call in calls {
         match &call.request {
             ApiRequest::Send(send) => {
@@ -100,7 +101,8 @@ fn messages_of<'a>(h: &History, calls: impl Iterator<Item = &'a ChatCall>) -> Me
                 if let Some(ApiResponse::Sent(sent)) = &call.response
                     && sent.seq > 0
                 {
-                    let (seq, is_deleted) = (sent.seq, h.chat.is_deleted(call.kind, sent.seq));
+                    let seq = sent.seq;
+                    let is_deleted = h.chat.is_deleted(call.kind, sent.seq);
                     let message = Message { send, seq, sent_at, acked_at: call.ended, is_deleted, updates: Vec::new() };
                     all.entry(sent.message_id).or_insert(message);
                 }

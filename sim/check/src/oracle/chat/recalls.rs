@@ -61,7 +61,9 @@ fn outputs(h: &History) -> Vec<(Path, u64, i64, bool)> {
 
 /// Checks each output about a message that started after the acknowledgment of its recall.
 pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
-    let (messages, windows, mut cases) = (messages(h), FaultWindows::whole_run(h), Cases::default());
+    let messages = messages(h);
+    let windows = FaultWindows::whole_run(h);
+    let mut cases = Cases::default();
     for (path, at, id, has_content) in outputs(h) {
         let acks = messages.get(&id).into_iter().flat_map(|message| message.acks());
         let recalls = acks.filter(|(call, revision)| revision.is_recalled && call.ended < at).map(|(call, _)| call);

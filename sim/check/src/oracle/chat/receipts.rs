@@ -18,7 +18,9 @@ fn receipt_of(page: &ReceiptPage, uid: &str) -> Option<u64> {
 /// Returns the lowest and the highest receipt that `uid` can have during `query`.
 fn bounds(h: &History, messages: &Messages<'_>, permissions: &Permissions, query: &ChatCall, uid: &str) -> (u64, u64) {
     let in_channel = || messages.values().filter(|message| message.send.channel_type == query.kind);
-    let (mut lowest, mut highest, mut sends) = (0, 0, 0);
+    let mut lowest = 0;
+    let mut highest = 0;
+    let mut sends = 0;
     for call in h.chat.calls.iter().filter(|call| call.kind == query.kind && call.started <= query.ended) {
         sends += u64::from(matches!(call.request, ApiRequest::Send(_)));
         let earlier_response = call.response.as_ref().filter(|_| call.ended < query.started);
@@ -46,7 +48,9 @@ fn bounds(h: &History, messages: &Messages<'_>, permissions: &Permissions, query
 
 /// Checks every page of receipts. Returns the number of receipts that had to be listed.
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
-    let (messages, permissions, mut checked) = (messages(h), Permissions::new(h), 0);
+    let messages = messages(h);
+    let permissions = Permissions::new(h);
+    let mut checked = 0;
     let mut reads = Vec::new();
     for call in calls(h) {
         let (ApiRequest::ReadReceipts(query), Some(ApiResponse::Receipts(page))) = (&call.request, &call.response)

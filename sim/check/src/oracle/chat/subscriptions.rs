@@ -49,7 +49,8 @@ impl ConnState {
         ack: &SubAck,
         at: u64,
     ) -> Result<(), &'static str> {
-        let (uid, is_revocation) = (uid_of(h, conn), ack.sub_no.is_empty());
+        let uid = uid_of(h, conn);
+        let is_revocation = ack.sub_no.is_empty();
         let requested_at =
             if is_revocation { self.current().map(|p| p.requested_at) } else { self.pending.get(&ack.sub_no).copied() };
         let requested_at = requested_at.ok_or("a SUBACK without a SUB")?;
@@ -64,7 +65,8 @@ impl ConnState {
             ReasonCode::NOT_SUPPORT_CHANNEL_TYPE => !is_open,
             ReasonCode::RATE_LIMIT => self.pending.len() > 1,
             ReasonCode::SYSTEM_ERROR => {
-                let (faults, scope) = (ScopedFaults::new(h), Scope::conn(h, conn) | Scope::ALL_SLOTS);
+                let faults = ScopedFaults::new(h);
+                let scope = Scope::conn(h, conn) | Scope::ALL_SLOTS;
                 let is_full = |events| h.admission_limited && faults.has_event(events, scope, from, at);
                 let is_full = is_full(&h.overload_refusals) || is_full(&h.early_evictions);
                 h.exempts("SUB: fault", is_full || faults.of(scope).may_affect(requested_at, at))
@@ -132,9 +134,11 @@ impl ConnState {
 }
 
 fn replay_frames(h: &History, messages: &Messages<'_>) -> Result<BTreeMap<ConnIx, ConnState>, Violation> {
-    let (permissions, mut conns) = (Permissions::new(h), BTreeMap::<ConnIx, ConnState>::new());
+    let permissions = Permissions::new(h);
+    let mut conns = BTreeMap::<ConnIx, ConnState>::new();
     for (at, conn, frame) in &h.chat.frames {
-        let (state, uid) = (conns.entry(*conn).or_default(), uid_of(h, *conn));
+        let state = conns.entry(*conn).or_default();
+        let uid = uid_of(h, *conn);
         let result = match frame {
             Frame::Sub(sub) => {
                 state.pending.insert(sub.sub_no.clone(), *at);
@@ -161,7 +165,9 @@ fn replay_frames(h: &History, messages: &Messages<'_>) -> Result<BTreeMap<ConnIx
 
 /// Checks the frames of all connections. Returns the number of messages that subscriptions had to deliver.
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
-    let (messages, lifetimes, mut checked) = (messages(h), conn_lifetimes(h), 0);
+    let messages = messages(h);
+    let lifetimes = conn_lifetimes(h);
+    let mut checked = 0;
     for (conn, state) in replay_frames(h, &messages)? {
         let fail = |text: String| violation(INVARIANT, u64::MAX, format!("{} did not get {text}", h.show_conn(conn)));
         let is_final = h.chat.is_complete && lifetimes.ended[conn as usize].is_none();

@@ -18,7 +18,8 @@ const CLOCK_SKEW_MAX: u64 = 200 * MS;
 
 /// Checks the cache of each device. Returns the number of updated or deleted messages, summed over the caches.
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
-    let (messages, mut checked) = (messages(h), 0);
+    let messages = messages(h);
+    let mut checked = 0;
     check_resets(h)?;
     let reads = read_records(h).map(|(call, record)| (call, record.message_id, record.version()));
     check_versions(INVARIANT, calls(h).flat_map(reported_deletions), reads)?;
@@ -33,8 +34,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             return fail("a resent message is stored twice".to_owned());
         }
         for (id, message) in messages.iter().filter(|(_, m)| m.send.channel_type == *kind && m.is_visible_to(uid)) {
-            let (record, version) =
-                (cached.get(&message.seq), message.acked_version(synced_at(h, uid, page_times, message)));
+            let record = cached.get(&message.seq);
+            let version = message.acked_version(synced_at(h, uid, page_times, message));
             h.exempts("UPDATE-FEED: expired before sync", version < message.acked_version(u64::MAX));
             checked += u64::from(message.is_deleted || version > 0);
             let is_current = |r: &Record| r.message_id == *id && r.version() >= version;
@@ -80,7 +81,8 @@ fn check_resets(h: &History) -> Result<(), Violation> {
         };
         // Only deletions evict changes, and each of them removes at least one message.
         let runs = h.chat.deleted.get(&call.kind).into_iter().flat_map(|seqs| seqs.runs());
-        let (deleted, limit) = (runs.map(|run| run.end - run.start).sum::<u64>(), FEED_DELETIONS_MAX as u64);
+        let deleted = runs.map(|run| run.end - run.start).sum::<u64>();
+        let limit = FEED_DELETIONS_MAX as u64;
         let kept = if deleted > limit { limit } else { u64::MAX };
         if !is_valid_step(query.cursor, page.next, page.reset_required, kept) {
             return violation(INVARIANT, call.ended, format!("{query:?} returned {page:?}"));

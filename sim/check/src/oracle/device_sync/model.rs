@@ -54,7 +54,9 @@ impl ExpectedChat {
             _ if !is_own => {}
             Action::Read(seq) => self.read(*seq),
             Action::MarkUnread(count) => {
-                (self.unread, self.marked, self.needs_badge) = (BTreeSet::new(), *count, !self.messages.is_empty());
+                self.unread = BTreeSet::new();
+                self.marked = *count;
+                self.needs_badge = !self.messages.is_empty();
             }
             Action::DeleteConversation => self.clear(),
             Action::SetListed(ListKind::Members, is_member) if *is_member != self.is_member => {

@@ -25,8 +25,8 @@ const INVARIANT: &str = "DEAD-LETTER";
 pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let Some(end) = h.hooks.final_listing_at else { return Ok(0) };
     for (id, record) in &h.hooks.dead_letters {
-        let (remains, removal_requested) =
-            (h.hooks.remaining_dead_letters.contains(id), record.dropped || record.retried.is_some());
+        let remains = h.hooks.remaining_dead_letters.contains(id);
+        let removal_requested = record.dropped || record.retried.is_some();
         // A dead letter may disappear only if the operator requested that. It must be gone if the server confirmed the
         // request.
         if if remains { record.done } else { !removal_requested } {
@@ -96,7 +96,8 @@ fn count_failures(outcome: &FactOutcome<'_>, accepted_calls: &[&HookExchange], c
         .filter(|exchange| exchange.at <= created_by && exchange.items().len() == 1)
         .filter(failed)
         .collect();
-    let (mut failures, mut since) = (0, 0);
+    let mut failures = 0;
+    let mut since = 0;
     for (i, exchange) in single_item_calls.iter().enumerate() {
         // A shard may notice a timeout late, at any time up to the next call.
         let noticed = if exchange.timely_result().is_some() {
@@ -107,7 +108,8 @@ fn count_failures(outcome: &FactOutcome<'_>, accepted_calls: &[&HookExchange], c
         let mut results =
             accepted_calls.iter().filter(|n| n.process == exchange.process).filter_map(|n| n.result.as_ref());
         if results.any(|(at, _)| (since..=noticed).contains(at)) {
-            (failures, since) = (failures + 1, exchange.at);
+            failures += 1;
+            since = exchange.at;
         }
     }
     failures

@@ -55,8 +55,13 @@ pub struct InterceptorCalls<'a> {
 impl<'a> InterceptorCalls<'a> {
     /// Indexes the calls that `h` records.
     pub fn new(h: &'a History) -> Self {
-        let (by_sender, by_message, by_breaker) = Default::default();
-        let mut all = Self { h, by_sender, by_message, by_breaker, breaker_open_spans: Vec::new() };
+        let mut all = Self {
+            h,
+            by_sender: BTreeMap::new(),
+            by_message: BTreeMap::new(),
+            by_breaker: BTreeMap::new(),
+            breaker_open_spans: Vec::new(),
+        };
         for (exchange, check) in
             h.hooks.exchanges.iter().filter_map(|exchange| Some((exchange, exchange.send_check()?)))
         {
@@ -235,7 +240,8 @@ fn node_windows(faults: &ScopedFaults<'_>, calls: &[&HookExchange]) -> Rc<FaultW
 fn possible_open_spans(fault_windows: &FaultWindows, calls: &[&HookExchange]) -> Vec<(Receiver, u64, u64)> {
     let mut by_end = calls.to_vec();
     by_end.sort_by_key(|exchange| exchange.finished_at());
-    let (mut spans, mut failures) = (Vec::<(Receiver, u64, u64)>::new(), 0);
+    let mut spans = Vec::<(Receiver, u64, u64)>::new();
+    let mut failures = 0;
     for (n, exchange) in by_end.iter().enumerate() {
         failures += usize::from(!exchange.succeeded());
         if failures >= usize::from(BREAKER_FAILURES) {
@@ -277,7 +283,8 @@ pub fn may_fail_token_check(h: &History, faults: &ScopedFaults<'_>, uid: &Text, 
 fn check_breaker_opens(fault_windows: &FaultWindows, calls: &[&HookExchange]) -> Result<(), Violation> {
     // `timed_out` holds the calls that have timed out since the last response, each with the latest time at which the
     // shard noticed the timeout.
-    let (mut last_result_at, mut timed_out) = (0, Vec::<(&HookExchange, u64)>::new());
+    let mut last_result_at = 0;
+    let mut timed_out = Vec::<(&HookExchange, u64)>::new();
     for exchange in calls {
         let is_other = |o: &HookExchange| timed_out.first().is_some_and(|(first, _)| sender(first) != sender(o));
         // The index of the timeout from which the breaker can apply to the sender of this call: the first timeout of a
@@ -318,7 +325,8 @@ fn sender(exchange: &HookExchange) -> Option<&Text> {
 ///
 /// Returns `None` if the call matches no known message or interceptor.
 fn is_valid_call(h: &History, exchange: &HookExchange, first_call_at: u64) -> Option<bool> {
-    let (check, call_timeout) = (exchange.send_check()?, exchange.call.timeout.as_nanos() as u64);
+    let check = exchange.send_check()?;
+    let call_timeout = exchange.call.timeout.as_nanos() as u64;
     let i = h.intents.get(tag(&check.payload)? as usize)?;
     let timeout = h.hooks.interceptors.iter().find(|c| c.receiver() == exchange.call.to)?.timeout.0;
     let kind = h.channels[i.channel? as usize].key.kind;
@@ -347,8 +355,9 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     if h.hooks.interceptors.is_empty() {
         return Ok(0);
     }
-    let (interceptor_calls, first_read_at, faults) =
-        (InterceptorCalls::new(h), first_read_times(h), ScopedFaults::new(h));
+    let interceptor_calls = InterceptorCalls::new(h);
+    let first_read_at = first_read_times(h);
+    let faults = ScopedFaults::new(h);
     for calls in interceptor_calls.by_message.values() {
         // Each retry of a SEND has a new time budget, so any call may be the first of its attempt.
         let budget_start = |exchange: &HookExchange| if may_be_retried(h, calls) { exchange.at } else { calls[0].at };
@@ -366,7 +375,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let check_requested = h.calls.iter().filter(|c| matches!(&c.request, ApiRequest::Send(q) if q.check));
     let check_requested: BTreeSet<IntentIx> = check_requested.filter_map(|c| c.intent).collect();
     for (id, passed) in h.hooks.passed.iter().chain(h.hooks.passed_again.iter().map(|((id, _), passed)| (id, passed))) {
-        let (i, from) = (&h.intents[passed.intent as usize], first_read_at[passed.intent as usize]);
+        let i = &h.intents[passed.intent as usize];
+        let from = first_read_at[passed.intent as usize];
         let system = h.model().is_system(&h.users[i.from as usize], from, passed.at);
         // Interceptors are not called for system accounts, nor for API sends that do not request a permission check.
         let intercepted =

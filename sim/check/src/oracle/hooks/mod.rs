@@ -200,7 +200,9 @@ struct StateLoss {
 
 impl<'a> StateLosses<'a> {
     fn new(h: &'a History) -> Self {
-        let (mut all, mut stopping, mut drained) = (Vec::new(), 0, None);
+        let mut all = Vec::new();
+        let mut stopping = 0;
+        let mut drained = None;
         for (at, event) in &h.events {
             match event {
                 Event::Stopping { .. } => stopping = *at,

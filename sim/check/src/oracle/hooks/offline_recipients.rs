@@ -50,8 +50,9 @@ struct OfflineOracle<'a> {
 pub fn check(h: &History, logs: &Logs) -> Result<Cases, Violation> {
     let mut cases = Cases::default();
     for feed in feeds(h, FeedKind::Offline) {
-        let (outcomes, losses, first_read_at) =
-            (fact_outcomes(h, logs, feed), StateLosses::new(h), first_read_times(h));
+        let outcomes = fact_outcomes(h, logs, feed);
+        let losses = StateLosses::new(h);
+        let first_read_at = first_read_times(h);
         let oracle =
             OfflineOracle { h, feed, bots: feed.bot_uids(), outcomes, losses, first_read_at, presences: presences(h) };
         cases.checked += oracle.check_no_false_reports()?;
@@ -92,7 +93,8 @@ pub(super) fn stays_recipient(h: &History, intent: IntentIx, uid: &str, from: u6
 impl OfflineOracle<'_> {
     /// Returns whether `uid` must be reported as offline for a message that was distributed before the time `to`.
     fn should_be_reported(&self, intent: IntentIx, uid: &Text, to: u64) -> Maybe {
-        let (h, from) = (self.h, self.first_read_at[intent as usize]);
+        let h = self.h;
+        let from = self.first_read_at[intent as usize];
         let i = &h.intents[intent as usize];
         let sender = &h.users[i.from as usize];
         let Some(channel) = i.channel.filter(|c| includes_channel(h, self.feed, *c)) else { return Maybe::NO };
@@ -149,7 +151,8 @@ impl OfflineOracle<'_> {
 
     /// Checks that every reported user may have been an offline recipient, and is not reported twice without cause.
     fn check_no_false_reports(&self) -> Result<u64, Violation> {
-        let (h, mut seen) = (self.h, BTreeSet::new());
+        let h = self.h;
+        let mut seen = BTreeSet::new();
         let large_channels: BTreeSet<_> = h
             .hooks
             .calls_of(self.feed)
@@ -210,7 +213,8 @@ impl OfflineOracle<'_> {
             _ => None,
         });
         let has_counted_losses = h.hooks.lost.get(&self.feed.id()).is_some_and(|n| *n > 0);
-        let (uids, mut cases) = (sampled_uids(h), Cases::default());
+        let uids = sampled_uids(h);
+        let mut cases = Cases::default();
         // The recipients of a message may be in all slots, and each slot waits for all nodes (semantics 5.9.3).
         let windows = self.losses.faults.whole_run();
         for (at, intent, id, record) in stored.chain(no_persist).filter(|m| h.intents[m.1 as usize].expire == 0) {

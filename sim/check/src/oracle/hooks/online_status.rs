@@ -29,7 +29,9 @@ const INVARIANT: &str = "ONLINE-STATUS";
 pub fn check(h: &History, logs: &Logs) -> Result<Cases, Violation> {
     let mut cases = Cases::default();
     for feed in feeds(h, FeedKind::Status) {
-        let (outcomes, losses, presences) = (fact_outcomes(h, logs, feed), StateLosses::new(h), presences(h));
+        let outcomes = fact_outcomes(h, logs, feed);
+        let losses = StateLosses::new(h);
+        let presences = presences(h);
         cases += check_order(h, feed, &outcomes, &presences)?;
         // Skip users who may have reached `STATUS_LINES_MAX` (two lines per connection), because the server then drops
         // lines.
@@ -60,13 +62,16 @@ fn check_order(
             if let TaskSubject::Status { uid, .. } = &record.dead_letter.task.subject { Some(uid) } else { None }
         })
         .collect();
-    let (mut seen, mut online_by_uid) = (BTreeSet::new(), BTreeMap::<&Text, BTreeSet<usize>>::new());
-    let (mut last_line_by_conn, mut cases) = (BTreeMap::new(), Cases::default());
+    let mut seen = BTreeSet::new();
+    let mut online_by_uid = BTreeMap::<&Text, BTreeSet<usize>>::new();
+    let mut last_line_by_conn = BTreeMap::new();
+    let mut cases = Cases::default();
     let accepted = h.hooks.calls_of(feed).filter(|exchange| exchange.accepted);
     for (exchange, item) in accepted.flat_map(|exchange| exchange.items().iter().map(move |item| (exchange, item))) {
         let fail = |detail: &str| violation(INVARIANT, exchange.at, format!("{detail}: {item:?}"));
         let HookItem::Status { uid, line } = item else { return fail("status feed got an item of another kind") };
-        let (conn, all) = (line.conn.id.0 as usize, presences.get(uid).map_or(&[][..], Vec::as_slice));
+        let conn = line.conn.id.0 as usize;
+        let all = presences.get(uid).map_or(&[][..], Vec::as_slice);
         let Some(p) = all.iter().find(|p| p.conn as usize == conn && h.conns[conn].flag == line.device_flag) else {
             return fail("status line matches no login");
         };

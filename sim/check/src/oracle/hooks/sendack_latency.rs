@@ -20,11 +20,14 @@ pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
     if !h.hooks.is_enabled() || !h.hooks.normal_speed {
         return Ok(Cases::default());
     }
-    let (interceptor_calls, faults, lifetimes, sends) =
-        (InterceptorCalls::new(h), ScopedFaults::new(h), conn_lifetimes(h), observed_sends(h));
+    let interceptor_calls = InterceptorCalls::new(h);
+    let faults = ScopedFaults::new(h);
+    let lifetimes = conn_lifetimes(h);
+    let sends = observed_sends(h);
     let mut send_counts = BTreeMap::<_, u32>::new();
     sends.iter().for_each(|send| *send_counts.entry((send.conn, send.intent)).or_default() += 1);
-    let (throttle_delay, mut cases) = (crate::oracle::noisy_neighbor::throttle_delays(h), Cases::default());
+    let throttle_delay = crate::oracle::noisy_neighbor::throttle_delays(h);
+    let mut cases = Cases::default();
     // Check only SENDs that got a SENDACK and were sent once on their connection.
     for send in sends.iter().filter(|send| send.reason.is_some() && send_counts[&(send.conn, send.intent)] == 1) {
         let Some(conn) = send.conn else { continue };

@@ -29,7 +29,8 @@ const CALL_DELAY_MAX: u64 = 3 * SEC;
 pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let mut checked = 0;
     for feed in feeds(h, FeedKind::Stored) {
-        let (outcomes, losses) = (fact_outcomes(h, logs, feed), StateLosses::new(h));
+        let outcomes = fact_outcomes(h, logs, feed);
+        let losses = StateLosses::new(h);
         for (fact, outcome) in &outcomes {
             // The server enqueues each message once.
             losses.check_no_duplicates(h, INVARIANT, *fact, outcome, 1)?;
@@ -50,7 +51,8 @@ fn check_channel(
     channel: ChannelIx,
     log: &[Record],
 ) -> Result<(), Violation> {
-    let (mut last, mut may_follow_poison) = (None, false);
+    let mut last = None;
+    let mut may_follow_poison = false;
     // The messages since the last accepted one that only their expiry can excuse.
     let mut skipped: Vec<&Record> = Vec::new();
     for r in log {
@@ -108,7 +110,8 @@ fn was_blocked_by_poison(h: &History, feed: &Feed, accepted_at: u64) -> bool {
 /// only to runs with low latencies and default page sizes (`normal_speed`), and ends at the feed's first failed call.
 pub fn check_latency(h: &History, logs: &Logs) -> Result<Cases, Violation> {
     // A message is reported after all slots and nodes have accepted its push (semantics 5.9.3), so every fault counts.
-    let (windows, mut cases) = (FaultWindows::whole_run(h), Cases::default());
+    let windows = FaultWindows::whole_run(h);
+    let mut cases = Cases::default();
     for feed in feeds(h, FeedKind::Stored).filter(|_| h.hooks.normal_speed) {
         cases += check_feed_latency(h, feed, &fact_outcomes(h, logs, feed), &windows)?;
     }
@@ -121,7 +124,8 @@ fn check_feed_latency(
     outcomes: &FactOutcomes<'_>,
     windows: &FaultWindows,
 ) -> Result<Cases, Violation> {
-    let (mut busy_until, mut cases) = (0, Cases::default());
+    let mut busy_until = 0;
+    let mut cases = Cases::default();
     for exchange in h.hooks.calls_of(feed).take_while(|exchange| exchange.succeeded()) {
         for fact in exchange.items().iter().flat_map(|item| super::item_facts(h, item)) {
             // Check only messages that were sent in exactly one call.

@@ -40,7 +40,9 @@ fn final_lanes(h: &History) -> BTreeMap<Fact<'_>, (&Lane, &Record, u8)> {
 pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let mut checked = 0;
     for feed in feeds(h, FeedKind::Stream) {
-        let (outcomes, losses, lanes) = (fact_outcomes(h, logs, feed), StateLosses::new(h), final_lanes(h));
+        let outcomes = fact_outcomes(h, logs, feed);
+        let losses = StateLosses::new(h);
+        let lanes = final_lanes(h);
         for (fact, outcome) in &outcomes {
             // The server enqueues the end of each lane once.
             losses.check_no_duplicates(h, INVARIANT, *fact, outcome, 1)?;

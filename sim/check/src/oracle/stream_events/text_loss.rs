@@ -18,7 +18,9 @@ impl<'a> TextLosses<'a> {
     /// A process loses its text if it exits without completing a graceful shutdown in time. In a cluster, an outage can
     /// also make a slot's leader lose its leadership.
     pub fn new(h: &'a History) -> Self {
-        let (mut periods, mut stopping_since, mut is_planned) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
+        let mut periods = Vec::new();
+        let mut stopping_since = BTreeMap::new();
+        let mut is_planned = BTreeMap::new();
         for (at, event) in &h.events {
             match *event {
                 Event::Stopping { node } => {
@@ -51,7 +53,8 @@ impl<'a> TextLosses<'a> {
     /// In a cluster, this also requires a leader change of the channel's slot, during a period or a transfer that
     /// began in one.
     pub fn precedes(&self, read: &Call, from: u64) -> bool {
-        let (Self(h, periods), to) = (self, read.ended.unwrap_or(u64::MAX));
+        let Self(h, periods) = self;
+        let to = read.ended.unwrap_or(u64::MAX);
         let slot = read.bounds.first().map(|(channel, ..)| h.slot(&h.channels[*channel as usize].key.id));
         let is_lossy =
             |at: u64| (from..=to).contains(&at) && periods.overlaps(at.saturating_sub(TRANSFER_DURATION_MAX), at);

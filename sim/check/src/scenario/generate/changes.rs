@@ -24,11 +24,16 @@ pub(super) fn changes(g: &mut Generator) {
         return;
     }
     let initial = g.pick(&[1, g.s.node.nodes, g.s.node.nodes, g.s.node.nodes, 4, 4]);
-    let (factor, zones, shards) =
-        (g.pick(&[1, 3, 3, 3, 3, 3]), g.pick(&["", "", "abc"]), g.pick(&[1, g.s.node.shards]));
+    let factor = g.pick(&[1, 3, 3, 3, 3, 3]);
+    let zones = g.pick(&["", "", "abc"]);
+    let shards = g.pick(&[1, g.s.node.shards]);
     let node = &mut g.s.node;
-    (node.nodes, node.initial, node.replicas, node.zones) = (initial, initial, factor, Zones(zones.to_owned()));
-    (node.shards, node.slots) = (shards, node.slots.min(3));
+    node.nodes = initial;
+    node.initial = initial;
+    node.replicas = factor;
+    node.zones = Zones(zones.to_owned());
+    node.shards = shards;
+    node.slots = node.slots.min(3);
     let mut plan = Plan { g, members: (0..initial).collect(), removed: Vec::new(), factor };
     plan.grow_to(3);
     for _ in 0..plan.g.rng.between(2, 4) {
@@ -50,7 +55,8 @@ pub(super) fn changes(g: &mut Generator) {
 impl Plan<'_> {
     /// Adds a change of `node` that starts soon after the previous one, and returns its fields.
     fn add(&mut self, kind: C, node: u8) -> &mut ChangeFields {
-        let (index, after) = (self.g.s.changes.len(), Nanos(self.g.rng.below(1_200) * MS));
+        let index = self.g.s.changes.len();
+        let after = Nanos(self.g.rng.below(1_200) * MS);
         let fields = ChangeFields { after, node, timeout: Nanos(4 * SEC), ..ChangeFields::default() };
         self.g.s.changes.push(Change { kind, fields });
         &mut self.g.s.changes[index].fields
@@ -76,10 +82,13 @@ impl Plan<'_> {
         let can_fail = self.factor > 1 && (kind == C::Replace || self.g.rng.chance(500));
         let failure =
             self.g.pick(&[Failure::Lost, Failure::Returns, Failure::Returns, Failure::Isolated, Failure::Isolated]);
-        let (duration, early) = (Nanos(self.g.rng.below(3_000) * MS), self.g.rng.chance(400));
+        let duration = Nanos(self.g.rng.below(3_000) * MS);
+        let early = self.g.rng.chance(400);
         let fields = self.add(kind, node);
         if can_fail {
-            (fields.failure, fields.duration, fields.early) = (failure, duration, early && kind == C::Replace);
+            fields.failure = failure;
+            fields.duration = duration;
+            fields.early = early && kind == C::Replace;
         }
         if kind == C::Remove {
             self.members.retain(|member| *member != node);
@@ -92,7 +101,8 @@ impl Plan<'_> {
         if std::mem::replace(&mut self.factor, factor) != factor {
             let wait = self.g.rng.chance(700);
             let fields = self.add(C::Replicas, 0);
-            (fields.factor, fields.wait) = (factor, wait);
+            fields.factor = factor;
+            fields.wait = wait;
         }
     }
 
@@ -127,21 +137,25 @@ impl Plan<'_> {
     fn move_away_and_back(&mut self) {
         self.add(C::Pause, 0);
         self.grow_to(self.factor + 1);
-        let (a, b) = (self.g.pick(&self.members[..self.factor.into()]), self.members[self.members.len() - 1]);
+        let a = self.g.pick(&self.members[..self.factor.into()]);
+        let b = self.members[self.members.len() - 1];
         for (from, to) in [(a, b), (b, a), (a, b)] {
             let fields = self.add(C::Move, from);
-            (fields.to, fields.timeout) = (to, Nanos(SEC));
+            fields.to = to;
+            fields.timeout = Nanos(SEC);
         }
         self.add(C::Resume, 0);
     }
 
     /// A node fails while a slot moves to it. It is removed, or the planner cancels the move after a minute.
     fn failing_newcomer(&mut self) {
-        let (node, is_long) = (self.join(false), self.g.rng.chance(150));
+        let node = self.join(false);
+        let is_long = self.g.rng.chance(150);
         let kind = self.g.pick(&[K::Crash, K::Crash, K::LowSpace, K::DiskFull, K::ReadStall]);
         let phase = self.g.pick(&[P::ReplicaCreated, P::LearnerAdded, P::ReplicaActivated, P::JointEntered]);
         let fault = self.g.add_on(kind, phase, 0, if is_long && kind != K::ReadStall { 65_000 } else { 4_000 });
-        (fault.role, fault.within) = (Role::Newcomer, Nanos(30 * SEC));
+        fault.role = Role::Newcomer;
+        fault.within = Nanos(30 * SEC);
         if !is_long {
             self.retire(C::Remove, node);
         }
@@ -150,11 +164,14 @@ impl Plan<'_> {
     /// Starts a removal or a repair, which the cluster may reject, and cancels it.
     fn cancel(&mut self) {
         let (start, cancel) = self.g.pick(&[(C::Remove, C::CancelRemove), (C::Repair, C::CancelRepair)]);
-        let (node, after) = (self.g.pick(&self.members), Nanos(self.g.pick(&[0, 0, 100, 500]) * MS));
+        let node = self.g.pick(&self.members);
+        let after = Nanos(self.g.pick(&[0, 0, 100, 500]) * MS);
         self.g.s.node.nodes += u8::from(start == C::Repair);
         for kind in [start, cancel] {
             let fields = self.add(kind, node);
-            (fields.after, fields.timeout, fields.wait) = (after, Nanos(0), kind == cancel);
+            fields.after = after;
+            fields.timeout = Nanos(0);
+            fields.wait = kind == cancel;
         }
     }
 }

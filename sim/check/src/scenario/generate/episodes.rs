@@ -78,7 +78,8 @@ pub(super) fn interrupted_moves(g: &mut Generator) {
     {
         if g.rng.chance(250) {
             let f = g.add_on(kind, phase, WARM_UP, 1_000);
-            (f.role, f.within) = (role, Nanos(30 * SEC));
+            f.role = role;
+            f.within = Nanos(30 * SEC);
         }
     }
 }
@@ -96,7 +97,8 @@ impl Generator {
 
     /// Like [`Self::interrupt`], but waits for most of the run.
     fn await_phase(&mut self, phases: &[P]) {
-        let (first, at) = (self.s.faults.len(), self.rng.below(8_000));
+        let first = self.s.faults.len();
+        let at = self.rng.below(8_000);
         self.interrupt(phases, at);
         self.s.faults[first..].iter_mut().for_each(|fault| fault.fields.within = Nanos(30 * SEC));
     }
@@ -107,7 +109,8 @@ impl Generator {
         let link = self.pick(&[K::Partition, K::OneWay, K::BlockShardMsgs, K::Delay, K::Reset]);
         let disk = self.pick(&[K::DiskStall, K::DiskStall, K::ReadStall, K::LoadError, K::LoadError, K::SyncError]);
         let process = self.pick(&[K::Crash, K::Pause, K::Pause, K::Shutdown, K::Transfer, K::Transfer]);
-        let (kind, phase) = (self.pick(&[K::Crash, K::Isolate, link, link, disk, process]), self.pick(phases));
+        let kind = self.pick(&[K::Crash, K::Isolate, link, link, disk, process]);
+        let phase = self.pick(phases);
         let mut roles = if P::MEMBERSHIP.contains(&phase) {
             vec![R::Actor, R::Leader, R::Newcomer, R::Outgoing, R::Remaining, R::Controller]
         } else {
@@ -115,11 +118,15 @@ impl Generator {
         };
         let role = self.pick(&roles);
         roles.retain(|other| *other != role);
-        let (to_role, delay_max) = (self.pick(&roles), self.pick(&[0, 0, 500, 5_000]));
-        let (delay, duration) = (Nanos(self.rng.between(0, delay_max) * US), self.rng.between(300, 3_000));
+        let to_role = self.pick(&roles);
+        let delay_max = self.pick(&[0, 0, 500, 5_000]);
+        let delay = Nanos(self.rng.between(0, delay_max) * US);
+        let duration = self.rng.between(300, 3_000);
         for kind in [kind].into_iter().chain((kind == K::Isolate && self.rng.chance(330)).then_some(K::Pause)) {
             let f = self.add_on(kind, phase, at, duration);
-            (f.delay, f.role, f.to_role) = (delay, role, to_role);
+            f.delay = delay;
+            f.role = role;
+            f.to_role = to_role;
         }
     }
 
@@ -150,7 +157,8 @@ impl Generator {
             self.add(K::Transfer, Target::Node(self.victim), 0, 0);
             for role in [Role::Actor, Role::Peer] {
                 let f = self.add_on(kind, P::TransferOffer, 0, duration);
-                (f.role, f.to_role) = (role, Role::Third);
+                f.role = role;
+                f.to_role = Role::Third;
             }
         } else {
             let phase = self.pick(&[P::LeaseGrant, P::Invalidation]);
@@ -193,7 +201,8 @@ impl Generator {
             self.add_on(K::Partition, P::OneReplica, 0, duration).to_role = Role::Third;
             let delay = Nanos(self.rng.below(8) * MS);
             let f = self.add_on(kind, P::TwoReplicas, 0, duration);
-            (f.role, f.delay) = (Role::Peer, delay);
+            f.role = Role::Peer;
+            f.delay = delay;
         }
         self.interrupt(&FAILOVER_PHASES, 200);
         self.interrupt(&FAILOVER_PHASES, duration);
@@ -230,7 +239,8 @@ impl Generator {
             // The victim's replicas quiesce before it leaves, so that they look complete.
             self.add(K::Transfer, other, 0, 0);
             let f = self.add_on(K::Isolate, P::Elected, 0, away);
-            (f.role, f.within) = (Role::Third, Nanos(200 * MS));
+            f.role = Role::Third;
+            f.within = Nanos(200 * MS);
         } else {
             self.add(kind, Target::Node(self.victim), 0, away);
         }
@@ -256,7 +266,8 @@ impl Generator {
 
     /// A fault interrupts the victim while it gets the entries, snapshots and messages that it missed.
     fn interrupted_catch_up(&mut self) -> u64 {
-        let (kind, away) = (self.pick(&[K::Crash, K::Isolate]), self.rng.between(1_500, 4_000));
+        let kind = self.pick(&[K::Crash, K::Isolate]);
+        let away = self.rng.between(1_500, 4_000);
         self.add(kind, Target::Node(self.victim), 0, away);
         self.interrupt(&[P::LinkUp, P::CatchUp, P::CatchUp], away);
         if self.s.node.log_entries > 0 {
@@ -283,8 +294,9 @@ impl Generator {
     /// The old leader's responses reach the victim during the next attempt of their SENDs. The victim's messages reach
     /// the new leader even later, so that its presence resync defers kicks.
     fn transfer_with_late_messages(&mut self) -> u64 {
-        let (successor, delay, moves_at) =
-            (self.other_follower(), self.rng.between(1_100, 1_500), self.rng.between(100, 250));
+        let successor = self.other_follower();
+        let delay = self.rng.between(1_100, 1_500);
+        let moves_at = self.rng.between(100, 250);
         self.add(K::BlockShardMsgs, Target::Leader, 0, delay);
         self.add(K::BlockShardMsgs, Target::Node(self.victim), 0, delay + moves_at).to = successor;
         self.add(K::Transfer, Target::Node(successor), moves_at, 0);

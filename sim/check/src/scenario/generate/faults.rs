@@ -83,7 +83,11 @@ fn add_to_fast_cluster(g: &mut Generator, draw: fn(&mut Generator)) {
 /// Leaders crash one at a time while many SENDs are in flight, which the other nodes must retry.
 pub(super) fn failovers(g: &mut Generator) {
     workloads::busy_users(g);
-    g.s.populations.iter_mut().for_each(|p| (p.users, p.think, p.burst) = (4, Nanos(150 * MS), 8));
+    for p in &mut g.s.populations {
+        p.users = 4;
+        p.think = Nanos(150 * MS);
+        p.burst = 8;
+    }
     g.s.time.sync = (20 * MS, 60 * MS);
     for at in [WARM_UP, 7_500, 11_000] {
         g.slot = g.rng.below(g.s.node.slots.into()) as u16;
@@ -93,13 +97,18 @@ pub(super) fn failovers(g: &mut Generator) {
 
 /// One node hangs in the middle of a fan-out, is isolated, or is down.
 fn outage(g: &mut Generator) {
-    let (kind, node) = (g.pick(&[K::Hang, K::Hang, K::Isolate, K::Crash]), Target::Node(g.random_node()));
-    let (at, duration) = (g.rng.between(5_000, 7_000), if kind == K::Hang { 8_000 } else { 16_000 });
+    let kind = g.pick(&[K::Hang, K::Hang, K::Isolate, K::Crash]);
+    let node = Target::Node(g.random_node());
+    let at = g.rng.between(5_000, 7_000);
+    let duration = if kind == K::Hang { 8_000 } else { 16_000 };
     let countdown = (g.rng.below(10) as u32, g.pick(&[Trigger::Recvs, Trigger::GroupRecvs]));
     let f = g.add(kind, node, at, duration);
     if kind == K::Hang {
         (f.after, f.trigger) = countdown;
-        g.s.groups.iter_mut().take(1).for_each(|groups| (groups.offline, groups.offline_first) = (600, 300));
+        for groups in g.s.groups.iter_mut().take(1) {
+            groups.offline = 600;
+            groups.offline_first = 300;
+        }
     }
     g.s.node.slots = g.s.node.slots.max(4);
     g.extend_to(at + duration + 2_000);
@@ -109,8 +118,10 @@ fn outage(g: &mut Generator) {
 fn impairment(g: &mut Generator) {
     let kind = g.pick(&[K::DiskStall, K::ReadStall, K::LowSpace, K::Partition, K::OneWay, K::BlockShardMsgs, K::Pause]);
     let node = if kind == K::LowSpace && g.rng.chance(300) { Target::All } else { Target::Node(g.random_node()) };
-    let (at, duration) = (g.rng.between(WARM_UP, 9_000), g.rng.between(15_000, 18_000));
-    (g.victim, g.s.node.slots) = (g.random_node(), g.s.node.slots.max(3));
+    let at = g.rng.between(WARM_UP, 9_000);
+    let duration = g.rng.between(15_000, 18_000);
+    g.victim = g.random_node();
+    g.s.node.slots = g.s.node.slots.max(3);
     g.s.node.shards = if kind == K::Pause { 2 } else { g.s.node.shards };
     g.add(kind, node, at, duration).shard = g.pick(&[0, 1]);
     g.extend_to(at + duration + if kind == K::BlockShardMsgs { links::RETURN_TIME } else { 10_000 });
@@ -130,14 +141,16 @@ pub(super) fn transfers(g: &mut Generator) {
         let role = g.pick(&[Role::Peer, Role::Third]);
         g.slot = g.rng.below(g.s.node.slots.into()) as u16;
         let f = g.add_on(K::Transfer, phase, at, 0);
-        (f.role, f.within) = (role, Nanos(500 * MS));
+        f.role = role;
+        f.within = Nanos(500 * MS);
     }
 }
 
 /// Adds a fault with a random target.
 fn add_random(g: &mut Generator, kind: K, at: u64, duration: u64) {
     use Trigger as T;
-    (g.slot, g.victim) = (g.rng.below(g.s.node.slots.into()) as u16, g.random_node());
+    g.slot = g.rng.below(g.s.node.slots.into()) as u16;
+    g.victim = g.random_node();
     let one = Target::Node(g.random_node());
     let all = if LINK_FAULTS.contains(&kind) { one } else { Target::All };
     let node = if g.is_cluster() { g.pick(&[one, one, Target::Leader, Target::Leader, all]) } else { one };
@@ -146,16 +159,19 @@ fn add_random(g: &mut Generator, kind: K, at: u64, duration: u64) {
             let trigger = g.pick(&[T::Outputs, T::Outputs, T::Persists, T::Syncs, T::Acks, T::Recvs, T::ShardMsgs]);
             let after = g.pick(&[0, 1, 2, 3, 5, 9, 20]);
             let f = g.add(kind, node, at, duration);
-            (f.trigger, f.after) = (trigger, after);
+            f.trigger = trigger;
+            f.after = after;
         }
         K::ClockJump => {
             // Timestamps repeat, the time zone is wrong, or the error is random.
-            let (back, any) = (-(g.random_time() as i64), g.rng.below(2 * HOUR_MS as u64) as i64 - HOUR_MS);
+            let back = -(g.random_time() as i64);
+            let any = g.rng.below(2 * HOUR_MS as u64) as i64 - HOUR_MS;
             let amount = g.pick(&[back, back, -HOUR_MS, HOUR_MS, any]);
             g.add(kind, node, at, 0).amount = amount;
             // A backward jump is most dangerous if the process restarts soon after it.
             if amount < 0 && g.rng.chance(500) {
-                let (delay, down) = (g.rng.below(300), g.rng.between(1, 50));
+                let delay = g.rng.below(300);
+                let down = g.rng.between(1, 50);
                 g.add(K::Crash, node, at + delay, down).keep = CrashSurvival::All;
             }
         }
@@ -173,7 +189,8 @@ fn random_faults(g: &mut Generator) {
     let in_cluster = LINK_FAULTS.map(|kind| (kind, share, 3, 4_000)).into_iter().chain([(K::Idle, share, 2, 16_000)]);
     for (kind, share, count_max, duration_max) in NODE_FAULTS.into_iter().chain(in_cluster) {
         for _ in 0..if g.rng.chance(share) { g.rng.between(1, count_max) } else { 0 } {
-            let (at, duration) = (g.random_time(), g.rng.between(1, duration_max));
+            let at = g.random_time();
+            let duration = g.rng.between(1, duration_max);
             add_random(g, kind, at, duration);
         }
     }
@@ -183,9 +200,11 @@ fn random_faults(g: &mut Generator) {
 fn leader_churn(g: &mut Generator) {
     let node_fault = g.pick(&[K::Crash, K::Pause, K::SlowDisk, K::SyncError, K::ReadError, K::Storm]);
     let kinds = [g.pick(&[K::Crash, K::Isolate]), g.pick(&LINK_FAULTS), node_fault];
-    let (mut at, interval) = (2_500, g.rng.between(400, 3_000));
+    let mut at = 2_500;
+    let interval = g.rng.between(400, 3_000);
     while at < 15_000 {
-        let (kind, duration) = (g.pick(&kinds), g.rng.around(1_500));
+        let kind = g.pick(&kinds);
+        let duration = g.rng.around(1_500);
         add_random(g, kind, at, duration);
         at += g.rng.around(interval);
     }
@@ -208,7 +227,9 @@ fn disk_errors(g: &mut Generator) {
 /// All nodes lose power while several shards have unsynced writes.
 fn power_cuts(g: &mut Generator) {
     // A long recovery would reduce a cluster to one shard per node.
-    (g.s.node.shards, g.s.node.slots, g.s.run.recovery) = (3, g.s.node.slots.max(3), RecoveryLength::Short);
+    g.s.node.shards = 3;
+    g.s.node.slots = g.s.node.slots.max(3);
+    g.s.run.recovery = RecoveryLength::Short;
     for at in [g.random_time(), g.random_time()] {
         g.add(K::DiskStall, Target::All, at, 800);
         g.add(K::Crash, Target::All, at + 700, 200).keep = CrashSurvival::Prefix;
@@ -232,7 +253,8 @@ fn unread_expiry(g: &mut Generator) {
 /// One client exceeds the limit on pending SENDs, by count or, if `is_large`, by bytes, while all disks stall.
 fn flood(g: &mut Generator, is_large: bool) {
     settings::reset_limits(g);
-    let (at, stall) = ((g.length() / 2).min(WARM_UP - 500), g.rng.between(500, 5_000));
+    let at = (g.length() / 2).min(WARM_UP - 500);
+    let stall = g.rng.between(500, 5_000);
     g.add(K::DiskStall, Target::All, at, stall);
     let f = g.add(K::Flood, Target::Node(0), at + 10, 0);
     (f.after, f.amount) = if is_large { (80, 60_000) } else { (PENDING_ACKS_MAX as u32 + 100, 16) };
@@ -248,7 +270,9 @@ fn long_stall(g: &mut Generator) {
 
 /// A shard pauses for longer than the request timeouts, and its process then crashes.
 fn long_pause(g: &mut Generator) {
-    let (node, at, duration) = (Target::Node(g.random_node()), g.random_time() / 2, g.rng.between(10_200, 13_000));
+    let node = Target::Node(g.random_node());
+    let at = g.random_time() / 2;
+    let duration = g.rng.between(10_200, 13_000);
     g.slot = g.rng.below(g.s.node.slots.into()) as u16;
     g.add(K::Pause, node, at, duration);
     let crash_at = at + duration + g.rng.below(300);
@@ -261,7 +285,8 @@ fn cold_start(g: &mut Generator) {
     g.s.node.cold_sync = Nanos(g.pick(&[50, 200, 700]) * MS);
     g.s.populations.iter_mut().for_each(|p| p.backoff = p.backoff.min(Nanos(50 * MS)));
     for fault in g.s.faults.iter_mut().filter(|fault| fault.kind == K::Crash && fault.fields.after > 0) {
-        (fault.fields.keep, fault.fields.down) = (CrashSurvival::All, Nanos(20 * MS));
+        fault.fields.keep = CrashSurvival::All;
+        fault.fields.down = Nanos(20 * MS);
     }
 }
 
@@ -276,7 +301,8 @@ fn wrong_date(g: &mut Generator) {
         return;
     }
     g.s.faults.retain(|fault| fault.kind != K::ClockJump);
-    let (node, amount) = (Target::Node(g.random_node()), g.pick(&[5, 365, 365, 3_650, -5, -365]) * 24 * HOUR_MS);
+    let node = Target::Node(g.random_node());
+    let amount = g.pick(&[5, 365, 365, 3_650, -5, -365]) * 24 * HOUR_MS;
     g.start = 1_000;
     for amount in [amount].into_iter().chain(g.rng.chance(700).then_some(-amount)) {
         g.start += 1_000 + g.random_time() / 2;
@@ -291,11 +317,14 @@ fn wrong_date(g: &mut Generator) {
 /// A node misses so much data that its snapshot exceeds the flow control window of a link.
 fn large_snapshot(g: &mut Generator) {
     settings::reset_limits(g);
-    (g.s.node.slots, g.s.node.log_entries, g.s.time) = (1, 3, Timing::default());
+    g.s.node.slots = 1;
+    g.s.node.log_entries = 3;
+    g.s.time = Timing::default();
     g.s.groups = vec![Groups { count: 2, offline: 4_000, uid_padding: 105, ..Groups::default() }];
     g.s.backends.clear();
     g.s.populations.iter_mut().for_each(|p| p.group = 0);
-    let (node, down) = (Target::Node(g.random_node()), g.rng.between(8_000, 12_000));
+    let node = Target::Node(g.random_node());
+    let down = g.rng.between(8_000, 12_000);
     g.add(K::Crash, node, 1, down);
 }
 
@@ -310,14 +339,17 @@ fn upgrade(g: &mut Generator) {
 
 /// A node starts on an older copy of its disk, alone or with faults that make this harder to detect.
 fn rollback(g: &mut Generator) {
-    let (nodes, age) = (g.s.initial_nodes(), g.rng.between(3_000, 6_000));
+    let nodes = g.s.initial_nodes();
+    let age = g.rng.between(3_000, 6_000);
     // During the episodes, the rollback would rarely have a witness, so the simulator would skip it.
     let start = if g.s.faults.len() > 2 { g.length() - 1_000 } else { g.rng.between(2_000, 6_000) };
-    (g.victim, g.start) = (g.random_node(), start);
+    g.victim = g.random_node();
+    g.start = start;
     g.add(K::Rollback, Target::Node(g.victim), 1_000, age).down = Nanos(g.rng.between(2_500, 4_900) * MS);
     let variant = g.rng.below(3);
     for offset in 1..nodes {
-        let (other, duration) = (Target::Node((g.victim + offset) % nodes), g.rng.between(50, 1_000));
+        let other = Target::Node((g.victim + offset) % nodes);
+        let duration = g.rng.between(50, 1_000);
         match (variant, offset) {
             (0, _) => {}
             // The other nodes have only their disks to tell that the copy is older.
@@ -332,7 +364,8 @@ fn rollback(g: &mut Generator) {
 
 /// After the other faults, one node stays away for longer than the time limits of a failover and of a SEND.
 fn heal_only_quorum(g: &mut Generator) {
-    let (kind, node) = (g.pick(&[K::Crash, K::Crash, K::Isolate]), Target::Node(g.random_node()));
+    let kind = g.pick(&[K::Crash, K::Crash, K::Isolate]);
+    let node = Target::Node(g.random_node());
     g.add(kind, node, g.length() - 3_000, 15_000);
     g.extend_to(g.length() + 12_000);
 }

@@ -44,7 +44,8 @@ fn adapt_to_retention(s: &mut Scenario) {
     for feed in &mut s.feeds {
         feed.exclude_type = if feed.to == 0 { 0 } else { feed.exclude_type };
         if feed.poison > 0 {
-            (feed.max_retry_age, feed.max_backoff) = (Nanos(2 * SEC), Nanos(200 * MS));
+            feed.max_retry_age = Nanos(2 * SEC);
+            feed.max_backoff = Nanos(200 * MS);
         }
     }
 }

@@ -16,7 +16,8 @@ pub(super) fn unreliable_links(g: &mut Generator) {
     let at = g.rng.between(WARM_UP, 12_000);
     add_degraded_links(g, at, DURATION);
     // Each node has clients that keep sending frames above the size limit.
-    let (think, payload) = (Nanos(1_500 * MS), 3 * 1_400);
+    let think = Nanos(1_500 * MS);
+    let payload = 3 * 1_400;
     let population = Population { users: 12, think, payload, group: 300, idle: 0, freeze: 0, ..Population::default() };
     g.s.populations = vec![population];
     g.s.groups = vec![Groups { count: 2, share: 900, ..Groups::default() }];
@@ -30,7 +31,8 @@ pub(super) fn unreliable_links(g: &mut Generator) {
 
 /// Links degrade for some time among the other faults of the run.
 pub(super) fn degraded_links(g: &mut Generator) {
-    let (at, duration) = (g.random_time(), g.rng.between(2_000, 14_000));
+    let at = g.random_time();
+    let duration = g.rng.between(2_000, 14_000);
     let f = add_degraded_links(g, at, duration);
     // Most workloads have only small messages.
     f.amount /= 4;

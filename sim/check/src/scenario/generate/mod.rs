@@ -95,7 +95,8 @@ pub fn generate_fixed(nodes: u8, seed: u64, events: u64) -> Scenario {
 
 fn generate_from<'a>(draws: impl IntoIterator<Item = &'a Draw>, nodes: u8, seed: u64, events: u64) -> Scenario {
     let mut s = Scenario { seed, ..Scenario::default() };
-    (s.node.nodes, s.run.events) = (nodes, events);
+    s.node.nodes = nodes;
+    s.run.events = events;
     let mut g = Generator { s, rng: Rng::new(seed), load_length: 0, start: 0, slot: 0, victim: 1, is_exclusive: false };
     g.apply(draws);
     g.s.faults.sort_by_key(|fault| (fault.fields.at, fault.kind));
@@ -117,7 +118,8 @@ fn injection(g: &mut Generator) {
     }
     for _ in 0..g.rng.between(1, 3) {
         let other = g.rng.pick(&others);
-        let (at, duration) = (other.at.0 + g.pick(&[0, other.duration.0.max(other.down.0)]), g.rng.between(200, 2_000));
+        let at = other.at.0 + g.pick(&[0, other.duration.0.max(other.down.0)]);
+        let duration = g.rng.between(200, 2_000);
         g.add(FaultKind::Inject, Target::All, at / MS, duration);
     }
     if g.is_cluster() {
@@ -148,8 +150,10 @@ impl Generator {
     /// Runs the draws that the seed selects.
     fn apply<'a>(&mut self, draws: impl IntoIterator<Item = &'a Draw>) {
         for (name, standalone_share, cluster_share, draw) in draws {
-            let (seed, share) = (self.s.seed, *if self.is_cluster() { cluster_share } else { standalone_share });
-            (self.rng, self.start) = (Rng::fork(seed, name, 1), 0);
+            let seed = self.s.seed;
+            let share = *if self.is_cluster() { cluster_share } else { standalone_share };
+            self.rng = Rng::fork(seed, name, 1);
+            self.start = 0;
             let is_selected = if (1..=RARE_SHARE_MAX).contains(&share) {
                 let block = u64::from(1000 / share);
                 Rng::fork(seed / block, name, 2).below(block) == seed % block
@@ -194,7 +198,8 @@ impl Generator {
     /// downtime.
     fn add(&mut self, kind: FaultKind, node: Target, at: u64, duration: u64) -> &mut FaultFields {
         use FaultKind as K;
-        let (at, duration) = (Nanos((self.start + at) * MS), Nanos(duration * MS));
+        let at = Nanos((self.start + at) * MS);
+        let duration = Nanos(duration * MS);
         let mut f = FaultFields { at, node, slot: self.slot, to: self.victim, ..FaultFields::default() };
         match kind {
             K::Crash | K::Shutdown => f.down = duration,
@@ -252,7 +257,8 @@ pub fn scripted(seed: u64) -> Scenario {
         }],
         ..Scenario::default()
     };
-    (sc.node.nodes, sc.node.shards) = (if rng.chance(200) { 1 } else { 3 }, rng.between(1, 4) as u8);
+    sc.node.nodes = if rng.chance(200) { 1 } else { 3 };
+    sc.node.shards = rng.between(1, 4) as u8;
     sc.node.slots = *rng.pick(if sc.node.nodes == 1 { &[1, 4, 64] } else { &[1, 3, 6] });
     if !alternate {
         sc.groups = vec![Groups { count: 2, share: 1_000, ..Groups::default() }];

@@ -10,17 +10,25 @@ const SIZES: [Size; 3] = [Size::Zero, Size::Small, Size::Large];
 
 /// Draws the settings that do not slow the server down.
 pub(super) fn layout(g: &mut Generator) {
-    let (is_cluster, rng, node, time) = (g.is_cluster(), &mut g.rng, &mut g.s.node, &mut g.s.time);
-    (node.shards, node.slots) = (*rng.pick(&[1, 1, 2, 2, 3, 4, 8]), *rng.pick(&[1, 4, 16, 64, 64]));
+    let is_cluster = g.is_cluster();
+    let rng = &mut g.rng;
+    let node = &mut g.s.node;
+    let time = &mut g.s.time;
+    node.shards = *rng.pick(&[1, 1, 2, 2, 3, 4, 8]);
+    node.slots = *rng.pick(&[1, 4, 16, 64, 64]);
     if is_cluster {
         // A few slots find almost the same bugs as 64, in much less time.
         node.slots = if rng.chance(15) { 64 } else { *rng.pick(&[1, 1, 2, 2, 3, 3, 4, 6]) };
-        (node.shards, node.log_entries) = (rng.between(1, 2) as u8, *rng.pick(&[0, 3, 10]));
-        (time.link, time.inputs) = (Nanos(*rng.pick(&[50 * US, 300 * US, 2 * MS])), *rng.pick(&[1, 16]));
+        node.shards = rng.between(1, 2) as u8;
+        node.log_entries = *rng.pick(&[0, 3, 10]);
+        time.link = Nanos(*rng.pick(&[50 * US, 300 * US, 2 * MS]));
+        time.inputs = *rng.pick(&[1, 16]);
         time.sync = *rng.pick(&[(20 * US, 80 * US), (100 * US, 3 * MS)]);
     }
-    (node.overlay, node.dedup) = (*rng.pick(&SIZES), *rng.pick(&SIZES));
-    (node.token_auth, node.manager_token) = (rng.chance(if is_cluster { 350 } else { 100 }), rng.chance(500));
+    node.overlay = *rng.pick(&SIZES);
+    node.dedup = *rng.pick(&SIZES);
+    node.token_auth = rng.chance(if is_cluster { 350 } else { 100 });
+    node.manager_token = rng.chance(500);
     node.person_whitelist = rng.chance(120);
     let is_long = rng.chance(if is_cluster { 120 } else { 400 });
     g.s.run.recovery = if is_long { RecoveryLength::Long } else { RecoveryLength::Short };
@@ -28,10 +36,15 @@ pub(super) fn layout(g: &mut Generator) {
 }
 
 pub(super) fn small_limits(g: &mut Generator) {
-    let (rng, node) = (&mut g.rng, &mut g.s.node);
+    let rng = &mut g.rng;
+    let node = &mut g.s.node;
     let mut size = |share| if rng.chance(share) { *rng.pick(&SIZES[..2]) } else { Size::Large };
-    (node.credit, node.output_buffer, node.conversations) = (size(660), size(660), size(660));
-    (node.rate_limit, node.shard_output_buffer, node.admission) = (size(500), size(500), size(250));
+    node.credit = size(660);
+    node.output_buffer = size(660);
+    node.conversations = size(660);
+    node.rate_limit = size(500);
+    node.shard_output_buffer = size(500);
+    node.admission = size(250);
     node.wire = *rng.pick(&[1, 3, 7, 31, 61]);
 }
 
@@ -58,33 +71,50 @@ pub(super) fn latencies(g: &mut Generator) {
 /// Restores the default page sizes, and the default limits on senders and readers.
 pub(super) const fn reset_limits(g: &mut Generator) {
     let node = &mut g.s.node;
-    (node.page_size, node.admission) = (PageSize(None), Size::Large);
-    (node.rate_limit, node.output_buffer, node.shard_output_buffer) = (Size::Large, Size::Large, Size::Large);
+    node.page_size = PageSize(None);
+    node.admission = Size::Large;
+    node.rate_limit = Size::Large;
+    node.output_buffer = Size::Large;
+    node.shard_output_buffer = Size::Large;
 }
 
 /// Limits the cost of the run, and keeps the workload within the capacity of the simulated server.
 pub(super) fn limit_load(g: &mut Generator) {
-    let (length, s) = (g.length(), &mut g.s);
+    let length = g.length();
+    let s = &mut g.s;
     let thinks = s.populations.iter_mut().map(|p| &mut p.think).chain(s.backends.iter_mut().map(|b| &mut b.think));
     thinks.for_each(|think| think.0 = think.0 / MS * length.max(g.load_length) / g.load_length * MS);
     // Heartbeats between all pairs of shards dominate the cost of a long run.
     if s.node.nodes > 1 && (length > 120_000 || s.run.recovery == RecoveryLength::Long) {
-        (s.node.shards, s.node.slots) = (1, s.node.slots.min(2));
-        s.faults.iter_mut().for_each(|fault| (fault.fields.slot, fault.fields.shard) = (0, 255));
+        s.node.shards = 1;
+        s.node.slots = s.node.slots.min(2);
+        for fault in &mut s.faults {
+            fault.fields.slot = 0;
+            fault.fields.shard = 255;
+        }
     }
     s.run.restart = s.faults.iter().any(|fault| fault.kind == FaultKind::ReadError);
     if s.node.page_size.0.is_none() {
         return;
     }
     // Offline members only serve to make a member list longer than one page.
-    s.groups.iter_mut().for_each(|groups| (groups.offline_first, groups.offline) = (0, 0));
+    for groups in &mut s.groups {
+        groups.offline_first = 0;
+        groups.offline = 0;
+    }
     // Tiny pages need hundreds of times more steps, so either the workload is light or the latencies are capped.
     if s.populations.iter().all(|p| p.think.0 >= 5 * SEC) && s.retention.channels == 0 {
         s.node.page_loads = false;
-        s.populations.iter_mut().for_each(|p| (p.users, p.burst) = (p.users.min(6), p.burst.min(3)));
+        for p in &mut s.populations {
+            p.users = p.users.min(6);
+            p.burst = p.burst.min(3);
+        }
     } else {
-        let (default, t) = (Timing::default(), &mut s.time);
-        (t.load, t.sync, t.turn) = (t.load.min(default.load), t.sync.min(default.sync), t.turn.min(default.turn));
+        let default = Timing::default();
+        let t = &mut s.time;
+        t.load = t.load.min(default.load);
+        t.sync = t.sync.min(default.sync);
+        t.turn = t.turn.min(default.turn);
         t.shard_msg = t.shard_msg.min((US, 2 * MS));
     }
 }

@@ -11,7 +11,8 @@ use crate::scenario::phase::{ProtocolPhase, Role};
 /// The disks start with a restored channel.
 pub(super) fn restored(g: &mut Generator) {
     if g.s.retention.channels == 0 && g.length() <= 60_000 {
-        (g.s.retention.channels, g.s.retention.think) = (1, Nanos(300 * MS));
+        g.s.retention.channels = 1;
+        g.s.retention.think = Nanos(300 * MS);
     }
     g.s.retention.skipped = g.rng.between(200, 2_000);
     g.s.retention.expired = if g.s.node.page_size.0.is_some() { 30 } else { g.rng.between(100, 600) };
@@ -23,7 +24,8 @@ pub(super) fn bit_rot(g: &mut Generator) {
     let first_change = g.s.changes.first().map(|change| change.fields.at.0 / MS - 100);
     let share = if lowers_factor { 800 } else { first_change.map_or(80, |_| 250) };
     for _ in 0..if g.rng.chance(share) { g.pick(&[1, 1, 2]) } else { 0 } {
-        let (node, at) = (Target::Node(g.random_node()), first_change.unwrap_or(WARM_UP + g.random_time() / 2));
+        let node = Target::Node(g.random_node());
+        let at = first_change.unwrap_or(WARM_UP + g.random_time() / 2);
         let scrub_delay = g.pick(&[0, 3_000, 100_000]);
         g.add(K::BitRot, node, at, scrub_delay).share = g.pick(&[50, 300, 1_000]);
     }
@@ -37,7 +39,8 @@ pub(super) fn hosts_for_repairs(g: &mut Generator) {
     if g.s.node.nodes + count > 9 {
         g.s.faults.retain(|fault| fault.kind != K::BitRot);
     } else if count > 0 {
-        (g.s.node.initial, g.s.node.nodes) = (g.s.initial_nodes(), g.s.node.nodes + count);
+        g.s.node.initial = g.s.initial_nodes();
+        g.s.node.nodes += count;
         g.s.changes.push(Change { kind: ChangeKind::Resume, fields: ChangeFields::default() });
     }
 }
@@ -46,8 +49,10 @@ pub(super) fn hosts_for_repairs(g: &mut Generator) {
 pub(super) fn interrupted_deletion(g: &mut Generator) {
     if g.s.retention.channels > 1 {
         // A late fault lets the listener keep its connection until the retry.
-        let (kind, duration) = (g.pick(&[K::Crash, K::Crash, K::Isolate]), g.rng.between(1_500, 3_000));
+        let kind = g.pick(&[K::Crash, K::Crash, K::Isolate]);
+        let duration = g.rng.between(1_500, 3_000);
         let f = g.add_on(kind, ProtocolPhase::DeletionAppended, g.length() - 5_000, duration);
-        (f.role, g.s.run.recovery) = (Role::Leader, RecoveryLength::Long);
+        f.role = Role::Leader;
+        g.s.run.recovery = RecoveryLength::Long;
     }
 }

@@ -12,7 +12,10 @@ pub(super) fn random_users(g: &mut Generator) {
     let think = g.pick(&[20, 100, 100, 500, 500, 5_000, if g.is_cluster() { 500 } else { 20_000 }]);
     g.s.set_populations(&mut g.rng, think * MS);
     if g.is_cluster() {
-        g.s.populations.iter_mut().for_each(|p| (p.users, p.burst) = (p.users.min(12), p.burst.min(8)));
+        for p in &mut g.s.populations {
+            p.users = p.users.min(12);
+            p.burst = p.burst.min(8);
+        }
     }
     let devices: u64 = g.s.populations.iter().map(|p| u64::from(p.users * p.devices.div_ceil(2))).sum();
     let inputs_per_action = if g.s.groups.is_empty() { 25 } else { 60 };
@@ -30,7 +33,9 @@ fn maybe_weight(rng: &mut Rng, share: u32, weight: u32) -> u32 {
 impl Scenario {
     /// Draws one or two populations whose devices act about every `think` nanoseconds.
     fn set_populations(&mut self, rng: &mut Rng, think: u64) {
-        (self.populations, self.groups, self.backends) = Default::default();
+        self.populations.clear();
+        self.groups.clear();
+        self.backends.clear();
         let shares = [
             (PopulationKind::Chat, 700),
             (PopulationKind::HotChannel, 200),

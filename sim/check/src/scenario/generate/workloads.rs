@@ -12,8 +12,11 @@ use crate::scenario::{Backend, Groups, Population, Size};
 impl Generator {
     /// Replaces all users, groups and backends with `population`, and sets the length of the run.
     fn set_users(&mut self, population: Population, length: u64) {
-        (self.s.populations, self.s.groups, self.s.backends) = (vec![population], Vec::new(), Vec::new());
-        (self.s.run.length, self.load_length) = (Nanos(length * MS), length * 3 / 2);
+        self.s.populations = vec![population];
+        self.s.groups = Vec::new();
+        self.s.backends = Vec::new();
+        self.s.run.length = Nanos(length * MS);
+        self.load_length = length * 3 / 2;
     }
 }
 
@@ -26,15 +29,31 @@ fn active_users(users: u32, think: u64) -> Population {
 /// quorum, so only a lease keeps a deposed leader from accepting it with stale permissions.
 pub(super) fn steady_users(g: &mut Generator) {
     let mut p = Population { devices: 3, peers: 2, burst: 2, group: 300, relogin: true, ..active_users(5, 700) };
-    (p.no_persist, p.no_msg_no, p.expire) = (g.pick(&[0, 100, 500]), g.pick(&[20, 20, 300]), g.pick(&[0, 50]));
-    (p.command, p.command_sync, p.oversized) = (80, 3, g.pick(&[0, 0, 0, 4]));
+    p.no_persist = g.pick(&[0, 100, 500]);
+    p.no_msg_no = g.pick(&[20, 20, 300]);
+    p.expire = g.pick(&[0, 50]);
+    p.command = 80;
+    p.command_sync = 3;
+    p.oversized = g.pick(&[0, 0, 0, 4]);
     g.set_users(p, 15_000);
     g.s.groups.push(Groups { count: 2, share: 900, ..Groups::default() });
     let mut b = Backend { think: Nanos(g.pick(&[100, 400, 400]) * MS), ..Backend::default() };
-    (b.members, b.flags, b.user_lists, b.user_flags, b.system_uids) = (g.pick(&[6, 30]), 4, 10, 12, 6);
-    (b.cursor, b.read, b.send, b.command, b.set_token, b.close) = (4, g.pick(&[4, 20]), 8, 2, 4, 1);
-    (b.stream, b.quit, b.audience) = (g.pick(&[0, 6, 20]), g.pick(&[0, 4]), g.pick(&[0, 300]));
-    (b.set_members, b.disband) = (g.pick(&[0, 0, 4]), g.pick(&[0, 0, 0, 2]));
+    b.members = g.pick(&[6, 30]);
+    b.flags = 4;
+    b.user_lists = 10;
+    b.user_flags = 12;
+    b.system_uids = 6;
+    b.cursor = 4;
+    b.read = g.pick(&[4, 20]);
+    b.send = 8;
+    b.command = 2;
+    b.set_token = 4;
+    b.close = 1;
+    b.stream = g.pick(&[0, 6, 20]);
+    b.quit = g.pick(&[0, 4]);
+    b.audience = g.pick(&[0, 300]);
+    b.set_members = g.pick(&[0, 0, 4]);
+    b.disband = g.pick(&[0, 0, 0, 2]);
     g.s.backends.push(b);
     g.s.run.safe_writes = g.is_cluster() && g.rng.chance(600);
 }
@@ -42,15 +61,21 @@ pub(super) fn steady_users(g: &mut Generator) {
 /// A few very active users, so that every leader change meets messages in flight.
 pub(super) fn busy_users(g: &mut Generator) {
     let mut p = active_users(g.pick(&[2, 3, 4]), g.pick(&[40, 80, 200]));
-    (p.devices, p.peers, p.payload, p.backoff, p.resend_acked) = (4, 2, g.pick(&[16, 64, 2_000]), Nanos(120 * MS), 80);
+    p.devices = 4;
+    p.peers = 2;
+    p.payload = g.pick(&[16, 64, 2_000]);
+    p.backoff = Nanos(120 * MS);
+    p.resend_acked = 80;
     g.set_users(p, 12_000);
-    (g.s.node.slots, g.s.node.person_whitelist) = (g.s.node.slots.max(3), false);
+    g.s.node.slots = g.s.node.slots.max(3);
+    g.s.node.person_whitelist = false;
 }
 
 /// Many messages expire within seconds, and clients often stop reading for a similar time.
 pub(super) fn late_readers(g: &mut Generator) {
     for p in g.s.populations.iter_mut().filter(|_| g.s.node.output_buffer != Size::Large) {
-        (p.expire, p.freeze) = (*g.rng.pick(&[100, 400]), 6);
+        p.expire = *g.rng.pick(&[100, 400]);
+        p.freeze = 6;
     }
 }
 
@@ -66,25 +91,38 @@ pub(super) fn impostors(g: &mut Generator) {
 /// Backends use audiences, permission checks and `whitelist_only`, and reads are frequent.
 pub(super) fn permissions(g: &mut Generator) {
     for b in &mut g.s.backends {
-        (b.audience, b.check_permissions) = (*g.rng.pick(&[200, 600, 950]), *g.rng.pick(&[100, 500]));
-        (b.send, b.cursor, b.read, b.user_lists, b.user_flags) = (*g.rng.pick(&[60, 200]), 20, 20, 8, 8);
-        (b.whitelist_only, g.s.populations[b.population as usize].sync) = (600, 30);
+        b.audience = *g.rng.pick(&[200, 600, 950]);
+        b.check_permissions = *g.rng.pick(&[100, 500]);
+        b.send = *g.rng.pick(&[60, 200]);
+        b.cursor = 20;
+        b.read = 20;
+        b.user_lists = 8;
+        b.user_flags = 8;
+        b.whitelist_only = 600;
+        g.s.populations[b.population as usize].sync = 30;
     }
 }
 
 /// Backends often replace the members of groups, ban or disband groups, and add system accounts.
 pub(super) fn group_changes(g: &mut Generator) {
-    g.s.backends.iter_mut().for_each(|b| (b.set_members, b.flags, b.disband, b.system_uids) = (50, 20, 10, 40));
+    for b in &mut g.s.backends {
+        b.set_members = 50;
+        b.flags = 20;
+        b.disband = 10;
+        b.system_uids = 40;
+    }
 }
 
 /// Members of a busy group stop reading while they continue to send, until they exceed the limits on missed messages
 /// and on the output buffer. The server closes such a connection only after 10 s.
 pub(super) fn slow_readers(g: &mut Generator) {
-    (g.s.node.rate_limit, g.s.node.shard_output_buffer, g.s.node.output_buffer) =
-        (Size::Large, Size::Large, Size::Zero);
+    g.s.node.rate_limit = Size::Large;
+    g.s.node.shard_output_buffer = Size::Large;
+    g.s.node.output_buffer = Size::Zero;
     let mut p = Population { abort: 0, disconnect: 0, garbage: 0, ..active_users(6, 300) };
     (p.burst, p.group) = if g.is_cluster() { (15, 1_000) } else { (40, g.pick(&[200, 1_000])) };
-    (p.freeze, p.json) = (if g.is_cluster() { 0 } else { 5 }, 500);
+    p.freeze = if g.is_cluster() { 0 } else { 5 };
+    p.json = 500;
     g.add(FaultKind::Freeze, Target::Node(0), 3_500, 17_000).share = 500;
     g.set_users(p, 22_000);
     g.s.groups.push(Groups { share: 1_000, ..Groups::default() });
@@ -94,7 +132,8 @@ pub(super) fn slow_readers(g: &mut Generator) {
 pub(super) fn unread_sendacks(g: &mut Generator) {
     settings::reset_limits(g);
     // With tokens, the clients may log in only after the fault has started.
-    (g.s.node.output_buffer, g.s.node.token_auth) = (Size::Zero, false);
+    g.s.node.output_buffer = Size::Zero;
+    g.s.node.token_auth = false;
     g.add(FaultKind::Freeze, Target::Node(0), 3_500, 8_000).share = 1_000;
     let p = Population { burst: 40, json: 1_000, abort: 0, disconnect: 0, garbage: 0, ..active_users(3, 200) };
     g.set_users(p, 12_000);
@@ -103,7 +142,8 @@ pub(super) fn unread_sendacks(g: &mut Generator) {
 /// Users start new chats throughout the run, and an activation takes longer than a SEND may wait for its permit.
 pub(super) fn rejected_first_messages(g: &mut Generator) {
     settings::reset_limits(g);
-    (g.s.node.admission, g.s.time.sync) = (Size::Zero, (5 * MS, 20 * MS));
+    g.s.node.admission = Size::Zero;
+    g.s.time.sync = (5 * MS, 20 * MS);
     g.set_users(Population { peers: 12, ..active_users(30, 2_000) }, 15_000);
 }
 
@@ -119,14 +159,16 @@ pub(super) fn long_streams(g: &mut Generator) {
     g.s.groups.push(Groups::default());
     g.s.backends.push(Backend { think: Nanos(15 * SEC), stream: 100, read: 5, ..Backend::default() });
     if g.rng.chance(500) {
-        let (at, duration) = (g.rng.between(100_000, 500_000), g.rng.between(610_000, 760_000));
+        let at = g.rng.between(100_000, 500_000);
+        let duration = g.rng.between(610_000, 760_000);
         g.add_idle(at, duration);
     }
 }
 
 pub(super) fn retention(g: &mut Generator) {
     if g.length() <= 60_000 {
-        let (think, delay) = (Nanos(g.pick(&[30, 60, 200]) * MS), Nanos(g.pick(&[500 * MS, 2 * SEC])));
+        let think = Nanos(g.pick(&[30, 60, 200]) * MS);
+        let delay = Nanos(g.pick(&[500 * MS, 2 * SEC]));
         g.s.retention = Retention { channels: g.pick(&[2, 3]), think, delay, ..Retention::default() };
         g.extend_to(18_000);
     }
@@ -140,7 +182,8 @@ pub(super) fn registers(g: &mut Generator) {
         // A reload resets the rate limiters, so the oracle for reduced rate limits could not check the run.
         let is_checkable = kind == FaultKind::RemoveFeed || g.s.node.rate_limit == Size::Large;
         if g.s.faults.len() > 1 && g.rng.chance(300) && is_checkable {
-            let (at, duration) = (g.random_time(), g.rng.between(100, 3_000));
+            let at = g.random_time();
+            let duration = g.rng.between(100, 3_000);
             g.add(kind, Target::All, at, duration);
         }
     }
@@ -148,7 +191,8 @@ pub(super) fn registers(g: &mut Generator) {
 
 /// Adds about 400 actions of the chat workload.
 pub(super) fn chat(g: &mut Generator) {
-    let (think, room_type) = (Nanos((g.length() / 400).max(40) * MS), g.pick(&g.s.unused_open_types()));
+    let think = Nanos((g.length() / 400).max(40) * MS);
+    let room_type = g.pick(&g.s.unused_open_types());
     g.s.chat = Chat { think, room_type, floors: g.rng.chance(750), roles: true, ..Chat::default() };
     g.s.node.history_joined = g.rng.chance(750) && g.s.chat.floors && g.s.groups.is_empty();
     g.s.chat.files = true;

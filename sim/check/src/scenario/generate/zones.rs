@@ -11,8 +11,10 @@ const PLACED_AT: u64 = 9_000;
 /// Gives the cluster one node per letter of `layout`.
 fn set_layout(g: &mut Generator, layout: &str) {
     let node = &mut g.s.node;
-    (node.nodes, node.zones) = (layout.len() as u8, Zones(layout.to_owned()));
-    (node.shards, node.slots) = (1, node.slots.clamp(3, 4));
+    node.nodes = layout.len() as u8;
+    node.zones = Zones(layout.to_owned());
+    node.shards = 1;
+    node.slots = node.slots.clamp(3, 4);
     // A change without effect starts the operator, which tracks the planner's moves.
     g.s.changes.push(Change { kind: ChangeKind::Resume, fields: ChangeFields::default() });
 }
@@ -22,8 +24,10 @@ fn set_layout(g: &mut Generator, layout: &str) {
 pub(super) fn zone_outage(g: &mut Generator) {
     let layout = g.pick(&["abca", "abca", "abca", "aabbc", "aaabc"]);
     set_layout(g, layout);
-    let (kind, restarts) = (g.pick(&[K::Crash, K::Isolate]), g.rng.chance(400));
-    let (at, duration) = (PLACED_AT + g.rng.below(2_000), if restarts { 30_000 } else { 17_000 });
+    let kind = g.pick(&[K::Crash, K::Isolate]);
+    let restarts = g.rng.chance(400);
+    let at = PLACED_AT + g.rng.below(2_000);
+    let duration = if restarts { 30_000 } else { 17_000 };
     g.add(kind, Target::Zone('a'), at, duration);
     for zone in ['b', 'c'].into_iter().filter(|_| restarts) {
         let down = g.rng.between(100, 1_000);
@@ -37,8 +41,12 @@ pub(super) fn zone_outage(g: &mut Generator) {
 pub(super) fn zone_split(g: &mut Generator) {
     let layout = g.pick(&["aabb", "aabb", "aabbb"]);
     set_layout(g, layout);
-    (g.s.node.token_auth, g.s.run.safe_writes) = (true, false);
-    g.s.backends.iter_mut().for_each(|backend| (backend.quit, backend.set_token) = (10, 10));
+    g.s.node.token_auth = true;
+    g.s.run.safe_writes = false;
+    for backend in &mut g.s.backends {
+        backend.quit = 10;
+        backend.set_token = 10;
+    }
     let mut at = PLACED_AT - 3_000;
     for duration in [g.rng.between(1_000, 5_000), g.rng.between(9_000, 13_000)] {
         g.add(K::Isolate, Target::Zone('a'), at, duration);

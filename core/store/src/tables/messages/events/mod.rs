@@ -249,11 +249,13 @@ impl AppendEvent {
     /// Returns the writes that move the message to the end of its log's update feed.
     fn list_in_feed(&self, slot: SlotId, rows: &ReadRows) -> Result<Vec<WrittenRow>, CorruptRow> {
         let [.., row, head] = rows else { return Err(CorruptRow) };
-        let (row, head) =
-            (decode::<UpdateRow>(row)?.unwrap_or_default(), decode::<FeedHead>(head)?.unwrap_or_default());
+        let row = decode::<UpdateRow>(row)?.unwrap_or_default();
+        let head = decode::<FeedHead>(head)?.unwrap_or_default();
         let EventTarget { generation, seq, .. } = self.target;
-        let (key, previous) = (keys::message_update(slot, generation, seq), row.position);
-        let (last, added) = (head.last.saturating_add(1), head.added.saturating_add(u64::from(previous == 0)));
+        let key = keys::message_update(slot, generation, seq);
+        let previous = row.position;
+        let last = head.last.saturating_add(1);
+        let added = head.added.saturating_add(u64::from(previous == 0));
         let entry_key = |position| keys::log_change(slot, generation, table::MESSAGE_UPDATE, position);
         let mut written = vec![
             (

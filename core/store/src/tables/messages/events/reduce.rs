@@ -36,7 +36,8 @@ impl AppendEvent {
             return (EventResult::Unchanged, Lane { seq: original_seq.unwrap_or(lane.seq), ..lane.clone() });
         }
         for lane in events.lanes.iter_mut().filter(|lane| self.has_lost_deltas(lane)) {
-            (lane.incomplete, lane.has_unsaved_deltas) = (true, false);
+            lane.incomplete = true;
+            lane.has_unsaved_deltas = false;
         }
         match self.change {
             LaneChange::Open => self.open(&mut events.lanes[at]),
@@ -73,7 +74,8 @@ impl AppendEvent {
     /// Stores the command's content for `lane`, if there is any.
     fn store_content(&self, lane: &mut Lane) {
         let Some(content) = self.content(&lane.key) else { return };
-        (lane.snapshot, lane.has_unsaved_deltas) = (content.snapshot.clone(), false);
+        lane.snapshot = content.snapshot.clone();
+        lane.has_unsaved_deltas = false;
         lane.incomplete &= !content.from_producer;
         if !content.delta_ids.is_empty() {
             lane.delta_ids.clone_from(&content.delta_ids);
@@ -82,7 +84,8 @@ impl AppendEvent {
 
     fn open(&self, lane: &mut Lane) {
         self.store_content(lane);
-        (lane.status, lane.has_unsaved_deltas) = (LaneStatus::Open, true);
+        lane.status = LaneStatus::Open;
+        lane.has_unsaved_deltas = true;
         if is_private(&self.visibility) && !lane.is_private() {
             lane.visibility = self.visibility.clone();
         }
@@ -104,7 +107,9 @@ impl AppendEvent {
     fn record(&self, events: &mut MessageEvents, at: usize, event_type: Text, change: &LaneChange) {
         events.last_seq = events.last_seq.saturating_add(1);
         let lane = &mut events.lanes[at];
-        (lane.seq, lane.event_id, lane.event_type) = (events.last_seq, self.event_id.clone(), event_type);
+        lane.seq = events.last_seq;
+        lane.event_id = self.event_id.clone();
+        lane.event_type = event_type;
         lane.occurred_at = self.occurred_at;
         if lane.key == self.lane && !lane.is_private() {
             lane.visibility = self.visibility.clone();
@@ -112,7 +117,9 @@ impl AppendEvent {
         self.store_content(lane);
         match change {
             LaneChange::End { status, reason, error } => {
-                (lane.status, lane.end_reason, lane.error) = (*status, *reason, error.clone());
+                lane.status = *status;
+                lane.end_reason = *reason;
+                lane.error = error.clone();
                 lane.delta_ids = Vec::new();
             }
             LaneChange::Finish => lane.status = LaneStatus::Closed,

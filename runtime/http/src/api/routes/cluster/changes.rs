@@ -89,14 +89,16 @@ async fn replace_node(
     api: ApiState,
     StrictBody(body): StrictBody<ReplaceNodeRequest>,
 ) -> HandlerResult<AcceptedChange> {
-    let (node, store) = (parse_node_id("node_id", body.node_id)?, parse_store_id(&body.store_id)?);
+    let node = parse_node_id("node_id", body.node_id)?;
+    let store = parse_store_id(&body.store_id)?;
     submit(&api, ClusterChange::Replace { node, store }, body.dry_run).await
 }
 
 /// Gives a running node a new copy of its data, as soon as the other replicas of its slots are in sync.
 #[utoipa::path(post, path = "/cluster/repair")]
 async fn repair_node(api: ApiState, StrictBody(body): StrictBody<RepairNodeRequest>) -> HandlerResult<AcceptedChange> {
-    let (node, store) = (parse_node_id("node_id", body.node_id)?, parse_store_id(&body.store_id)?);
+    let node = parse_node_id("node_id", body.node_id)?;
+    let store = parse_store_id(&body.store_id)?;
     let change = if body.cancel { ClusterChange::CancelRepair { node } } else { ClusterChange::Repair { node, store } };
     submit(&api, change, body.dry_run).await
 }
@@ -110,7 +112,8 @@ async fn set_replicas(
     if body.replicas == 0 {
         return Err(HttpError::new("replicas is required and must be 1, 3 or 5"));
     }
-    let (factor, is_confirmed) = (body.replicas, body.confirm || body.dry_run);
+    let factor = body.replicas;
+    let is_confirmed = body.confirm || body.dry_run;
     submit(&api, ClusterChange::SetReplicationFactor { factor, is_confirmed }, body.dry_run).await
 }
 
@@ -122,7 +125,8 @@ async fn move_replica(
 ) -> HandlerResult<AcceptedChange> {
     let slot = body.slot.and_then(|slot| u16::try_from(slot).ok()).filter(|slot| *slot <= SLOTS).map(SlotId);
     let slot = slot.ok_or_else(|| HttpError::new(format!("slot is required and must be from 0 to {SLOTS}")))?;
-    let (from, to) = (parse_node_id("from_node_id", body.from_node_id)?, parse_node_id("to_node_id", body.to_node_id)?);
+    let from = parse_node_id("from_node_id", body.from_node_id)?;
+    let to = parse_node_id("to_node_id", body.to_node_id)?;
     submit(&api, ClusterChange::Move { slot, from, to }, body.dry_run).await
 }
 

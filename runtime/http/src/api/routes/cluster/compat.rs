@@ -65,9 +65,12 @@ fn topology_of(snapshot: &ClusterSnapshot) -> Option<&Topology> {
 /// Returns the number of ordinary slots in whose target `node` votes, that are leaving it, and that are moving to it.
 fn count_slots(topology: &Topology, node: NodeId) -> [usize; 3] {
     let store_in = |stores: &[Replica]| stores.iter().copied().find(|store| store.node == node);
-    let [mut voting, mut exports, mut imports] = [0; 3];
+    let mut voting = 0;
+    let mut exports = 0;
+    let mut imports = 0;
     for placement in topology.slots.iter().take(SLOTS.into()) {
-        let (before, after) = (store_in(&placement.moving_from), store_in(&placement.target.voters));
+        let before = store_in(&placement.moving_from);
+        let after = store_in(&placement.target.voters);
         voting += usize::from(after.is_some());
         exports += usize::from(before.is_some() && after.is_none());
         imports += usize::from(placement.is_moving() && after.is_some() && after != before);
@@ -77,7 +80,8 @@ fn count_slots(topology: &Topology, node: NodeId) -> [usize; 3] {
 
 impl UpstreamNode {
     fn new(snapshot: &ClusterSnapshot, node: &NodeSnapshot) -> Self {
-        let (topology, info) = (topology_of(snapshot), node.info.as_ref().ok());
+        let topology = topology_of(snapshot);
+        let info = node.info.as_ref().ok();
         let [slot_count, export_count, import_count] =
             topology.map_or([usize::from(SLOTS), 0, 0], |topology| count_slots(topology, node.id));
         Self {
@@ -176,7 +180,8 @@ struct MigrateSlotRequest {
 /// Transfers the leadership of a slot if `migrate_to` has a replica, and otherwise moves a replica to that node.
 #[utoipa::path(post, path = "/cluster/slots/{id}/migrate", params(("id" = u16, Path)))]
 async fn migrate_slot(api: ApiState, Path(id): Path<String>, Body(body): Body<MigrateSlotRequest>) -> HandlerResult {
-    let (from, to) = (parse_node_id("migrate_from", body.migrate_from)?, parse_node_id("migrate_to", body.migrate_to)?);
+    let from = parse_node_id("migrate_from", body.migrate_from)?;
+    let to = parse_node_id("migrate_to", body.migrate_to)?;
     let slot = id.parse::<u16>().ok().filter(|slot| *slot < SLOTS).map(SlotId);
     let slot = slot.ok_or_else(|| HttpError::new(format!("slot {id:.20} does not exist; use 0 to {}", SLOTS - 1)))?;
     let topology = api.cluster.as_ref().ok_or_else(|| HttpError::new(ChangeError::Standalone))?.topology();

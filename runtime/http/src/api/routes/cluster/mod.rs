@@ -111,7 +111,8 @@ async fn group_uids_by_node<'a>(
         return Ok(vec![(select_addresses(api.addresses.clone()), uids)]);
     };
     let (leaders, withdrawn) = tokio::join!(slot_leaders(api), cluster.withdrawn_peers());
-    let (leaders, withdrawn) = (leaders.unwrap_or_default(), withdrawn.unwrap_or_default());
+    let leaders = leaders.unwrap_or_default();
+    let withdrawn = withdrawn.unwrap_or_default();
     let linked = cluster.links().into_iter().map(|link| link.node);
     let serving_peers: Vec<u64> = linked.filter(|node| !withdrawn.contains(node)).map(|node| node.0.into()).collect();
     let nodes = RouteCandidates { local: api.node_id, has_withdrawn, leaders, serving_peers };

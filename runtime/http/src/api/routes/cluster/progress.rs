@@ -16,7 +16,8 @@ pub(super) async fn change_progress(
     let mut progress = progress_without_estimate(report, status, slots);
     if !progress.is_finished() {
         // The planner runs to its end, which would delay the other requests of the HTTP thread.
-        let (topology, conditions) = (report.topology.clone(), report.conditions.clone());
+        let topology = report.topology.clone();
+        let conditions = report.conditions.clone();
         let count = tokio::task::spawn_blocking(move || topology.future_moves(&conditions).len());
         progress.moves_left = count.await.map_err(HttpError::new)?;
     }
@@ -45,7 +46,8 @@ fn progress_without_estimate(report: &ClusterReport, status: &TopologyStatus, sl
             PendingWork::Delete(node) => ("delete", node.0),
             PendingWork::Balance => ("balance", 0),
         };
-        let (kind, description) = (kind.to_owned(), work.to_string());
+        let kind = kind.to_owned();
+        let description = work.to_string();
         progress.changes.push(UnfinishedChange { kind, node_id, slots: Vec::new(), description, waits_for });
     }
     progress

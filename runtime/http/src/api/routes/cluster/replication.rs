@@ -96,7 +96,8 @@ impl Replication {
     fn stop_blocker(&self, node: NodeId) -> Option<String> {
         let remains = |other: NodeId| other != node && self.serving.contains(&other);
         if let Some(counted) = self.counted.as_ref().filter(|counted| spare_members(counted, remains).is_none()) {
-            let (ready, total) = (counted.iter().filter(|other| remains(**other)).count(), counted.len());
+            let ready = counted.iter().filter(|other| remains(**other)).count();
+            let total = counted.len();
             return Some(format!("only {ready} of {total} nodes would be ready, which is not a majority"));
         }
         let unknown = usize::from(SLOTS).saturating_sub(self.reports.len());

@@ -124,7 +124,8 @@ fn node_status(node: NodeSnapshot, leaders: &[u64], replication: &Replication) -
         Ok(_) => ("ready", String::new()),
         Err(reason) => ("unreachable", reason.clone()),
     };
-    let (id, membership) = (u64::from(node.id.0), node.membership());
+    let id = u64::from(node.id.0);
+    let membership = node.membership();
     let admitted = node.record.as_ref().filter(|_| membership != NodeState::AwaitingStore);
     let store_id = admitted.map(|record| format!("{:032x}", record.replica.store.0)).unwrap_or_default();
     let (zone, peer_addr) = node.record.map(|record| (record.zone, record.addr)).unwrap_or_default();
@@ -148,7 +149,9 @@ fn cluster_slot(report: ClusterReport) -> ClusterSlot {
         // Hide the fingerprint, because an attacker could use it to test guesses of the token.
         state.settings.remove("managerToken");
         let members = state.identity.members.into_iter().map(|m| ClusterMember { id: m.node.0, peer_addr: m.addr });
-        let (members, feature_level, settings_revision) = (members.collect(), state.level, state.revision);
+        let members = members.collect();
+        let feature_level = state.level;
+        let settings_revision = state.revision;
         StoredClusterState { members, feature_level, settings_revision, settings: state.settings }
     });
     let voters = report.voters.iter().map(|node| node.0).collect();

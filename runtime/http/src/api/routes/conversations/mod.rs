@@ -126,7 +126,9 @@ async fn sync_conversations(api: ApiState, Call { subject, body, .. }: Call<op::
 fn parse_last_seqs(text: &str) -> Vec<(Text, u8, u64)> {
     // The ids share one buffer.
     let buffer = Text::from(text);
-    let (text, mut id_start, mut next_start) = (buffer.as_str(), 0_usize, 0_usize);
+    let text = buffer.as_str();
+    let mut id_start = 0_usize;
+    let mut next_start = 0_usize;
     let parse_part = |part: &[u8]| {
         let start = next_start;
         next_start += part.len() + 1;

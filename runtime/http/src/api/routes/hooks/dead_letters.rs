@@ -62,13 +62,15 @@ async fn read_page<T: Send>(
     limit: usize,
     map: impl Fn(DeadLetterId, &DeadLetter) -> T + Sync,
 ) -> Result<DeadLetterPage<T>, HttpError> {
-    let (first_slot, slot_count) = (after.map_or(0, |id| id.slot.0), api.hooks.slot_count);
+    let first_slot = after.map_or(0, |id| id.slot.0);
+    let slot_count = api.hooks.slot_count;
     // The slot of the cursor often fills the page, so it is read before the others.
     let mut entries = match after {
         Some(id) => read_slot(api, id.slot, after, limit, &map).await?,
         None => Vec::new(),
     };
-    let (other_slots, missing) = (first_slot + u16::from(after.is_some())..slot_count, limit - entries.len());
+    let other_slots = first_slot + u16::from(after.is_some())..slot_count;
+    let missing = limit - entries.len();
     let read = |slot| read_slot(api, SlotId(slot), None, missing, &map);
     let mut reads = concurrent::stream(other_slots, CONCURRENT_SLOTS_MAX, read);
     while entries.len() < limit

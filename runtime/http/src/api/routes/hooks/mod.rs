@@ -70,7 +70,8 @@ pub(in crate::api) struct ReceiverStates {
 impl ReceiverStates {
     /// Sums the states of all shards of this node. Fails if a shard does not respond.
     pub async fn collect_local(api: &Api) -> Result<Self, HttpError> {
-        let (mut sum, receiver_name) = (Self::default(), &api.hooks.receiver_name);
+        let mut sum = Self::default();
+        let receiver_name = &api.hooks.receiver_name;
         let read = |shard| call_shard(api, ReadHookState { shard: ShardId(shard) });
         for HookState { feeds, interceptors } in
             concurrent::try_map(0..api.hooks.shard_count, concurrent::ALL, read).await?
@@ -90,7 +91,9 @@ impl ReceiverStates {
         let Some(cluster) = &api.cluster else { return Ok((local, Vec::new())) };
         let mut responses = cluster.call_linked_nodes::<Self>(ApiRpc::Hooks).await;
         responses.insert(cluster.node(), Ok(local));
-        let (mut sum, mut warnings, mut roles) = (Self::default(), Vec::new(), BTreeMap::new());
+        let mut sum = Self::default();
+        let mut warnings = Vec::new();
+        let mut roles = BTreeMap::new();
         for node in cluster.nodes() {
             match responses.remove(&node).unwrap_or_else(|| Err(RpcError::new("no link to the node"))) {
                 Ok(mut states) => {

@@ -129,7 +129,8 @@ pub fn local_plugins(api: &Api, kind: &str) -> Vec<Plugin> {
 }
 
 fn describe_plugin(node_id: u64, PluginStatus { plugin, running, is_confirmed, last_error }: PluginStatus) -> Plugin {
-    let (config, info) = (plugin.masked_config(), plugin.info);
+    let config = plugin.masked_config();
+    let info = plugin.info;
     Plugin {
         node_id,
         is_ai: info.has_method("Receive").into(),
@@ -303,7 +304,8 @@ async fn list_plugin_bindings(
     let selected = all.filter(|b| matches(&query.plugin_no, &b.plugin_no) && matches(&query.uid, &b.uid));
     let bindings = selected.map(|Binding { plugin_no, uid, since_ms }| {
         let ns = since_ms.saturating_mul(1_000_000);
-        let (created_at_str, updated_at_str) = (ns.to_string(), ns.to_string());
+        let created_at_str = ns.to_string();
+        let updated_at_str = ns.to_string();
         PluginBinding { plugin_no, uid, created_at: ns, updated_at: ns, created_at_str, updated_at_str }
     });
     Ok(Json::new(&Array(bindings.collect())))

@@ -83,7 +83,8 @@ struct ChannelInfo {
 async fn get_channel(api: ApiState, Query(query): Query<ChannelParam>) -> HandlerResult<ChannelInfo> {
     let channel = query.require_type()?.into_key();
     let record = call_shard(&api, ReadChannel { channel: channel.clone() }).await?;
-    let (exists, record) = (record.is_some(), record.unwrap_or_default());
+    let exists = record.is_some();
+    let record = record.unwrap_or_default();
     let format_time = |ms| if ms == 0 { String::new() } else { rfc3339(ms) };
     Ok(Json::new(&ChannelInfo {
         channel_id: channel.id.to_string(),
@@ -156,15 +157,17 @@ impl From<api::ListEntry> for ListEntry {
     fn from(entry: api::ListEntry) -> Self {
         // For a single uid, `temp_channel_id` returns the FNV-1a hash of that uid as a decimal string.
         let id_str = temp_channel_id(std::slice::from_ref(&entry.uid)).to_string();
-        let (id, timestamp) = (id_str.parse().unwrap_or_default(), rfc3339(entry.since_ms));
+        let id = id_str.parse().unwrap_or_default();
+        let timestamp = rfc3339(entry.since_ms);
         Self { id, id_str, uid: entry.uid.to_string(), created_at: timestamp.clone(), updated_at: timestamp }
     }
 }
 
 /// Returns one page of a channel's member, deny or allow list, ordered by uid.
 async fn list_page(api: &Api, query: ListEntriesQuery, list: ListKind) -> HandlerResult<Paged<ListEntry>> {
-    let (channel, limit, after) =
-        (query.channel.require_type()?.into_key(), query.page.size(), query.page.after.into());
+    let channel = query.channel.require_type()?.into_key();
+    let limit = query.page.size();
+    let after = query.page.after.into();
     let reservation = api.response_budget.reserve(limit as usize * ENTRY_BYTES).await?;
     let ListPage { entries, more } = call_shard(api, ReadList { channel, list, after, limit }).await?;
     let next = entries.last().filter(|_| more).map(|entry| entry.uid.to_string()).unwrap_or_default();
@@ -194,7 +197,8 @@ async fn list_whitelist(
     if query.page.limit.is_some() {
         return list_page(&api, query, ListKind::Allowed).await.map(Either::Left);
     }
-    let (channel, limit) = (query.channel.into_key(), limits::LIST_PAGE_MAX);
+    let channel = query.channel.into_key();
+    let limit = limits::LIST_PAGE_MAX;
     let mut reservation = api.response_budget.reserve(limit as usize * ENTRY_BYTES).await?;
     let read_page =
         |after| call_shard(&api, ReadList { channel: channel.clone(), list: ListKind::Allowed, after, limit });
@@ -237,7 +241,9 @@ where
     P: Future<Output = Result<ListPage, Refusal>>,
 {
     for attempt in 1..=FULL_LIST_ATTEMPTS {
-        let (first, mut all, mut more) = (read_version().await?, Vec::<api::ListEntry>::new(), true);
+        let first = read_version().await?;
+        let mut all = Vec::<api::ListEntry>::new();
+        let mut more = true;
         while more {
             if all.len() >= FULL_LIST_ENTRIES_MAX {
                 return Err(HttpError::new(format!(
@@ -281,7 +287,8 @@ struct UserChannelsQuery {
 /// Lists the channels that a user belongs to, in pages. The ID of a person channel is the other user's uid.
 #[utoipa::path(get, path = "/user/channels")]
 async fn list_user_channels(api: ApiState, Query(query): Query<UserChannelsQuery>) -> HandlerResult<Paged<ChannelRef>> {
-    let (uid, limit) = (query.uid.0, query.page.size());
+    let uid = query.uid.0;
+    let limit = query.page.size();
     let after = parse_cursor(&query.page.after)?.map(|(id, kind)| ChannelKey { id: id.into(), kind });
     let reservation = api.response_budget.reserve(limit as usize * ENTRY_BYTES).await?;
     // Request one extra item to detect whether there is another page.

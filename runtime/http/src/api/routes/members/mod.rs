@@ -46,7 +46,8 @@ pub(super) fn routes() -> Vec<Route> {
 pub(super) fn split_settings(settings: ChannelSettings) -> Result<(ChannelParam, ChannelFlags), HttpError> {
     let ChannelSettings { large, ban, disband, allow_stranger, whitelist_only, allow_comments, .. } = settings;
     let history = parse_history(&settings.history)?;
-    let (keep_send_ban, send_ban) = (settings.send_ban.is_none(), settings.send_ban == Some(true));
+    let keep_send_ban = settings.send_ban.is_none();
+    let send_ban = settings.send_ban == Some(true);
     let flags = ChannelFlags {
         large,
         ban,
@@ -89,7 +90,8 @@ async fn change_list(api: &Api, channel: ChannelParam, list: ListKind, change: L
 }
 
 async fn create_channel(api: ApiState, Call { body, .. }: Call<op::CreateChannel>) -> HandlerResult {
-    let ((channel, flags), uids) = (split_settings(body.settings)?, body.subscribers.without_blanks());
+    let (channel, flags) = split_settings(body.settings)?;
+    let uids = body.subscribers.without_blanks();
     let channel = channel.reject_reserved_chars()?;
     let is_person = channel.channel_type == channel_type::PERSON;
     if is_person && !uids.is_empty() {

@@ -168,7 +168,8 @@ async fn block_users(api: ApiState, Call { subject, body, .. }: Call<op::BlockUs
 async fn unblock_users(api: ApiState, Call { subject, body, .. }: Call<op::UnblockUsers>) -> HandlerResult {
     let block = BlockUsers { uid: subject.login_uid.0, uids: body.uids.0 };
     block.check()?;
-    let (channel, change) = (person_key(&block.uid), ListChange::Remove(block.uids));
+    let channel = person_key(&block.uid);
+    let change = ListChange::Remove(block.uids);
     call_ok(&api, ChangeList { channel, list: ListKind::Denied, change }).await
 }
 
@@ -176,7 +177,8 @@ async fn list_blocked_users(
     api: ApiState,
     Call { subject, .. }: Call<op::ListBlockedUsers>,
 ) -> HandlerResult<UidsResponse> {
-    let (channel, limit) = (person_key(&subject.login_uid.0), BlockUsers::BLOCKED_MAX);
+    let channel = person_key(&subject.login_uid.0);
+    let limit = BlockUsers::BLOCKED_MAX;
     let page = call_shard(&api, ReadList { channel, list: ListKind::Denied, after: Text::EMPTY, limit }).await?;
     Ok(Json::new(&UidsResponse { uids: page.entries.iter().map(|entry| entry.uid.to_string()).collect() }))
 }

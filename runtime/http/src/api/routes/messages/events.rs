@@ -157,7 +157,8 @@ async fn sync_events(api: ApiState, Body(body): Body<SyncEventsRequest>) -> Hand
     if body.limit < 0 {
         return Err(HttpError::new("limit must not be negative"));
     }
-    let (EventTarget { channel, client_msg_no, from_uid, id }, after_seq) = (body.target, body.from_msg_event_seq);
+    let EventTarget { channel, client_msg_no, from_uid, id } = body.target;
+    let after_seq = body.from_msg_event_seq;
     let request = EventSync {
         actor: Actor::from_login_uid(body.login_uid),
         from_uid: from_uid.into(),

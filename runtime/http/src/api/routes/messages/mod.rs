@@ -223,7 +223,8 @@ async fn find_message_by_client_msg_no(api: ApiState, Query(query): Query<Client
 
 fn sync_request(range: MessageRange, login_uid: Text) -> MessageSync {
     let MessageRange { channel, start_message_seq: StartSeq(start), end_message_seq: end, limit, pull_mode } = range;
-    let (channel_id, channel_type) = (channel.channel_id.0, channel.channel_type);
+    let channel_id = channel.channel_id.0;
+    let channel_type = channel.channel_type;
     let actor = Actor::from_login_uid(login_uid);
     MessageSync { actor, channel_id, channel_type, start, end, limit, pull_up: pull_mode == 1, floor: 0 }
 }
@@ -293,7 +294,8 @@ async fn sync_messages_batch(
     // deadlock. The size is checked before each item is read, so the batch exceeds `BATCH_BYTES_MAX` by at most one
     // page (`SYNC_BYTES_MAX`).
     let mut reservation = api.response_budget.reserve(BATCH_BYTES_MAX + SYNC_BYTES_MAX as usize).await?;
-    let (mut items, mut bytes) = (Vec::new(), 0);
+    let mut items = Vec::new();
+    let mut bytes = 0;
     for item in body.items.0 {
         let channel: ItemChannel = item.parse_as("an element of items")?;
         let page = match item.parse("") {

@@ -109,7 +109,8 @@ async fn search_messages(
     let paths = body.highlights.0.iter().map(|h| h.strip_prefix("payload.").unwrap_or(h).to_owned()).collect();
     let was_rebuilding = search.is_rebuilding();
     let (hits, reservation) = fetch_hits(&api, &query).await?;
-    let (page, rebuilding) = (query.skip / query.limit + 1, was_rebuilding || search.is_rebuilding());
+    let page = query.skip / query.limit + 1;
+    let rebuilding = was_rebuilding || search.is_rebuilding();
     let empty = SearchResponse {
         total: hits.total,
         limit: query.limit,

@@ -137,7 +137,8 @@ async fn send_batch(api: ApiState, Body(body): Body<SendBatchRequest>) -> Handle
         ));
     }
     check_in_cluster(&api)?;
-    let (from_uid, subscribers) = (body.from_uid.0, body.subscribers.0);
+    let from_uid = body.from_uid.0;
+    let subscribers = body.subscribers.0;
     let request = SendBatch { from_uid, subscribers, flags: body.flags.into(), payload: body.payload.0.into() };
     let failures = call_shard(&api, request).await?;
     let (fail_uids, reason) = failures.iter().map(|(uid, reason)| (uid.to_string(), reason_name(*reason))).unzip();

@@ -45,8 +45,9 @@ async fn change_message(
     let locator = target.channel.require_type()?.into_locator(actor);
     let message_id = target.id.get_exact()?;
     let updated = call_shard(api, UpdateMessage { locator, message_id, change, author_rule }).await?;
-    let (message_id, message_seq, revision) =
-        (message_id.to_string(), updated.seq.to_string(), revision_fields(updated.revision));
+    let message_id = message_id.to_string();
+    let message_seq = updated.seq.to_string();
+    let revision = revision_fields(updated.revision);
     let data = MessageVersion { message_idstr: message_id.clone(), message_id, message_seq, revision };
     Ok(Json::new(&UpdateMessageResponse { status: 200, data }))
 }

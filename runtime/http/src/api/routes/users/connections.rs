@@ -188,7 +188,8 @@ pub async fn local_connections(api: &Api, query: &ConnzQuery) -> Result<Vec<Conn
     }
     let matches_uid = |uid: &str| if query.exact == 1 { uid == query.uid } else { uid.contains(&query.uid) };
     let rows = collect_rows(api, matches_uid, &query.sort, row_count).await?;
-    let (now, leaders) = (unix_time(), slot_leaders(api).await.unwrap_or_default());
+    let now = unix_time();
+    let leaders = slot_leaders(api).await.unwrap_or_default();
     let describe = |row: &ConnRow| {
         let ConnInfo { peer, uptime, idle, stats, .. } = &row.info;
         Connection {
@@ -234,7 +235,8 @@ pub struct ConnectionPage {
 /// Builds the `/connz` response for this node.
 pub async fn local_connz(api: &Api, mut query: ConnzQuery) -> Result<ConnectionPage, HttpError> {
     query.limit = crate::api::routes::page_size(query.limit, ROWS_DEFAULT, usize::MAX);
-    let (connections, total) = (local_connections(api, &query).await?, shard_totals(api).await.sockets);
+    let connections = local_connections(api, &query).await?;
+    let total = shard_totals(api).await.sockets;
     let now = rfc3339(unix_time().as_millis() as u64);
     Ok(ConnectionPage { connections, now, total, offset: query.offset, limit: query.limit })
 }
