@@ -11,6 +11,7 @@ mod modules;
 mod source;
 mod text;
 mod tree;
+mod tuples;
 mod web_builds;
 
 use std::fmt::Display;
@@ -55,6 +56,17 @@ fn public_functions_return_error_types() {
         "A public function returns a string as its error.",
         "define an error type with thiserror, or use anyhow in a command-line tool.",
         &files.iter().flat_map(text::string_errors).collect::<Vec<_>>(),
+    );
+}
+
+#[test]
+fn assignments_are_not_packed_into_tuples() {
+    let mut files = tree::rust_files("");
+    files.retain(|file| tuples::is_checked(&file.path));
+    assert_clean(
+        "A statement packs several assignments into a tuple or an array.",
+        "write one statement per value. To exchange values, use `mem::swap` or `mem::replace`.",
+        &files.iter().flat_map(tuples::packed_assignments).collect::<Vec<_>>(),
     );
 }
 
