@@ -1,7 +1,8 @@
 //! The feature level that each shard message needs (cluster-and-raft 4.26).
 //!
 //! Each variant above level 1 that can cross nodes needs an arm here, also if it is nested in an older message.
-//! Requests declare their levels in `request_kinds.rs` instead.
+//! Requests declare their levels in `request_kinds.rs` instead. A response needs no level, and neither does a hint that
+//! only follows a command of its level, because that level is already active.
 
 use super::ShardMsg;
 use wukong_store::levels::FIRST_LEVEL;
