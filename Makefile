@@ -56,7 +56,7 @@ server:
 
 # Enables the optional features of the chat page, unless that could override the user's own configuration.
 RUN_CONFIG = $(WK_CONFIG)$(wildcard wukongim.yaml)$(findstring --config,$(ARGS))
-RUN_FEATURES = profiles,groups,blocking,online
+RUN_FEATURES = profiles,groups,blocking,online,pins
 RUN_REACTIONS = 👍,❤️,😂,😮,😢,🎉
 RUN_ENV = $(if $(WK_READRECEIPTS)$(RUN_CONFIG),,WK_READRECEIPTS=true) \
   $(if $(WK_SEARCH_ON)$(RUN_CONFIG),,WK_SEARCH_ON=true) \

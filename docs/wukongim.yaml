@@ -158,7 +158,7 @@
 # Reactions that users may set through the client API. Interceptors do not see reactions. Default: users cannot react.
 #clientApi.reactions: ["+1", "heart"]
 
-# Optional features of the client API: profiles, groups, blocking and online (docs/guide/groups.md). Default: none.
+# Optional client API features: profiles, groups, blocking, online and pins (docs/guide/groups.md). Default: none.
 #clientApi.features: ["profiles", "groups"]
 
 # Take a user's name and avatar from the JWT claims name and picture, so that users cannot choose them. Default: false.

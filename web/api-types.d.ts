@@ -766,6 +766,11 @@ export interface components {
       more: number;
       start_message_seq: number;
     };
+    MessagePin: {
+      message_idstr: string;
+      message_seq: number;
+      pinned_at_ms: number;
+    };
     MessagePreview: {
       client_msg_no: string;
       from_uid: string;
@@ -944,6 +949,22 @@ export interface components {
       failed: number;
       took_ms: number;
       undelivered: number;
+    };
+    PinMessageRequest: {
+      channel_id: string;
+      channel_type: number;
+      login_uid?: string;
+      message_id?: components["schemas"]["LargeInteger"];
+      message_idstr?: string;
+      pinned?: boolean;
+    };
+    PinsRequest: {
+      channel_id: string;
+      channel_type: number;
+      login_uid?: string;
+    };
+    PinsResponse: {
+      pins: components["schemas"]["MessagePin"][];
     };
     PlannedMove: {
       from: number[];
@@ -1775,6 +1796,13 @@ export interface components {
         };
         response: components["schemas"]["MessageUpdatesResponse"];
       };
+      "/channel/pins": {
+        request: {
+          channel_id: string;
+          channel_type: number;
+        };
+        response: components["schemas"]["PinsResponse"];
+      };
       "/channel/reactions": {
         request: {
           channel_id: string;
@@ -1961,6 +1989,16 @@ export interface components {
           channel_type: number;
           member_uid: string;
           role: number;
+        };
+        response: components["schemas"]["Status"];
+      };
+      "/message/pin": {
+        request: {
+          channel_id: string;
+          channel_type: number;
+          message_id?: components["schemas"]["LargeInteger"];
+          message_idstr?: string;
+          pinned?: boolean;
         };
         response: components["schemas"]["Status"];
       };
@@ -2215,6 +2253,7 @@ export type Message = components["schemas"]["Message"];
 export type MessageFlags = components["schemas"]["MessageFlags"];
 export type MessageHeader = components["schemas"]["MessageHeader"];
 export type MessagePage = components["schemas"]["MessagePage"];
+export type MessagePin = components["schemas"]["MessagePin"];
 export type MessagePreview = components["schemas"]["MessagePreview"];
 export type MessageRange = components["schemas"]["MessageRange"];
 export type MessageReactions = components["schemas"]["MessageReactions"];
@@ -2239,6 +2278,9 @@ export type OnlineDevice = components["schemas"]["OnlineDevice"];
 export type OnlineUsersRequest = components["schemas"]["OnlineUsersRequest"];
 export type OutputLine = components["schemas"]["OutputLine"];
 export type PassStats = components["schemas"]["PassStats"];
+export type PinMessageRequest = components["schemas"]["PinMessageRequest"];
+export type PinsRequest = components["schemas"]["PinsRequest"];
+export type PinsResponse = components["schemas"]["PinsResponse"];
 export type PlannedMove = components["schemas"]["PlannedMove"];
 export type PlannerRequest = components["schemas"]["PlannerRequest"];
 export type Plugin = components["schemas"]["Plugin"];

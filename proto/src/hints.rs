@@ -29,12 +29,20 @@ pub enum HintTopic {
     Reactions,
     /// Changes of the members, the profile or the rules of a group.
     Groups,
+    /// Changes of the pinned messages.
+    Pins,
 }
 
 impl HintTopic {
     /// All topics.
-    pub const ALL: [Self; 5] =
-        [Self::MessageUpdates, Self::ReadReceipts, Self::ConversationSettings, Self::Reactions, Self::Groups];
+    pub const ALL: [Self; 6] = [
+        Self::MessageUpdates,
+        Self::ReadReceipts,
+        Self::ConversationSettings,
+        Self::Reactions,
+        Self::Groups,
+        Self::Pins,
+    ];
 
     /// Returns the prefix of the topic's `.enable` and `.ready` event types.
     #[must_use]
@@ -45,6 +53,7 @@ impl HintTopic {
             Self::ConversationSettings => "conversation_settings",
             Self::Reactions => "reactions",
             Self::Groups => "groups",
+            Self::Pins => "pins",
         }
     }
 
@@ -134,6 +143,11 @@ pub enum Hint {
     ChannelUpdated,
     /// The members of a group or their roles have changed.
     MembersChanged,
+    /// A message was pinned or unpinned.
+    PinsChanged {
+        /// The seq of the message.
+        message_seq: u64,
+    },
 }
 
 impl Hint {
@@ -149,6 +163,7 @@ impl Hint {
             | Self::ConversationDeleted => HintTopic::ReadReceipts,
             Self::ConversationSettingsChanged => HintTopic::ConversationSettings,
             Self::ChannelUpdated | Self::MembersChanged => HintTopic::Groups,
+            Self::PinsChanged { .. } => HintTopic::Pins,
         }
     }
 
@@ -165,6 +180,7 @@ impl Hint {
             | Self::ConversationDeleted => 0,
             Self::MessageUpdated { message_seq, .. }
             | Self::ReactionsChanged { message_seq }
+            | Self::PinsChanged { message_seq }
             | Self::StreamEnded { message_seq, .. } => *message_seq,
         }
     }
@@ -185,9 +201,10 @@ impl Hint {
             Self::ConversationDeleted => "conversationDelete",
             Self::ChannelUpdated => "channelUpdate",
             Self::MembersChanged => "memberUpdate",
-            Self::ConversationRead { .. } | Self::ConversationSettingsChanged | Self::ReactionsChanged { .. } => {
-                return None;
-            }
+            Self::ConversationRead { .. }
+            | Self::ConversationSettingsChanged
+            | Self::ReactionsChanged { .. }
+            | Self::PinsChanged { .. } => return None,
         };
         let event = self.to_event(channel_id, channel_type, 0);
         let mut payload = BytesMut::new();
@@ -248,6 +265,10 @@ impl Hint {
                     kind = "reactions_changed";
                     fields.number("message_seq", message_seq);
                 }
+                Self::PinsChanged { message_seq } => {
+                    kind = "pins_changed";
+                    fields.number("message_seq", message_seq);
+                }
                 Self::ConversationRead { read_seq } => {
                     kind = "conversation_read";
                     fields.number("read_seq", read_seq);
@@ -295,6 +316,7 @@ impl Hint {
             "members_changed" => Self::MembersChanged,
             "conversation_settings_changed" => Self::ConversationSettingsChanged,
             "reactions_changed" => Self::ReactionsChanged { message_seq: seq.number().ok()? },
+            "pins_changed" => Self::PinsChanged { message_seq: seq.number().ok()? },
             "conversation_read" => Self::ConversationRead { read_seq: read_seq? },
             "message_read" => Self::MessageRead { read_seq: read_seq?, uid: uid.text().ok()? },
             _ => return None,

@@ -137,6 +137,7 @@ fn rounded_id_changes_no_imported_message() {
     for (path, fields) in [
         ("/message/delete", json!({"message_ids": [ids[0]]})),
         ("/message/recall", json!({"message_id": ids[0]})),
+        ("/message/pin", json!({"message_id": ids[0]})),
         ("/message/react", json!({"message_id": ids[0], "login_uid": "ann", "emoji": "x"})),
     ] {
         let response = w.server.api().post(path, &team(fields));

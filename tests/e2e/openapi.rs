@@ -94,7 +94,7 @@ fn get_example(api: &Api, path: &str, operation: &Value) -> HttpResponse {
 /// Checks the effect of omitting each field, then returns the response to the complete example.
 fn post_example(api: &Api, path: &str, operation: &Value) -> HttpResponse {
     let mut body = operation["requestBody"]["content"]["application/json"].clone();
-    if ["/message/update", "/message/recall"].contains(&path) {
+    if ["/message/update", "/message/recall", "/message/pin"].contains(&path) {
         // An example cannot know the id of a message. The example of `/channel/delete` has disbanded the group.
         let message = json!({"channel_id": "edits", "channel_type": 2, "payload": "aGVsbG8="});
         body["example"]["message_id"] = api.post("/message/send", &message).json()["data"]["message_idstr"].take();

@@ -24,6 +24,7 @@ use wukong_api::tables::messages::events::{AppendEvent, EventCommand, EventTarge
 use wukong_api::tables::messages::update_hooks::UpdateHookParams;
 use wukong_api::tables::messages::updates::{DeleteCommand, UpdateCommand};
 use wukong_api::tables::notifications::{QueueCommand, TargetCommand};
+use wukong_api::tables::pins::{MessagePin, SetPin};
 use wukong_api::tables::reactions::SetReaction;
 use wukong_api::tables::receipts::{AdvanceReceipt, ReceiptRow};
 use wukong_api::tables::retention::{RetentionCommand, SweepRows};
@@ -87,6 +88,9 @@ fn command(s: &Sampler<'_>) -> Command {
         Notifications { 0: variants!(s, QueueCommand {
             Add { conversations, due_ms }, Finish { attempt, next_ms, retry_ms },
         }) },
+        Pin { 0: Box::new(build!(s, SetPin {
+            channel, actor, pin: build!(s, MessagePin { message_id, pinned_at_ms }), is_pinned, replaced_ids,
+        })) },
     }}
 }
 

@@ -28,6 +28,7 @@ use wukong_api::tables::files::{FileRow, UploadQuota};
 use wukong_api::tables::members::groups::GroupQuota;
 use wukong_api::tables::members::profiles::Profile;
 use wukong_api::tables::notifications::{DueNotification, NotificationState, TargetClaim, UserTargets};
+use wukong_api::tables::pins::{MessagePin, PinList};
 use wukong_api::tables::reactions::{Reaction, ReactionCounts};
 use wukong_api::tables::receipts::{CountRange, ReadCounts, ReceiptRow};
 use wukong_api::tables::settings::SettingRow;
@@ -181,6 +182,8 @@ fn add_meta_rows(suite: &mut Suite) {
         "receipt": keys::receipt(SLOT, &channel(), "u") => build!(s, ReceiptRow { read_seq, read_at_ms });
         "reaction": keys::reaction(SLOT, 6, 7, "u") => s.value::<Reaction>();
         "reaction-counts": keys::reaction_counts(SLOT, 6, 7) => s.value::<ReactionCounts>();
+        "pins": keys::pins(SLOT, &channel())
+            => PinList { pins: vec![build!(s, MessagePin { message_id, pinned_at_ms })] };
         "file": keys::file(SLOT, "f") => s.value::<FileRow>();
         "file-scan": keys::file_scan(SLOT, 6) => seqs();
         "upload-quota": keys::upload_quota(SLOT, "u") => s.value::<UploadQuota>();

@@ -13,6 +13,7 @@ use wukong_types::notifications::{
     UnregisterDeviceRequest,
 };
 use wukong_types::operation::Operation;
+use wukong_types::pins::{MessagePin, PinMessageRequest, PinsRequest};
 use wukong_types::reactions::{ReactRequest, ReactionsRequest, ReactionsResponse};
 use wukong_types::receipts::{MarkReadRequest, ReceiptsRequest};
 use wukong_types::users::RenewSessionRequest;
@@ -177,6 +178,18 @@ impl UserApi {
     pub async fn reactions(&self, channel: &Channel, cursor: &str) -> Result<ReactionsResponse, ApiError> {
         let body = ReactionsRequest { channel: channel.into(), cursor: cursor.into(), ..Default::default() };
         self.call::<op::SyncReactions>(&body).await
+    }
+
+    /// Pins or unpins a message for all users of the channel.
+    pub async fn set_message_pinned(&self, channel: &Channel, message_id: i64, pinned: bool) -> Result<(), ApiError> {
+        let id = MessageIdParam::new(message_id);
+        let body = PinMessageRequest { channel: channel.into(), id, pinned: Some(pinned) };
+        self.call_ok::<op::PinMessage>(&body).await
+    }
+
+    /// Returns the pinned messages of the channel, oldest pin first.
+    pub async fn pinned_messages(&self, channel: &Channel) -> Result<Vec<MessagePin>, ApiError> {
+        Ok(self.call::<op::ReadPins>(&PinsRequest { channel: channel.into() }).await?.pins)
     }
 
     /// Returns up to `limit` messages of a channel, and at most 200.

@@ -17,6 +17,7 @@ pub mod messages;
 pub mod notifications;
 pub mod op;
 pub mod operation;
+pub mod pins;
 pub mod reactions;
 pub mod receipts;
 pub mod schema;

@@ -26,6 +26,7 @@ features! {
     messages::send,
     messages::updates,
     notifications,
+    pins,
     reactions,
     receipts,
     users,

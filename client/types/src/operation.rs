@@ -165,11 +165,13 @@ pub enum ClientFeature {
     Blocking,
     /// Learning whether other users are connected.
     Online,
+    /// Pinning messages, and reading the pins.
+    Pins,
 }
 
 impl ClientFeature {
     /// All features.
-    pub const ALL: [Self; 4] = [Self::Profiles, Self::Groups, Self::Blocking, Self::Online];
+    pub const ALL: [Self; 5] = [Self::Profiles, Self::Groups, Self::Blocking, Self::Online, Self::Pins];
 
     /// Returns the name in the setting `clientApi.features`.
     #[must_use]
@@ -179,6 +181,7 @@ impl ClientFeature {
             Self::Groups => "groups",
             Self::Blocking => "blocking",
             Self::Online => "online",
+            Self::Pins => "pins",
         }
     }
 }

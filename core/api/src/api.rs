@@ -30,6 +30,7 @@ pub mod hooks;
 mod members;
 mod messages;
 pub mod notifications;
+mod pins;
 mod reactions;
 mod receipts;
 mod requests;
@@ -43,6 +44,7 @@ pub use conversations::*;
 pub use files::*;
 pub use members::*;
 pub use messages::*;
+pub use pins::*;
 pub use reactions::*;
 pub use receipts::*;
 pub use requests::ApiRequest;
@@ -171,6 +173,7 @@ define_responses! {
     DueNotifications(Vec<notifications::DueNotification>),
     PreparedNotification(Box<notifications::PreparedNotification>),
     HookRows(Box<retention::HookRowPage>),
+    Pins(Vec<PinnedMessage>),
 }
 
 fn page_size(page: &MessagePage) -> usize {

@@ -8,6 +8,7 @@ pub mod files;
 pub mod members;
 pub mod messages;
 pub mod notifications;
+mod pins;
 pub mod reactions;
 pub mod receipts;
 mod users;

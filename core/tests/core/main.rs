@@ -34,6 +34,7 @@ mod many_conversations;
 mod new_channels;
 mod noisy_neighbor;
 mod notifications;
+mod pins;
 mod pools;
 mod push_credit;
 mod receipts;

@@ -67,6 +67,7 @@ fn hints_have_the_documented_fields() {
         (Hint::ChannelUpdated, "channel_updated", json!({})),
         (Hint::ConversationSettingsChanged, "conversation_settings_changed", json!({})),
         (Hint::ReactionsChanged { message_seq: 3 }, "reactions_changed", json!({"message_seq": 3})),
+        (Hint::PinsChanged { message_seq: 3 }, "pins_changed", json!({"message_seq": 3})),
         (Hint::ConversationRead { read_seq: 3 }, "conversation_read", json!({"read_seq": 3})),
         (Hint::MessageRead { read_seq: 3, uid: "bob".into() }, "message_read", json!({"read_seq": 3, "uid": "bob"})),
     ] {

@@ -110,7 +110,7 @@ const fn route(path: &'static str, user_field: &'static str, effect: Effect, fie
 
 /// The requests in the order in which they run. The cursor changes come first, so that the later requests show whether
 /// they gave access to anyone. `/conversations/delete` hides messages, so it comes last.
-pub const ROUTES: [Route; 38] = [
+pub const ROUTES: [Route; 40] = [
     route("POST /conversations/clearUnread", "uid", Effect::MovesCursor, "{}"),
     route("POST /conversations/read", "uid", Effect::MovesCursor, r#"{"message_seq":1}"#),
     route("POST /conversations/activate", "uid", Effect::MovesCursor, "{}"),
@@ -139,6 +139,8 @@ pub const ROUTES: [Route; 38] = [
     route("POST /channel/messageupdates", "login_uid", Effect::Updates, "{}"),
     route("POST /channel/reactions", "login_uid", Effect::Updates, "{}"),
     route("POST /message/react", "login_uid", Effect::Updates, r#"{"message_id":1,"emoji":"a"}"#),
+    route("POST /channel/pins", "login_uid", Effect::Updates, "{}"),
+    route("POST /message/pin", "login_uid", Effect::Updates, r#"{"message_id":1}"#),
     route("POST /message/recall", "login_uid", Effect::Updates, r#"{"message_id":1}"#),
     route(
         "POST /message/update",

@@ -8,6 +8,7 @@ mod limits;
 mod matrix;
 mod mobile;
 mod notifications;
+mod pins;
 mod rust_client;
 mod sessions;
 

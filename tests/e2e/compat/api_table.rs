@@ -490,6 +490,7 @@ pub const OTHER_ROUTES: &[CompatEntry] = &[
     entry("4.14", "`POST /message/react`", Better(""), "updates::reactions_appear_in_history_and_their_feed"),
     entry("4.15", "`POST /channel/reactions`", Better(""), "updates::reactions_appear_in_history_and_their_feed"),
     entry("4.16", "`POST /file/upload`", Better(""), "tests/e2e/client_api/files.rs"),
+    entry("4.17", "`POST /message/pin`, `POST /channel/pins`", Better(""), "tests/e2e/client_api/pins.rs"),
     entry(
         "2.7",
         "`peer_channel_id` selects the `channel_id` of v3 for person messages",

@@ -11,20 +11,19 @@ use wukong_tests::support::{Api, Cluster, Options, Server, TIMEOUT, wait_for};
 
 /// The POST routes that are not logged, because they read, add data, or change what a later call can change back. The
 /// other routes must leave a line, so a new route needs a decision.
-const UNLOGGED_ROUTES: &str = "/backup/begin /backup/end /backup/read /channel \
-    /channel/blacklist_remove /channel/messagesync /channel/messagesyncbatch /channel/messageupdates \
-    /channel/reactions /channel/receipts /channel/subscriber_add /channel/whitelist_add \
-    /conversation/channels /conversation/list /conversation/retry /conversation/sync /conversation/syncByChannels \
-    /conversation/unread /conversations/activate /conversations/clearUnread /conversations/delete \
-    /conversations/mentions /conversations/read /conversations/read/sync /conversations/setUnread \
-    /conversations/settings /conversations/settings/sync /file/upload /group/add /group/create /group/leave \
-    /group/list /group/members /group/role /message /message/cmd/bind /message/cmd/unbind /message/event \
-    /message/eventsync /message/import /message/react /message/search /message/send /message/sendbatch /message/sync \
-    /message/syncack /message/update /messages /notifications/config /notifications/register \
-    /notifications/unregister /plugin/bind /plugin/unbind /plugins/wk.plugin.search/usersearch /profile/get \
-    /profile/set /route/batch /tag/remove /tmpchannel/subscriber_set /trace /user/block /user/blocked /user/online \
-    /user/onlinestatus /user/systemuids_add_to_cache /user/systemuids_remove_from_cache /user/token /user/unblock \
-    /user/update_plugin_no";
+const UNLOGGED_ROUTES: &str = "/backup/begin /backup/end /backup/read /channel /channel/blacklist_remove \
+    /channel/messagesync /channel/messagesyncbatch /channel/messageupdates /channel/pins /channel/reactions \
+    /channel/receipts /channel/subscriber_add /channel/whitelist_add /conversation/channels /conversation/list \
+    /conversation/retry /conversation/sync /conversation/syncByChannels /conversation/unread /conversations/activate \
+    /conversations/clearUnread /conversations/delete /conversations/mentions /conversations/read \
+    /conversations/read/sync /conversations/setUnread /conversations/settings /conversations/settings/sync \
+    /file/upload /group/add /group/create /group/leave /group/list /group/members /group/role /message \
+    /message/cmd/bind /message/cmd/unbind /message/event /message/eventsync /message/import /message/pin \
+    /message/react /message/search /message/send /message/sendbatch /message/sync /message/syncack /message/update \
+    /messages /notifications/config /notifications/register /notifications/unregister /plugin/bind /plugin/unbind \
+    /plugins/wk.plugin.search/usersearch /profile/get /profile/set /route/batch /tag/remove /tmpchannel/subscriber_set \
+    /trace /user/block /user/blocked /user/online /user/onlinestatus /user/systemuids_add_to_cache \
+    /user/systemuids_remove_from_cache /user/token /user/unblock /user/update_plugin_no";
 
 /// Returns the lines of the audit log without their constant part. A line is written before its response is sent.
 fn audit_lines(server: &Server) -> Vec<String> {

@@ -18,7 +18,7 @@ import { Token, requestToken } from "./token.js";
 
 const HINT_TOPICS = ["message_updates", "read_receipts", "reactions", "conversation_settings"];
 
-export type Feature = "profiles" | "groups" | "blocking" | "online";
+export type Feature = "profiles" | "groups" | "blocking" | "online" | "pins";
 
 export interface Options {
   /** The WebSocket address, such as `wss://im.example.com:5210`. */

@@ -180,6 +180,10 @@ requests! { self:
         read_slot(Key(&self.entry.uid), 3 * PAYLOAD_MAX);
     FinishNotification(Box<FinishNotification>) -> () = removal(Key(&self.attempt.entry.uid));
     ScanHookRows(Box<ScanHookRows>) -> HookRowPage = read_slot(Slot(self.slot), NO_MESSAGES);
+    // Nothing deduplicates a retry, so an abandoned attempt could undo a later change of the pin.
+    PinMessage(Box<PinMessage>) -> () =
+        Properties { bytes_max: PIN_READ_BYTES, ..write(self.locator.target()).reading_slot() }, level 2;
+    ReadPins(Box<ReadPins>) -> Vec<PinnedMessage> = read_slot(self.locator.target(), PIN_READ_BYTES), level 2;
 }
 
 fn list_change(request: &ChangeList) -> Properties<'_> {

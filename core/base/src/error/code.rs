@@ -68,6 +68,7 @@ error_codes! {
     TooManyBlocked = 409, "too_many_blocked", "a user can block 1000 users; unblock one first";
     TooManyInvitations = 429, "too_many_invitations",
         "the user has exceeded limits.newChatsPerUser, which counts each added member; try again in a few seconds";
+    TooManyPins = 409, "too_many_pins", "a conversation can have 50 pinned messages; unpin one first";
 }
 
 impl From<ErrorCode> for super::Refusal {

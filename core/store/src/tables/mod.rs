@@ -21,6 +21,7 @@ pub mod members;
 pub mod messages;
 pub mod notifications;
 pub mod owners;
+pub mod pins;
 pub mod reactions;
 pub mod receipts;
 mod registry;
@@ -121,6 +122,8 @@ commands! {
     Targets(notifications::TargetCommand),
     /// Queues or finishes push notifications.
     Notifications(notifications::QueueCommand),
+    /// Pins or unpins a message.
+    Pin(Box<pins::SetPin>),
 }
 
 const CREATED_ONCE: &str = "a fixed participant gets the row only with the channel's first message";
@@ -391,6 +394,9 @@ tables! {
         /// The pending push notifications, by the time of their next attempt.
         NOTIFICATION_QUEUE = 0x83, "pending notifications",
             notification_queue(due_ms: U64, conversation: Md5) -> notifications::DueNotification, owner: System;
+        /// The pinned messages of each channel.
+        PINS = 0x84, "channels with pinned messages", pins(channel: Channel) -> pins::PinList, owner: Channel
+            .loss("Messages may no longer be pinned");
     }
     Index in Slot {
         /// Maps a channel, a `client_msg_no` and a sender to a message.

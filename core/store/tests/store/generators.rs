@@ -36,6 +36,7 @@ use wukong_store::tables::messages::updates::{DeleteCommand, UpdateCommand};
 use wukong_store::tables::notifications::{
     DueNotification, NewMessages, NotificationAttempt, NotificationTarget, QueueCommand, TargetClaim, TargetCommand,
 };
+use wukong_store::tables::pins::{MessagePin, SetPin};
 use wukong_store::tables::reactions::SetReaction;
 use wukong_store::tables::receipts::{AdvanceReceipt, ReceiptRow};
 use wukong_store::tables::retention::{RetentionCommand, SweepRows};
@@ -143,6 +144,13 @@ fn read_state_commands(p: &Parts) -> Vec<Command> {
         Command::Receipts(AdvanceReceipt { channel: channel(), uid: uid(), receipt }),
         Command::ConversationSettings(PatchSettings { uid: uid(), channel: channel(), patch }),
         Command::React(Box::new(SetReaction { channel: channel(), generation, seq, uid: uid(), emoji: uid(), now_ms })),
+        Command::Pin(Box::new(SetPin {
+            channel: channel(),
+            actor: Actor::from_login_uid(uid()),
+            pin: MessagePin { message_id: seq as i64, pinned_at_ms: now_ms },
+            is_pinned: p.flags[0],
+            replaced_ids: vec![choice as i64],
+        })),
         Command::Sweep(Box::new(SweepRows {
             channel: channel(),
             generation,

@@ -1,13 +1,16 @@
-//! Tests edits and recalls across nodes (semantics 6.10).
+//! Tests edits, recalls and pins across nodes (semantics 6.10, http-api 4.17).
 
 use super::Cluster;
 use super::leases::{call_all, slot_leader};
+use crate::pins::pin;
 use crate::support::SECOND;
 use crate::updates::{chat, edit, recall};
-use wukong_core::api::{AuthorRule, ReadUpdates, RequestSpec, ResponseData, UpdateMessage};
+use wukong_core::api::{AuthorRule, ReadPins, ReadUpdates, RequestSpec, ResponseData, UpdateMessage};
 use wukong_core::ids::SlotId;
 use wukong_core::limits;
 use wukong_core::store::redaction::REDACTED_PAYLOAD;
+use wukong_proto::hints::{Hint, HintTopic};
+use wukong_proto::{Frame, encode_event};
 
 /// Starts three nodes with one slot. Returns the cluster, the slot's leader and a follower.
 fn start() -> (Cluster, usize, usize) {
@@ -38,6 +41,31 @@ fn edit_cursor_and_retry_survive_leader_crash() {
         let updates = request(&mut c, node, feed(Some(cursor))).updates;
         assert_eq!((&updates[0].payload[..], updates[0].revision()), (&b"new"[..], Some(result.revision)));
     }
+}
+
+#[test]
+fn pin_is_hinted_on_another_node_and_survives_leader_crash() {
+    let (mut c, leader, follower) = start();
+    let (_, _, id) = c.send_acked(leader, 1, "bob", "pinned");
+    c.log_in(follower, 2, "bob");
+    let mut opt_in = bytes::BytesMut::new();
+    encode_event(&HintTopic::Pins.enable_event(true), &mut opt_in).unwrap();
+    c.node(follower).send_bytes(2, &opt_in);
+    request(&mut c, follower, pin(chat("alice"), id));
+    c.advance(SECOND);
+    let parse = |frame| if let Frame::Event(event) = frame { Some(Hint::parse(&event)?.2) } else { None };
+    let hints = Vec::from_iter(c.node(follower).take_frames(2).into_iter().filter_map(parse));
+    assert_eq!(hints, [Hint::PinsChanged { message_seq: 1 }]);
+    let read = ReadPins { locator: chat("bob"), floor: 0 };
+    let pins = request(&mut c, follower, read.clone());
+    assert_eq!(pins.len(), 1);
+    c.crash(leader);
+    c.advance(10 * SECOND);
+    for node in (0..3).filter(|node| *node != leader) {
+        assert_eq!(request(&mut c, node, read.clone()), pins);
+        request(&mut c, node, pin(chat("alice"), id));
+    }
+    assert_eq!(request(&mut c, follower, read), pins, "a retry keeps the time of the pin");
 }
 
 #[test]

@@ -9,7 +9,11 @@ use wukong_api::tables::owners::{Erasure, Owner};
 use wukong_api::tables::retention::RetentionCommand;
 use wukong_api::tables::{TABLES, Table};
 
-const SAMPLES: &str = include_str!("../../../../../tests/fixtures/golden/level-1/rows.txt");
+/// The rows of all feature levels.
+const SAMPLES: &str = concat!(
+    include_str!("../../../../../tests/fixtures/golden/level-1/rows.txt"),
+    include_str!("../../../../../tests/fixtures/golden/level-2/rows.txt"),
+);
 /// The slot of the samples.
 const SLOT: SlotId = SlotId(3);
 /// The `meta` tables that describe the cluster from which the backup was taken.

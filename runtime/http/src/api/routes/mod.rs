@@ -16,6 +16,7 @@ mod members;
 mod messages;
 mod node;
 mod notifications;
+mod pins;
 pub(super) mod probes;
 mod reactions;
 mod receipts;
@@ -110,6 +111,7 @@ fn select(with_search: bool, with_bench: bool) -> Vec<Route> {
         notifications::routes(),
         receipts::routes(),
         reactions::routes(),
+        pins::routes(),
         users::routes(),
         users::sessions::routes(),
         users::connections::routes(),

@@ -25,13 +25,16 @@ async fn react(api: ApiState, Call { caller, subject, body }: Call<op::React>) -
     let as_backend = body.emoji.is_empty() && caller.is_backend();
     let floor = conversation_floor(&api, &caller, &locator).await?;
     let result = call_ok(&api, React { locator, message_id, emoji: body.emoji.into(), floor, as_backend }).await;
-    result.map_err(|mut error| {
-        // Other routes find a recalled message, so the general text does not name that cause.
-        if error.error_code == Some(ErrorCode::MessageNotFound.name()) {
-            error.msg = format!("message {message_id} is recalled, deleted, expired, a command or unknown to the user");
-        }
-        error
-    })
+    result.map_err(|error| explain_missing_message(error, message_id))
+}
+
+/// Adds the ID and all causes to `message_not_found`. Other routes find a recalled message, so the general text does
+/// not name that cause.
+pub(super) fn explain_missing_message(mut error: HttpError, message_id: i64) -> HttpError {
+    if error.error_code == Some(ErrorCode::MessageNotFound.name()) {
+        error.msg = format!("message {message_id} is recalled, deleted, expired, a command or unknown to the user");
+    }
+    error
 }
 
 async fn sync_reactions(
