@@ -164,6 +164,7 @@ pub const ALL: &[Oracle] = &[
     safety("update_feed", chat::update_feed::check, 200),
     safety("files", chat::files::check, 20),
     safety("reactions", chat::reactions::check, 50),
+    safety("pins", chat::pins::check, 50),
     safety("receipts", chat::receipts::check, 50),
     safety("subscriptions", chat::subscriptions::check, 50),
     safety("conversation_settings", chat::conversation_settings::check, 20),

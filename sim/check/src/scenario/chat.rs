@@ -28,6 +28,8 @@ lines! {
         floors: bool = false,
         /// Whether the workload also has a group whose members manage it.
         roles: bool = false,
+        /// Whether messages are pinned.
+        pins: bool = false,
     }
 }
 

@@ -15,6 +15,15 @@ use wukong_proto::hints::{HINT_MESSAGE_ID, Hint, HintTopic};
 use wukong_proto::jsonrpc::{put_event_request, put_sub};
 use wukong_proto::{Frame, ReasonCode, Recv, Sub, Text, encode_event, encode_sub};
 
+/// The topics that the main random stream chooses from. A further entry would change the run of every saved scenario.
+const TOPICS: [HintTopic; 5] = [
+    HintTopic::MessageUpdates,
+    HintTopic::ReadReceipts,
+    HintTopic::ConversationSettings,
+    HintTopic::Reactions,
+    HintTopic::Groups,
+];
+
 #[derive(Debug)]
 pub struct ChatDevice {
     /// Index into `World::devices`.
@@ -64,7 +73,10 @@ impl<M: SimStateMachine> World<M> {
                 }
                 DeviceState::Active(conn) if known != Some(conn) && self.chat.channels[ROOM].is_created => {
                     self.chat.devices[index].conn = Some(conn);
-                    for topic in HintTopic::ALL {
+                    if self.scenario.chat.pins && self.chat.pin_rng.chance(600) {
+                        self.send_opt_in(conn, HintTopic::Pins, true);
+                    }
+                    for topic in TOPICS {
                         if self.chat.rng.chance(600) {
                             self.send_opt_in(conn, topic, true);
                         }
@@ -89,7 +101,7 @@ impl<M: SimStateMachine> World<M> {
             return;
         };
         let followers: Vec<usize> = d.followers.values().copied().collect();
-        let topic = *rng.pick(&HintTopic::ALL);
+        let topic = *rng.pick(&TOPICS);
         let is_on = rng.chance(600);
         let follower = *rng.pick(&followers);
         match rng.weighted(&[40, 20, 8, 4, 4, 10, 6, 6]) {

@@ -12,6 +12,7 @@ mod files;
 mod floors;
 mod followers;
 mod hooks;
+mod pins;
 mod reactions;
 mod redaction;
 mod requests;
@@ -34,6 +35,7 @@ use wukong_check::scenario::chat::{FLOORS_TYPE, GROUP_TYPE};
 use wukong_core::api::{ApiRequest, ApiResponse, SendResult};
 use wukong_core::error::{ErrorCode, Refusal};
 use wukong_core::ids::{CallId, channel_type};
+use wukong_core::store::levels::FEATURE_LEVEL;
 use wukong_proto::{ReasonCode, Text};
 
 /// The ID of a call is this value plus its index in `ChatHistory::calls`.
@@ -87,6 +89,7 @@ enum Stage {
 pub struct ChatWorkload {
     rng: Rng,
     reaction_rng: Rng,
+    pin_rng: Rng,
     uploads: Uploads,
     role_rng: Rng,
     /// The number of slots.
@@ -116,6 +119,7 @@ impl ChatWorkload {
         Self {
             rng: Rng::fork(seed, "chat workload", 0),
             reaction_rng: Rng::fork(seed, "chat reactions", 0),
+            pin_rng: Rng::fork(seed, "chat pins", 0),
             uploads: Uploads::new(seed),
             role_rng: Rng::fork(seed, "group roles", 0),
             slots,
@@ -233,10 +237,16 @@ impl<M: SimStateMachine> World<M> {
                 && let Some(left) = chat.bulk_left
             {
                 chat.queue_bulk_step(left);
+                if self.scenario.chat.pins {
+                    chat.pin_bulk_messages();
+                }
             } else if !chat.try_toggle_restriction(channel) {
                 chat.queue_random_request(channel, !is_idle, self.scenario.run.recovery);
                 if !is_idle {
                     chat.run_reaction_action(channel);
+                }
+                if !is_idle && self.scenario.chat.pins {
+                    chat.run_pin_action(channel);
                 }
                 if !is_idle && channel == GROUP && self.scenario.chat.files {
                     chat.run_file_action();
@@ -281,6 +291,7 @@ impl<M: SimStateMachine> World<M> {
         } else if let Some(Attempt { job, .. }) = self.chat.attempts.remove(&index) {
             self.classify_chat_response(&job, response);
             self.chat.on_reaction_response(&job, response);
+            self.chat.on_pin_response(&job);
             self.chat.on_file_response(&job, response);
             match job.follower {
                 Some(follower) => self.on_follower_response(follower, response),
@@ -311,7 +322,9 @@ impl<M: SimStateMachine> World<M> {
         let is_stranger = kind == channel_type::PERSON && self.history.person_whitelist;
         let is_checked = matches!(&job.request, ApiRequest::Send(send) if send.check);
         let is_unexpected = match response {
-            ApiResponse::Refused(Refusal::FeatureLevelTooLow { .. }) => true,
+            ApiResponse::Refused(Refusal::FeatureLevelTooLow { .. }) => {
+                !self.has_upgrade() || job.request.min_level() < FEATURE_LEVEL
+            }
             ApiResponse::Refused(Refusal::Coded(ErrorCode::ChannelNotAccessible)) => {
                 self.chat.is_final() && (job.follower.is_some() || !is_stranger)
             }
@@ -337,6 +350,7 @@ impl<M: SimStateMachine> World<M> {
             ApiResponse::SettingsChanges(page) if !page.conversations.is_empty() => "conversation settings synced",
             ApiResponse::Updated(_) if attempts() > 1 => "repeated update acknowledged",
             ApiResponse::Refused(Refusal::Coded(ErrorCode::VersionConflict)) => "edit with version conflict",
+            ApiResponse::Refused(Refusal::Coded(ErrorCode::TooManyPins)) => "pin refused at the limit",
             ApiResponse::Refused(Refusal::Reason(ReasonCode::IN_BLACKLIST)) => "update by blocked author rejected",
             ApiResponse::Refused(Refusal::Reason(SPAM_REASON)) => "edit rejected by interceptor",
             ApiResponse::Refused(Refusal::Coded(ErrorCode::ChannelNotAccessible)) if job.uid == REMOVED_UID => {

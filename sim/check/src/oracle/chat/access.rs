@@ -98,9 +98,10 @@ impl Permissions {
     fn has_access(&self, h: &History, call: &ChatCall) -> Option<Maybe> {
         let ChatCall { kind, ref uid, started, ended, .. } = *call;
         match &call.request {
-            ApiRequest::ReadUpdates(_) | ApiRequest::React(_) | ApiRequest::ReadReactions(_) => {
-                Some(self.may_read(kind, uid, started, ended))
-            }
+            ApiRequest::ReadUpdates(_)
+            | ApiRequest::React(_)
+            | ApiRequest::ReadReactions(_)
+            | ApiRequest::ReadPins(_) => Some(self.may_read(kind, uid, started, ended)),
             ApiRequest::UpdateMessage(update) if update.author_rule.is_some() || (kind == INFO && !h.strict) => {
                 Some(self.may_read(kind, uid, started, ended))
             }

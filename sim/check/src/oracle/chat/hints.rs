@@ -15,10 +15,14 @@ use wukong_proto::hints::{Hint, HintTopic};
 
 /// Returns whether `uid` may get `hint` about the channel of type `kind` at the time `at`.
 fn is_justified(h: &History, messages: &Messages<'_>, (uid, kind): (&str, u8), hint: &Hint, at: u64) -> bool {
-    if let Hint::ReactionsChanged { message_seq } = *hint {
+    if let Hint::ReactionsChanged { message_seq } | Hint::PinsChanged { message_seq } = *hint {
         return h.chat.calls.iter().filter(|call| call.kind == kind && call.started <= at).any(|call| {
-            let ApiRequest::React(react) = &call.request else { return false };
-            messages.get(&react.message_id).is_some_and(|m| m.seq == message_seq && m.is_visible_to(uid))
+            let id = match (&call.request, hint.topic()) {
+                (ApiRequest::React(react), HintTopic::Reactions) => react.message_id,
+                (ApiRequest::PinMessage(pin), HintTopic::Pins) => pin.message_id,
+                _ => return false,
+            };
+            messages.get(&id).is_some_and(|m| m.seq == message_seq && m.is_visible_to(uid))
         });
     }
     if let Hint::StreamEnded { message_id, message_seq } = *hint {

@@ -10,6 +10,7 @@ pub mod files;
 pub mod floors;
 pub mod group_owner;
 pub mod hints;
+pub mod pins;
 pub mod reactions;
 pub mod recalls;
 pub mod receipts;
@@ -70,6 +71,24 @@ impl<'a> Message<'a> {
     /// Returns whether the message is never deleted and never expires.
     const fn is_lasting(&self) -> bool {
         !self.is_deleted && self.send.expire == 0
+    }
+
+    /// Returns whether a recall was acknowledged before `call` started.
+    fn is_recalled(&self, call: &ChatCall) -> bool {
+        self.acks().any(|(ack, revision)| revision.is_recalled && ack.ended < call.started)
+    }
+
+    /// Returns whether `call` must not reveal the attributes of the message.
+    fn must_hide(&self, call: &ChatCall) -> bool {
+        !self.is_visible_to(&call.uid) || self.is_recalled(call)
+    }
+
+    /// Returns whether `read`, if it succeeds, must return the attributes of the message.
+    fn must_show(&self, read: &ChatCall) -> bool {
+        self.send.channel_type == read.kind
+            && self.is_lasting()
+            && self.is_visible_to(&read.uid)
+            && !self.may_be_recalled(read.ended)
     }
 
     /// Returns whether `uid` may see the message while no access is restricted.

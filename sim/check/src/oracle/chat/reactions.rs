@@ -2,7 +2,7 @@
 //! sees a reaction to a hidden message (http-api 4.14, 4.15).
 
 use super::attributes::{check_versions, is_valid_step};
-use super::{Message, Messages, calls, messages};
+use super::{Messages, calls, messages};
 use crate::history::chat::ChatCall;
 use crate::history::{History, Violation};
 use crate::oracle::{Logs, violation};
@@ -29,10 +29,6 @@ struct Model<'a> {
 
 fn is_acked(call: &ChatCall) -> bool {
     call.response == Some(ApiResponse::Done)
-}
-
-fn is_hidden(message: &Message<'_>, call: &ChatCall) -> bool {
-    !message.is_visible_to(&call.uid) || message.acks().any(|(ack, to)| to.is_recalled && ack.ended < call.started)
 }
 
 impl<'a> Model<'a> {
@@ -63,16 +59,11 @@ impl<'a> Model<'a> {
     }
 
     fn must_show(&self, id: i64, read: &ChatCall) -> bool {
-        self.messages.get(&id).is_some_and(|m| {
-            m.send.channel_type == read.kind
-                && m.is_lasting()
-                && m.is_visible_to(&read.uid)
-                && !m.may_be_recalled(read.ended)
-        })
+        self.messages.get(&id).is_some_and(|message| message.must_show(read))
     }
 
     fn must_hide(&self, id: i64, call: &ChatCall) -> bool {
-        self.messages.get(&id).is_some_and(|message| is_hidden(message, call))
+        self.messages.get(&id).is_some_and(|message| message.must_hide(call))
     }
 
     fn is_valid_summary(&self, id: i64, summary: Option<&ReactionSummary>, read: &ChatCall) -> bool {

@@ -196,6 +196,7 @@ pub(super) fn chat(g: &mut Generator) {
     g.s.chat = Chat { think, room_type, floors: g.rng.chance(750), roles: true, ..Chat::default() };
     g.s.node.history_joined = g.rng.chance(750) && g.s.chat.floors && g.s.groups.is_empty();
     g.s.chat.files = true;
+    g.s.chat.pins = true;
 }
 
 /// Adds about 90 actions and 60 syncs of the device sync workload.

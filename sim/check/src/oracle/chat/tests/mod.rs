@@ -386,3 +386,21 @@ fn lost_or_miscounted_reaction_is_reported() {
         assert_violates(super::reactions::check, &history_with(count), &[], "REACTION");
     }
 }
+
+#[test]
+fn pin_must_be_listed_until_it_is_removed() {
+    use wukong_api::api::{PinMessage, PinnedMessage, ReadPins};
+    let locator = ChannelLocator::new(Actor::Backend, "", 0);
+    let change = |is_pinned| PinMessage { locator: locator.clone(), message_id: 1, is_pinned, floor: 0 };
+    let pinned = Script::new(GROUP_TYPE).call("", change(true), ());
+    let unpinned = pinned.call("", change(false), ());
+    let recalled = pinned.update(MessageChange::Recall, updated(1, true));
+    for (script, count) in [(pinned, 1), (unpinned, 0), (recalled, 0)] {
+        let history_with = |count: usize| {
+            let pins = vec![PinnedMessage { message_id: 1, seq: 1, pinned_at_ms: 0 }; count];
+            script.call("chat-b", ReadPins { locator: locator.clone(), floor: 0 }, pins).h
+        };
+        assert_eq!(super::pins::check(&history_with(count), &[]), Ok(count as u64));
+        assert_violates(super::pins::check, &history_with(1 - count), &[], "PIN");
+    }
+}
