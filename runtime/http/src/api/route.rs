@@ -151,16 +151,12 @@ impl Route {
             Definition::Attribute(operation) => json!(operation()),
             Definition::Declared(declaration, name) => {
                 let text = doc_text(declaration.description);
-                match text.split_once(
-                    "
-
-",
-                ) {
-                    Some((summary, details)) => {
-                        json!({"operationId": name, "summary": summary, "description": details})
-                    }
-                    None => json!({"operationId": name, "summary": text}),
+                let (summary, details) = text.split_once("\n\n").unwrap_or((text.as_str(), ""));
+                let mut operation = json!({"operationId": name, "summary": summary.replace('\n', " ")});
+                if !details.is_empty() {
+                    operation["description"] = details.into();
                 }
+                operation
             }
         }
     }
