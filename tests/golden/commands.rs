@@ -90,6 +90,7 @@ fn command(s: &Sampler<'_>) -> Command {
         }) },
         Pin { 0: Box::new(build!(s, SetPin {
             channel, actor, pin: build!(s, MessagePin { message_id, pinned_at_ms }), is_pinned, replaced_ids,
+            generation, seq,
         })) },
     }}
 }

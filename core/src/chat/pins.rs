@@ -6,7 +6,7 @@
 use super::messages::updates::{check_access, find};
 use crate::api::{PINS_PER_READ, PinMessage, PinnedMessage, ReadPins};
 use crate::call::step::Step;
-use crate::call::{CallEnv, Execute, StepResult, check_outcome, respond};
+use crate::call::{CallEnv, Execute, StepResult, check_outcome, live_generation, respond};
 use crate::channel::hint_channel;
 use crate::error::{ErrorCode, Refusal};
 use crate::ids::{ChannelKey, channel};
@@ -98,6 +98,7 @@ impl Execute for ReadPins {
 struct PinCall {
     request: PinMessage,
     channel: ChannelKey,
+    generation: u64,
     /// The value for [`SetPin::replaced_ids`].
     replaced_ids: Vec<i64>,
     /// The replaced message, if it still exists.
@@ -107,7 +108,11 @@ struct PinCall {
 impl Execute for PinMessage {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let channel = self.locator.resolve()?;
-        PinCall { request: self, channel, replaced_ids: Vec::new(), displaced: None }.authorize(env)
+        let slot = env.led_slot_of(&channel.id)?;
+        env.load(table::generation_row::get(slot, &channel)).while_leading(slot).then(move |env, row| {
+            let generation = live_generation(row);
+            PinCall { request: self, channel, generation, replaced_ids: Vec::new(), displaced: None }.authorize(env)
+        })
     }
 }
 
@@ -145,6 +150,8 @@ impl PinCall {
             pin: MessagePin { message_id: self.request.message_id, pinned_at_ms: env.ctx.now.wall.0 },
             is_pinned: self.request.is_pinned,
             replaced_ids: self.replaced_ids.clone(),
+            generation: self.generation,
+            seq: message.seq,
         };
         let proposal = env.propose(env.slot_of(&self.channel.id), Command::Pin(Box::new(command)))?;
         proposal.unchecked().then(move |env, outcome| {

@@ -3,7 +3,7 @@
 //! A pin is only a reference, and every read looks up its message. So a recall, a deletion, an expiry or an erasure
 //! needs no write here. The row names no user.
 
-use super::attributes::{SetAttribute, decode};
+use super::attributes::{SetAttribute, decode, log_of_message};
 use super::command::{ApplyResult, Outcome, ReadRows};
 use crate::keys::{self, table};
 use crate::lists::ChannelRecord;
@@ -43,7 +43,8 @@ row!(PinList { 1 pins });
 
 /// Pins or unpins a message (type 180).
 ///
-/// The role and the limit are checked when the command is applied, so concurrent changes win or lose in log order.
+/// The role, the limit and the message are checked when the command is applied, so concurrent changes win or lose in
+/// log order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SetPin {
     /// The channel, in stored form.
@@ -56,9 +57,13 @@ pub struct SetPin {
     pub is_pinned: bool,
     /// The ids of the messages whose pins are removed if the list is full.
     pub replaced_ids: Vec<i64>,
+    /// The generation of the log that has the message.
+    pub generation: u64,
+    /// The seq of the message.
+    pub seq: u64,
 }
 
-message!(SetPin { 1 channel, 2 actor, 3 pin, 4 is_pinned, 5 replaced_ids });
+message!(SetPin { 1 channel, 2 actor, 3 pin, 4 is_pinned, 5 replaced_ids, 6 generation, 7 seq });
 
 impl SetPin {
     fn is_allowed(&self, record: &ChannelRecord) -> bool {
@@ -80,14 +85,19 @@ impl SetAttribute for Box<SetPin> {
     }
 
     fn other_keys(&self, slot: SlotId) -> Vec<Bytes> {
-        vec![keys::record(slot, &self.channel)]
+        let generation_row = keys::generation_row(slot, &self.channel);
+        vec![keys::record(slot, &self.channel), generation_row, keys::deletions(slot, self.generation)]
     }
 
     fn change(&self, _: (SlotId, u64), row: &mut PinList, others: &ReadRows) -> Result<ApplyResult, CorruptRow> {
-        let [record] = others else { return Err(CorruptRow) };
+        let [record, generation_row, deletions] = others else { return Err(CorruptRow) };
         let reject = |code| Ok(ApplyResult::new(Outcome::Rejected(code), Vec::new()));
         if !self.is_allowed(&decode(record)?.unwrap_or_default()) {
             return reject(ErrorCode::RoleRequired);
+        }
+        // A pin that follows an erasure would create a row whose key can name the erased user.
+        if log_of_message((self.generation, self.seq), generation_row, deletions)?.is_none() {
+            return reject(ErrorCode::MessageNotFound);
         }
         let is_listed = row.pins.iter().any(|pin| pin.message_id == self.pin.message_id);
         if !self.is_pinned {

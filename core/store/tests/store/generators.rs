@@ -150,6 +150,8 @@ fn read_state_commands(p: &Parts) -> Vec<Command> {
             pin: MessagePin { message_id: seq as i64, pinned_at_ms: now_ms },
             is_pinned: p.flags[0],
             replaced_ids: vec![choice as i64],
+            generation,
+            seq,
         })),
         Command::Sweep(Box::new(SweepRows {
             channel: channel(),

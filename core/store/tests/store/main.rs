@@ -12,6 +12,7 @@ mod join;
 mod keys;
 mod levels;
 mod permissions;
+mod pins;
 mod receipts;
 mod removal;
 mod seq_sets;
