@@ -29,7 +29,9 @@ pub const SHUTDOWN_HOOK_WAIT: Duration = Duration::from_secs(2);
 /// Maximum time for which an operator's transfer waits for hook calls. The request must not time out.
 pub const OPERATOR_HOOK_WAIT: Duration = Duration::from_secs(CALL_TIMEOUT.as_secs() / 2);
 /// Maximum time for which any other planned leader change waits for hook calls. By default, they time out earlier.
-pub const PLANNED_HOOK_WAIT: Duration = Duration::from_secs(30);
+///
+/// It is well below `BALANCE_BACKOFF`, so that a move continues without a transfer before it tries a target again.
+pub const PLANNED_HOOK_WAIT: Duration = Duration::from_secs(20);
 /// Interval of the rebalancing check while a slot is waiting to return to its preferred leader.
 pub const BALANCE_TICK: Duration = Duration::from_millis(250);
 /// Backoff after a failed slot transfer.

@@ -145,6 +145,18 @@ impl Transfers {
         self.lacked_space.contains(&slot)
     }
 
+    /// Starts the backoff of the target of a failed transfer. A move also renews the backoffs of the slot's other
+    /// targets. Each attempt can wait for hook calls, so the move could otherwise try them in turn forever.
+    fn start_backoff(&mut self, slot: SlotId, to: NodeId, cause: TransferCause, now: Instant) {
+        let until = now + limits::BALANCE_BACKOFF;
+        self.backoff.insert((slot, to), until);
+        if cause == TransferCause::Move {
+            for (_, end) in self.backoff.iter_mut().filter(|((other, _), _)| *other == slot) {
+                *end = until;
+            }
+        }
+    }
+
     /// Returns whether a transfer of `slot` to `to` has failed, and its backoff has not ended.
     pub fn has_failed_recently(&self, slot: SlotId, to: Replica) -> bool {
         self.backoff.contains_key(&(slot, to.node))
@@ -569,7 +581,7 @@ impl Shard {
         self.ctx.counters.shard.slots_transferred += u64::from(moved);
         if !moved {
             self.ctx.counters.shard.slot_transfers_failed += 1;
-            self.transfers.backoff.insert((slot, transfer.to.node), self.ctx.now.mono + limits::BALANCE_BACKOFF);
+            self.transfers.start_backoff(slot, transfer.to.node, transfer.cause, self.ctx.now.mono);
         }
         match transfer.cause {
             TransferCause::Operator(number, call) if self.slots.leads(slot) => {
@@ -591,5 +603,23 @@ impl Shard {
             | TransferCause::Balance
             | TransferCause::Move => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn move_does_not_return_to_a_failed_target_while_it_tries_others() {
+        let mut transfers = Transfers::default();
+        let mut now = Instant(0);
+        transfers.start_backoff(SlotId(2), NodeId(1), TransferCause::Move, now);
+        for node in 1..=4 {
+            transfers.start_backoff(SlotId(1), NodeId(node), TransferCause::Move, now);
+            now = now + limits::PLANNED_HOOK_WAIT;
+        }
+        let excluded = transfers.backoff.iter().filter(|(_, until)| now < **until);
+        assert_eq!(Vec::from_iter(excluded.map(|((slot, _), _)| *slot)), [SlotId(1); 4]);
     }
 }
