@@ -19,7 +19,7 @@
 //! |---|---|
 //! | The fields or the sender of a SEND | `USER_SEND_CHAIN` in [`crate::conn::chain`], and to [`Handler`] |
 //! | The fields or the number of SUBs | `SUB_CHAIN` in [`crate::conn::subscriptions::chain`], and to [`Handler`] |
-//! | The fields or the address of a CONNECT | `CONNECT_CHAIN` in [`crate::conn::connect_chain`] |
+//! | The fields or the address of a login (CONNECT) | `CONNECT_CHAIN` in [`crate::conn::connect_chain`] |
 //! | The stored rows of a user who logs in | `AUTHENTICATE_CHAIN` in [`crate::user::chain`] |
 //! | A channel's flags or lists | The rules of [`crate::store::access::authorize`] |
 //!

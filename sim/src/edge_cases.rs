@@ -1,5 +1,5 @@
-//! Counts how often a run reached the edge cases that the scenario generator aims for (see
-//! `sim/check/src/scenario/edge_cases.rs`). The counts are computed from the run's history.
+//! Counts how often a run reached the edge cases that the scenario generator aims for. The counts are computed from
+//! the run's history.
 //!
 //! In the history, an *intent* is one message that a client or backend wants to send. A resend has the same intent as
 //! the first SEND.

@@ -8,7 +8,7 @@
 //! has the highest *order key* ([`Record::order_key`], the time and the message ID). If a selected conversation turns
 //! out to be empty when its messages are read, the sync starts again, so that another conversation takes its place.
 //!
-//! An *incremental* sync has a known version (`conversation_versions.rs`). It reads only the channels that their leader
+//! An *incremental* sync has a known version (`versions.rs`). It reads only the channels that their leader
 //! does not report as unchanged, and its ranking prefers the oldest changes.
 //!
 //! The size of a response is bounded. When a channel is read, it gets an equal share of the remaining byte budget. The

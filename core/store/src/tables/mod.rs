@@ -148,7 +148,7 @@ fn clamp_task<'a, 'b>(task: &mut HookTask, clamp: &'a mut SeqClamp<'b>) -> &'a m
 }
 
 // Each entry has the table's description, its id, its name in reports, its key function with the key's parts
-// (`keys/part.rs`), the type of its values, its `Owner`, and any methods of `Rules` (`owners.rs`).
+// (`key_part.rs`), the type of its values, its `Owner`, and any methods of `Rules` (`owners.rs`).
 tables! {
     Meta in Slot {
         /// The index of the last entry that the slot's state machine applied.
