@@ -15,10 +15,13 @@ use super::membership_rows::{OutboxLag, has_rows};
 use super::{Logs, violation};
 use crate::history::model::{Completion, RowState};
 use crate::history::{Call, ChannelIx, History, Violation};
-use wukong_api::api::{ApiRequest, ApiResponse, Conversation, ConversationState, ConversationSync};
-use wukong_api::ids::channel::SYSTEM_UID;
+use wukong_api::api::{
+    ApiRequest, ApiResponse, ChangeList, Conversation, ConversationState, ConversationSync, ListChange,
+};
+use wukong_api::ids::channel::{SYSTEM_UID, compose, person_key};
 use wukong_api::ids::channel_type as t;
 use wukong_api::store::Record;
+use wukong_api::store::lists::ListKind;
 
 pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let outbox_lag = OutboxLag::new(h);
@@ -30,7 +33,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         };
         checked += 1;
         let at = call.ended.unwrap_or(call.started);
-        for c in list {
+        for c in list.iter().filter(|c| !is_unresolved_contact(h, at, q, c)) {
             if let Err(message) = check_conversation(h, logs, call, q, c) {
                 return violation("INV-32", at, format!("conversation sync of {}: {}: {message}", q.uid, c.stored_id));
             }
@@ -54,6 +57,22 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         }
     }
     Ok(checked)
+}
+
+/// Returns whether `c` is an unresolved chat that no message has used, and whose row an allow list has created by the
+/// time `at` (semantics 6.2.4). The server cannot know that such a chat is empty while its slot has no leader.
+fn is_unresolved_contact(h: &History, at: u64, q: &ConversationSync, c: &Conversation) -> bool {
+    let creates_row = |call: &Call| match &call.request {
+        ApiRequest::ChangeList(ChangeList { channel, list: ListKind::Allowed, change: ListChange::Add(uids) }) => {
+            call.started <= at && *channel == person_key(&c.channel_id) && uids.contains(&q.uid)
+        }
+        _ => false,
+    };
+    c.state == ConversationState::Unresolved
+        && c.recents.is_empty()
+        && !h.channel_by_id.contains_key(&c.stored_id)
+        && c.stored_id == compose(&q.uid, &c.channel_id)
+        && h.calls.iter().any(creates_row)
 }
 
 /// Returns the stored message that `c` names as its newest one.
@@ -353,6 +372,19 @@ mod tests {
         for bad in [Conversation { unread: 2, ..good.clone() }, Conversation { channel_id: Text::from("b"), ..good }] {
             assert_violates(check, &history_with(vec![bad]), &log(3), "INV-32");
         }
+    }
+
+    #[test]
+    fn unresolved_chat_without_messages_needs_an_allow_list_entry() {
+        let listed = conversation(&history(&[]).channels[0].key.id, 1..3);
+        let state = ConversationState::Unresolved;
+        let unresolved = Conversation { channel_id: "c".into(), state, ..conversation(&compose("b", "c"), 0..0) };
+        let mut h = history_with(vec![listed, unresolved]);
+        assert_violates(check, &h, &log(3), "INV-32");
+        let change = ListChange::Add(vec!["b".into()]);
+        let allow = ChangeList { channel: person_key(&"c".into()), list: ListKind::Allowed, change };
+        add_call(&mut h, 1, 2, allow.into(), ApiResponse::Done);
+        assert_passes(check, &h, &log(3));
     }
 
     #[test]
