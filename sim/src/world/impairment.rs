@@ -17,10 +17,10 @@ use super::{Event, Phase, World};
 use crate::state_machine::SimStateMachine;
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_check::clock::{MS, SEC};
-use wukong_check::history::Event as HistoryEvent;
+use wukong_check::history::{ConnIx, Event as HistoryEvent};
 use wukong_check::scenario::Timing;
 use wukong_check::scenario::fault::{Fault, FaultKind, LinkSet, Target};
-use wukong_core::ids::SlotId;
+use wukong_core::ids::{Receiver, SlotId};
 use wukong_core::impairment::Impairment;
 use wukong_proto::ReasonCode;
 
@@ -261,6 +261,23 @@ impl<M: SimStateMachine> World<M> {
         if is_last_check && check.expects_withdrawal { self.find_failed_send(deadline) } else { None }
     }
 
+    /// Returns whether `conn` has no CONNACK at the time `at`, while the external token check has a fault. Its login,
+    /// and so its SENDs, would wait on a healthy cluster too.
+    fn awaits_faulty_token_check(&self, conn: ConnIx, at: u64) -> bool {
+        let affects_login = |fault: &Fault| {
+            let fields = &fault.fields;
+            fault.kind == FaultKind::Hook
+                && u16::from(fields.to) == Receiver::TOKEN_CHECK.0
+                && (fields.at.0..fields.at.0 + fields.duration.0).contains(&at)
+        };
+        let is_connack = |(time, event): &(u64, HistoryEvent)| {
+            *time <= at && matches!(event, HistoryEvent::Connack { conn: other, .. } if *other == conn)
+        };
+        self.history.hooks.token_check
+            && self.scenario.faults.iter().any(affects_login)
+            && !self.history.events.iter().any(is_connack)
+    }
+
     /// Describes a SEND since the time `from` that failed with `SystemError` or was not acknowledged in time.
     fn find_failed_send(&self, from: u64) -> Option<String> {
         // An interceptor may delay or fail SENDs on a healthy cluster too.
@@ -276,6 +293,7 @@ impl<M: SimStateMachine> World<M> {
         let mut pending = BTreeMap::new();
         for (at, event) in self.history.events.iter().filter(|(at, _)| *at >= from) {
             match *event {
+                HistoryEvent::SendIn { conn, .. } if self.awaits_faulty_token_check(conn, *at) => {}
                 HistoryEvent::SendIn { conn, intent } if !rejected.contains(&conn) && is_checked(intent, *at) => {
                     pending.insert((conn, intent), *at);
                 }
