@@ -8,9 +8,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut builder = tonic_prost_build::configure().build_server(false).build_transport(false);
     // These messages are stored as JSON in the file `PLUGINS`, so renaming a field or adding one changes that format.
     for stored in ["PluginInfo", "ConfigTemplate", "Field"] {
-        let derive = "#[derive(serde::Serialize, serde::Deserialize, utoipa::ToSchema)]";
+        let derive = "#[derive(serde::Serialize, serde::Deserialize)]";
         builder = builder.message_attribute(format!(".pluginproto.{stored}"), derive);
     }
-    builder = builder.message_attribute(".pluginproto.Field", "#[schema(as = ConfigField)]");
     Ok(builder.bytes(".").btree_map(".").compile_fds(protox::compile(paths, [DIR])?)?)
 }

@@ -11,9 +11,9 @@ use wukong_api::ids::NodeId;
 use wukong_api::store::topology::Topology;
 use wukong_backup::RestoreInfo;
 use wukong_net::formats::{Format, FormatVisitor};
-use wukong_services::monitor::HealthProblem;
 use wukong_storage::file::append_checksum;
 use wukong_storage::{DataDir, SyncedSeqFile};
+use wukong_types::stats::HealthProblem;
 
 #[derive(Default)]
 struct Formats {

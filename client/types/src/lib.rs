@@ -7,21 +7,33 @@
 #![forbid(unsafe_code)]
 #![allow(missing_docs, reason = "the OpenAPI document does not describe names that explain themselves")]
 
+pub mod backup;
+pub mod bench;
+pub mod clock;
 pub mod cluster;
 pub mod conversations;
 pub mod files;
 pub mod hooks;
+pub mod import;
 pub mod input;
+pub mod inspect;
 pub mod members;
 pub mod messages;
+pub mod node;
 pub mod notifications;
 pub mod op;
 pub mod operation;
 pub mod pins;
+pub mod probes;
 pub mod reactions;
 pub mod receipts;
+pub mod restore;
+pub mod retention;
 pub mod schema;
+pub mod stats;
 pub mod subject;
+pub mod timeline;
+pub mod unsupported;
 pub mod users;
 
 use input::{InvalidRequest, Required};

@@ -115,3 +115,44 @@ impl Subject for DeviceOwnerParam {
         Self { uid: uid.into(), device_flag: None }
     }
 }
+
+/// The state of push notifications.
+#[derive(Serialize, utoipa::ToSchema)]
+pub struct NotificationStatus {
+    /// Whether any platform is configured.
+    pub enabled: bool,
+    pub services: Vec<PushServiceStatus>,
+}
+
+/// The results of the requests to one push service since the server started.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct PushServiceStatus {
+    /// An entry of `notifications.webPushHosts`, or `gorush`.
+    pub host: String,
+    /// The number of accepted notifications.
+    pub sent: u64,
+    /// The number of failed requests, including retries.
+    pub failed: u64,
+    /// The number of devices that the service no longer knew.
+    pub expired: u64,
+    /// Whether the last request has failed.
+    pub failing: bool,
+    /// The error of the last failed request, or empty.
+    pub last_error: String,
+    /// The time of that error in Unix seconds, or 0.
+    pub last_error_at: u64,
+}
+
+impl PushServiceStatus {
+    /// Adds the status of the same service on another node.
+    pub fn merge(&mut self, other: Self) {
+        self.sent += other.sent;
+        self.failed += other.failed;
+        self.expired += other.expired;
+        self.failing |= other.failing;
+        if other.last_error_at > self.last_error_at {
+            self.last_error = other.last_error;
+            self.last_error_at = other.last_error_at;
+        }
+    }
+}

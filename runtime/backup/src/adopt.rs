@@ -133,11 +133,11 @@ fn adopt_channel(db: &BulkDb, slot: SlotId, row: Row, info: &RestoreInfo) -> Res
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::RestoreHistory;
     use crate::skip_estimate::SkipEstimate;
     use wukong_api::ids::{ChannelKey, Position};
     use wukong_api::store::retention::Deletions;
     use wukong_api::store::rows::ChannelHead;
+    use wukong_types::restore::RestoreHistory;
 
     #[test]
     fn repeated_adoption_keeps_the_index_of_a_deleted_slot() {

@@ -4,9 +4,11 @@
 //! snapshots equal the state after a simultaneous power loss on all nodes, which is a state that the cluster can
 //! recover from.
 
-use crate::restore_info::{RestoreHistory, RestoreInfo};
+use crate::restore_info::RestoreInfo;
 use crate::snapshots::{BackupRpc, BackupSnapshots, SnapshotRequest};
 use crate::{Error, Result, limits, random_name};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use wukong_api::ids::{NodeId, SlotId};
@@ -16,6 +18,7 @@ use wukong_net::cluster::Cluster;
 use wukong_net::concurrent;
 use wukong_net::rpc::Base64Bytes;
 use wukong_storage::{PLUGINS_FILE, file};
+use wukong_types::backup::{DataInfo, SnapshotInfo};
 use wukong_util::clock::wall_ms;
 use wukong_util::limits::SLOTS;
 
@@ -26,23 +29,6 @@ pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// Returns the value of [`SnapshotInfo::version`]. Two builds of an unreleased version may store different rows.
 pub fn snapshot_version() -> String {
     format!("{VERSION}+format{}", crate::repository::FORMAT)
-}
-
-/// The properties of the backed-up data that are not in the database.
-#[derive(Serialize, Deserialize, utoipa::ToSchema)]
-pub struct DataInfo {
-    /// The cluster id in hex. A standalone node also has a cluster id.
-    pub cluster: String,
-    /// The time of the snapshot, in milliseconds since the Unix epoch.
-    pub taken_ms: u64,
-    /// The node that has provided these properties. A backup prefers its replicas.
-    #[schema(value_type = u16)]
-    pub node_id: NodeId,
-    /// The contents of the `PLUGINS` file, or `None` if the file does not exist.
-    #[schema(required)]
-    pub plugins: Option<String>,
-    /// The effect of the restores that the data has gone through.
-    pub restore_history: RestoreHistory,
 }
 
 /// The stores that a backup can read. Their own rows say which replicas they have and which of these vote.
@@ -68,35 +54,16 @@ impl StoreLayout {
     }
 }
 
-/// The response to `POST /backup/begin`.
-#[derive(Serialize, Deserialize, utoipa::ToSchema)]
-pub struct SnapshotInfo {
-    /// The random name that identifies the snapshot in later requests.
-    pub snapshot: String,
-    /// The server's version and backup format.
-    pub version: String,
-    /// The properties of the data.
-    pub(crate) data: DataInfo,
-    /// The stores that opened the snapshot, encoded as Base64. The format can change between server versions.
-    #[schema(value_type = String, format = Byte)]
-    pub(crate) layout: Base64Bytes,
-    /// The CRC-32 of the other fields, which detects corruption in transit.
-    pub checksum: u32,
+/// Returns the correct value of [`SnapshotInfo::checksum`].
+pub(crate) fn compute_checksum(info: &SnapshotInfo) -> u32 {
+    let SnapshotInfo { snapshot, version, data, layout, checksum: _ } = info;
+    crc32fast::hash(&postcard::to_allocvec(&(snapshot, version, data, layout)).unwrap_or_default())
 }
 
-impl SnapshotInfo {
-    /// Returns the correct value of `checksum`.
-    pub(crate) fn compute_checksum(&self) -> u32 {
-        let Self { snapshot, version, data, layout, checksum: _ } = self;
-        crc32fast::hash(&postcard::to_allocvec(&(snapshot, version, data, layout)).unwrap_or_default())
-    }
-
-    /// Returns the layout, or `None` if it is invalid.
-    pub(crate) fn decode_layout(&self) -> Option<StoreLayout> {
-        let layout: StoreLayout = postcard::from_bytes(&self.layout.decode()?).ok()?;
-        (layout.stores.len() <= limits::STORES_MAX && layout.initial_targets.len() == usize::from(SLOTS))
-            .then_some(layout)
-    }
+/// Decodes [`SnapshotInfo::layout`]. Returns `None` if it is invalid.
+pub(crate) fn decode_layout(info: &SnapshotInfo) -> Option<StoreLayout> {
+    let layout: StoreLayout = postcard::from_bytes(&STANDARD.decode(&info.layout).ok()?).ok()?;
+    (layout.stores.len() <= limits::STORES_MAX && layout.initial_targets.len() == usize::from(SLOTS)).then_some(layout)
 }
 
 /// Opens a snapshot on all reachable nodes. `cluster` is `None` for a standalone node.
@@ -123,15 +90,15 @@ pub async fn begin_snapshot(snapshots: &BackupSnapshots, cluster: Option<&Arc<Cl
     };
     tracing::info!("backup started");
     let cluster = dir.identity().cluster.to_string();
-    let node_id = dir.identity().node;
+    let node_id = dir.identity().node.0;
     let info = SnapshotInfo {
         snapshot,
         version: snapshot_version(),
         data: DataInfo { cluster, taken_ms: wall_ms(), node_id, plugins, restore_history },
-        layout: Base64Bytes::encode(&postcard::to_allocvec(&StoreLayout::new(stores, dir.topology().as_ref()))?),
+        layout: STANDARD.encode(postcard::to_allocvec(&StoreLayout::new(stores, dir.topology().as_ref()))?),
         checksum: 0,
     };
-    Ok(SnapshotInfo { checksum: info.compute_checksum(), ..info })
+    Ok(SnapshotInfo { checksum: compute_checksum(&info), ..info })
 }
 
 /// Opens the snapshot on this node and on all `peers`, and then resumes their writes. Returns their stores.

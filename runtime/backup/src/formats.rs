@@ -4,11 +4,12 @@ use crate::cluster_snapshot::StoreLayout;
 use crate::packs::MessageRun;
 use crate::repository::{Catalog, FORMAT};
 use crate::rows::{self, KeyRange};
-use crate::{BackupRpc, Manifest, SnapshotInfo};
+use crate::{BackupRpc, Manifest};
 use sha2::{Digest, Sha256};
 use wukong_api::store::Family;
 use wukong_net::formats::FormatVisitor;
 use wukong_net::rpc::Base64Bytes;
+use wukong_types::backup::SnapshotInfo;
 
 /// Lists the types that are stored or sent to other nodes.
 pub fn visit_formats(visitor: &mut impl FormatVisitor) {

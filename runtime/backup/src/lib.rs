@@ -45,14 +45,14 @@ mod verify;
 mod workers;
 
 pub use adopt::{adopt, restored_from};
-pub use cluster_snapshot::{SnapshotInfo, begin_snapshot, end_snapshot};
+pub use cluster_snapshot::{begin_snapshot, end_snapshot};
 pub use create::create_backup;
 pub use error::Error;
 pub use formats::visit_formats;
 pub use recovery::{AcceptedLoss, RecoveryReport, create_backup_from_dirs};
 pub use repository::{Identities, Manifest, Recipients, Repository, Reuse};
 pub use restore::restore;
-pub use restore_info::{RestoreHistory, RestoreInfo, SEQ_SKIP_MAX};
+pub use restore_info::{RestoreInfo, SEQ_SKIP_MAX};
 pub use salvage::{LossReport, salvage};
 pub use snapshots::{BackupRpc, BackupSnapshots, ReadRequest, SnapshotRequest};
 pub use source::ServerClient;

@@ -12,20 +12,12 @@ use std::path::Path;
 use wukong_api::config::SeqSkip;
 use wukong_api::ids::StoreId;
 use wukong_storage::{RESTORE_INFO_FILE, file, store_created_ms};
+use wukong_types::restore::RestoreHistory;
 use wukong_util::clock::wall_ms;
 
 /// The largest skip that an operator can specify. The iOS SDK stores seq × 1000 in 32 bits, so a channel has only about
 /// 4.29 million usable seqs.
 pub const SEQ_SKIP_MAX: u64 = 1_000_000;
-
-/// The combined effect of all restores that the data has gone through. Both values are 0 if there was none.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
-pub struct RestoreHistory {
-    /// The *restore epoch*, which increases with every restore.
-    pub epoch: u64,
-    /// The total number of seqs that the restores skipped in a new channel.
-    pub skipped_seqs: u64,
-}
 
 /// The contents of the `RESTORE_INFO` file. The default value stands for data that was never restored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

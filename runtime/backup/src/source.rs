@@ -1,6 +1,6 @@
 //! Reads the rows for `wukongim backup`: through the server's `/backup` HTTP routes, or from stopped nodes' stores.
 
-use crate::cluster_snapshot::{DataInfo, SnapshotInfo, StoreLayout, snapshot_version};
+use crate::cluster_snapshot::{StoreLayout, compute_checksum, decode_layout, snapshot_version};
 use crate::lossy::{LossySlot, RowOrigin};
 use crate::retry::{Failure, Retry};
 use crate::rows::{self, END_OF_RANGE, KeyRange, Row, UNREADABLE};
@@ -18,6 +18,7 @@ use wukong_client::ApiError;
 use wukong_client::blocking::Api;
 use wukong_net::rpc::Base64Bytes;
 use wukong_storage::StoppedStore;
+use wukong_types::backup::{DataInfo, SnapshotInfo};
 
 /// The connection to the node that serves a backup.
 pub struct ServerClient<'a> {
@@ -97,13 +98,11 @@ impl<'a> Source<'a> {
     /// Opens a snapshot on all reachable nodes of a running server or cluster.
     pub fn open(server: &'a ServerClient<'a>) -> Result<Self> {
         let decode = |response: Bytes| {
-            serde_json::from_slice(&response)
-                .ok()
-                .filter(|info: &SnapshotInfo| info.checksum == info.compute_checksum())
+            serde_json::from_slice(&response).ok().filter(|info: &SnapshotInfo| info.checksum == compute_checksum(info))
         };
         let info: SnapshotInfo = server.post("/backup/begin", &json!({}), decode)?;
         let version = snapshot_version();
-        let layout = info.decode_layout().filter(|_| info.version == version);
+        let layout = decode_layout(&info).filter(|_| info.version == version);
         let access = StoreAccess::Running(ServerSnapshot { server, name: info.snapshot });
         let layout = layout.ok_or_else(|| {
             Error::Version(format!(

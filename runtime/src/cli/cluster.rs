@@ -12,11 +12,15 @@ use std::time::Duration;
 use wait::{Goal, WaitArgs, wait_for};
 use wukong_client::ApiError;
 use wukong_client::blocking::Api;
-use wukong_types::cluster::{
-    AcceptedChange, ClockConfirmation, ClusterStatus, MoveReplicaRequest, PlannerRequest, RemoveNodesRequest,
-    RepairNodeRequest, ReplaceNodeRequest, SetReplicasRequest, TransferSlotRequest, UpgradeRequest, UpgradeResult,
-    UpstreamSlotList,
+use wukong_types::clock::ClockConfirmation;
+use wukong_types::cluster::TransferSlotRequest;
+use wukong_types::cluster::changes::{
+    AcceptedChange, MoveReplicaRequest, PlannerRequest, RemoveNodesRequest, RepairNodeRequest, ReplaceNodeRequest,
+    SetReplicasRequest,
 };
+use wukong_types::cluster::compat::UpstreamSlotList;
+use wukong_types::cluster::status::ClusterStatus;
+use wukong_types::cluster::upgrade::{UpgradeRequest, UpgradeResult};
 use wukong_types::input::List;
 use wukong_util::limits::SLOTS;
 use wukong_util::time_format::format_duration;

@@ -10,8 +10,9 @@ use wukong_api::ids::DeadLetterId;
 use wukong_client::ApiError;
 use wukong_client::blocking::Api;
 use wukong_types::Paged;
-use wukong_types::hooks::{
-    DeadLetterCount, DeadLetterDetails, DeadLetterSelection, DeadLetterSubject, DeadLetterSummary, HookStatus,
+use wukong_types::hooks::HookStatus;
+use wukong_types::hooks::dead_letters::{
+    DeadLetterCount, DeadLetterDetails, DeadLetterSelection, DeadLetterSubject, DeadLetterSummary,
 };
 
 /// Show the delivery status of webhooks and other receivers, and manage dead letters

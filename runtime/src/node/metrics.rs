@@ -3,10 +3,11 @@
 use crate::logging;
 use std::sync::LazyLock;
 use std::time::Instant;
-use wukong_hooks::notifications::{Notifier, PushServiceStatus};
+use wukong_hooks::notifications::Notifier;
 use wukong_net::peers::Peers;
 use wukong_services::metrics::{Metric, Value};
 use wukong_storage::{LatencyHistogram, Storage};
+use wukong_types::notifications::PushServiceStatus;
 
 /// Returns the nanoseconds since its first call. The shards use it to measure the run time of their handlers.
 pub(super) fn stopwatch() -> u64 {

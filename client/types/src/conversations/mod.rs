@@ -3,7 +3,7 @@
 pub mod list;
 pub mod settings;
 
-use crate::input::{Base64, LargeInteger, Required};
+use crate::input::{Base64, LargeInteger, List, Required};
 use crate::messages::Message;
 use crate::operation::{PAGE_SIZE_MAX, operations};
 use crate::subject::{Subject, UserParam};
@@ -15,6 +15,9 @@ use wukong_proto::Uid;
 
 /// The maximum number of messages per conversation that a user gets from a sync.
 const RECENT_MESSAGES_MAX: u64 = 20;
+
+/// The maximum number of channels in a request for their conversations.
+pub const CONVERSATIONS_MAX: usize = 10_000;
 
 operations! {
     /// Returns a user's conversations with their newest messages and unread counts, most recent first.
@@ -144,4 +147,17 @@ impl Subject for SyncViewerParam {
         // The SDKs expect each message of a person channel to name the other user.
         Self { uid: uid.into(), peer_channel_id: true }
     }
+}
+
+pub type ChannelList = List<ChannelParam, CONVERSATIONS_MAX>;
+
+#[derive(Deserialize, utoipa::ToSchema)]
+pub struct SyncByChannelsRequest {
+    /// The user's uid.
+    pub uid: Required,
+    /// The channels whose conversations are returned.
+    #[schema(value_type = Vec<ChannelParam>, min_items = 1, max_items = 1000)]
+    pub channels: ChannelList,
+    /// The maximum number of messages per conversation. Default: 15.
+    pub msg_count: i64,
 }

@@ -1,7 +1,9 @@
 //! Channels and their member, deny and allow lists (http-api 6).
 
 pub mod groups;
+pub mod lookups;
 pub mod profiles;
+pub mod send_ban;
 
 use crate::input::{Required, RequiredUids, Uids};
 use crate::operation::operations;

@@ -1,6 +1,7 @@
 //! The events of streamed messages (http-api 5.3, 5.4).
 
-use crate::is_zero;
+use crate::input::{AnyJson, MessageIdParam};
+use crate::{ChannelParam, is_zero};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use std::borrow::Cow;
@@ -48,21 +49,110 @@ pub struct LaneSummary<'a> {
 #[derive(Debug, Serialize, utoipa::ToSchema)]
 pub struct EventRow<'a> {
     pub msg_event_seq: u64,
-    pub event_id: &'a str,
-    pub event_key: &'a str,
-    pub event_type: &'a str,
-    pub visibility: &'a str,
+    pub event_id: Cow<'a, str>,
+    pub event_key: Cow<'a, str>,
+    pub event_type: Cow<'a, str>,
+    pub visibility: Cow<'a, str>,
     pub occurred_at: i64,
     #[serde(skip_serializing_if = "is_zero")]
     pub incomplete: bool,
     /// The accumulated content of the lane. If it has none, an object with `status`, `end_reason` and `error`.
     #[schema(value_type = serde_json::Value)]
-    pub payload: EventRowPayload<'a>,
+    pub payload: Cow<'a, RawValue>,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(untagged)]
-pub enum EventRowPayload<'a> {
-    Snapshot(&'a RawValue),
-    State { status: &'static str, end_reason: u8, error: &'a str },
+/// The message that events belong to.
+#[derive(Deserialize, utoipa::ToSchema)]
+pub struct EventTarget {
+    #[serde(rename = "..channel")]
+    pub channel: ChannelParam,
+    /// The `client_msg_no` of the message.
+    #[schema(min_length = 1)]
+    pub client_msg_no: String,
+    /// The uid of the message's sender.
+    pub from_uid: String,
+    #[serde(rename = "..id")]
+    pub id: MessageIdParam,
+}
+
+#[derive(Deserialize, utoipa::ToSchema)]
+pub struct AppendEventRequest {
+    #[serde(rename = "..target")]
+    pub target: EventTarget,
+    /// The caller's ID for the event. A request with the same ID is treated as the same event.
+    #[schema(min_length = 1)]
+    pub event_id: String,
+    /// The event type, such as `stream.delta`, `stream.close` or `stream.snapshot`.
+    #[schema(min_length = 1)]
+    pub event_type: String,
+    /// The lane that the event belongs to. A lane is one sequence of events within a message. Default: `main`.
+    pub event_key: String,
+    /// `public` or `private`. From its first private event, a lane is hidden from the channel's members.
+    pub visibility: String,
+    /// The time of the event, in Unix milliseconds.
+    pub occurred_at: i64,
+    /// The event data.
+    pub payload: AnyJson,
+}
+
+#[derive(Serialize, utoipa::ToSchema)]
+pub struct AppendEventResponse {
+    /// Always 200.
+    pub status: u16,
+    pub data: AppendedEvent,
+}
+
+#[derive(Serialize, utoipa::ToSchema)]
+pub struct AppendedEvent {
+    pub client_msg_no: String,
+    pub event_key: String,
+    pub event_id: String,
+    /// The seq of the event within its message.
+    pub msg_event_seq: u64,
+    /// The status of the lane after the event.
+    pub stream_status: String,
+    pub channel_id: String,
+    pub channel_type: u8,
+    pub from_uid: String,
+    /// True if a crash has lost text of the lane. A `stream.snapshot` event with the whole text repairs the lane.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub incomplete: bool,
+}
+
+#[derive(Deserialize, utoipa::ToSchema)]
+pub struct SyncEventsRequest {
+    #[serde(rename = "..target")]
+    pub target: EventTarget,
+    /// The user for whom the lanes are read. Without it, the backend itself reads them.
+    pub login_uid: String,
+    /// The lane to return. Default: all lanes.
+    pub event_key: String,
+    /// Return only lanes that changed after this event seq.
+    pub from_msg_event_seq: u64,
+    /// The maximum number of lanes. Default: 200.
+    #[schema(minimum = 0)]
+    pub limit: i64,
+    /// 1: also return private events.
+    pub include_private: u8,
+}
+
+#[derive(Serialize, utoipa::ToSchema)]
+pub struct SyncEventsResponse<'a> {
+    /// Always 200.
+    pub status: u16,
+    pub data: EventPage<'a>,
+}
+
+#[derive(Serialize, utoipa::ToSchema)]
+pub struct EventPage<'a> {
+    pub client_msg_no: String,
+    pub from_msg_event_seq: u64,
+    /// The value of `from_msg_event_seq` for the next request.
+    pub next_msg_event_seq: u64,
+    /// 1 if more lanes follow.
+    pub more: u8,
+    /// The last event of each lane.
+    pub events: Vec<EventRow<'a>>,
+    /// The `event_key` of the request.
+    pub filtered_by_event_key: String,
 }

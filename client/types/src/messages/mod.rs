@@ -6,7 +6,7 @@ pub mod send;
 pub mod updates;
 
 use crate::ChannelParam;
-use crate::input::{Required, StartSeq};
+use crate::input::{FIND_MESSAGES_MAX, Lazy, List, MessageIdParam, MessageIdsParam, Required, StartSeq, Texts};
 use crate::is_zero;
 use crate::operation::{PAGED, operations};
 use crate::reactions::ReactionCount;
@@ -16,6 +16,9 @@ use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use updates::RevisionFields;
 use wukong_proto::Uid;
+
+/// The maximum number of channels in one `/channel/messagesyncbatch` request.
+pub const BATCH_CHANNELS_MAX: usize = 200;
 
 operations! {
     /// Returns a page of a channel's messages.
@@ -165,4 +168,98 @@ impl Subject for HistoryViewerParam {
         // The SDKs expect each message of a person channel to name the other user.
         Self { login_uid: uid.into(), peer_channel_id: true }
     }
+}
+
+pub type Seqs = List<i64, FIND_MESSAGES_MAX, u64>;
+
+pub type ClientMsgNos = Texts<FIND_MESSAGES_MAX>;
+
+pub type MessageRanges = List<Lazy<MessageRange>, BATCH_CHANNELS_MAX>;
+
+/// A channel, and the user who reads it.
+#[derive(Deserialize, utoipa::ToSchema)]
+pub struct ReaderParam {
+    #[serde(rename = "..channel")]
+    pub channel: ChannelParam,
+    /// The uid of the user for whom the channel is read. Required for a person channel.
+    pub login_uid: String,
+}
+
+/// The channel in which messages are looked up, and an optional sender.
+#[derive(Deserialize, utoipa::ToSchema)]
+pub struct LookupParam {
+    #[serde(rename = "..reader")]
+    pub reader: ReaderParam,
+    /// Return only messages from this sender. If several senders have used the same `client_msg_no`, the default is
+    /// `login_uid`, who must be one of them.
+    pub from_uid: String,
+}
+
+/// Lists that select at most 1000 messages in total.
+#[derive(Deserialize, utoipa::ToSchema)]
+pub struct MessageLists {
+    /// The seqs of the messages.
+    pub message_seqs: Seqs,
+    #[serde(rename = "..ids")]
+    pub ids: MessageIdsParam,
+    /// The `client_msg_no` values of the messages.
+    pub client_msg_nos: ClientMsgNos,
+}
+
+#[derive(Deserialize, utoipa::ToSchema)]
+pub struct FindMessagesRequest {
+    #[serde(rename = "..lookup")]
+    pub lookup: LookupParam,
+    #[serde(rename = "..lists")]
+    pub lists: MessageLists,
+}
+
+#[derive(Deserialize, utoipa::ToSchema)]
+pub struct FindMessageRequest {
+    #[serde(rename = "..lookup")]
+    pub lookup: LookupParam,
+    #[serde(rename = "..id")]
+    pub id: MessageIdParam,
+    /// The sender's identifier for the message. Needed without `message_id`.
+    pub client_msg_no: String,
+}
+
+#[derive(Deserialize, utoipa::ToSchema)]
+pub struct ClientMsgNoQuery {
+    #[serde(rename = "..lookup")]
+    pub lookup: LookupParam,
+    /// The sender's identifier for the message.
+    pub client_msg_no: Required,
+}
+
+#[derive(Deserialize, utoipa::ToSchema)]
+pub struct SyncMessagesBatchRequest {
+    /// The user for whom messages are read, as in `/channel/messagesync`.
+    pub login_uid: Required,
+    /// The channels to read.
+    pub items: MessageRanges,
+}
+
+/// The messages of one channel of a batch.
+#[derive(Serialize, utoipa::ToSchema)]
+pub struct BatchPage<'a> {
+    #[serde(flatten)]
+    pub page: Page<'a>,
+    pub channel_id: String,
+    pub channel_type: u8,
+    /// The reason why the channel could not be read. If it is present, the page is empty.
+    #[serde(skip_serializing_if = "str::is_empty")]
+    pub error: Cow<'a, str>,
+}
+
+#[derive(Serialize, utoipa::ToSchema)]
+pub struct SyncMessagesBatchResponse {
+    /// One page for each item of the request.
+    pub items: Vec<BatchPage<'static>>,
+}
+
+#[derive(Serialize, utoipa::ToSchema)]
+pub struct MaxMessageSeq {
+    /// The seq of the newest message, or 0 if the channel has none.
+    pub message_seq: u64,
 }

@@ -1,7 +1,7 @@
 //! Sending messages, and fetching commands (http-api 4.1 to 4.4).
 
 use super::Message;
-use crate::input::{Base64, Uids};
+use crate::input::{Base64, Required, Uids};
 use crate::operation::{PAGED, operations};
 use crate::subject::UserParam;
 use crate::{Array, Status};
@@ -151,4 +151,34 @@ pub struct AckCommandsRequest {
     pub last_message_seq: u64,
     /// The `device_id` of the sync.
     pub device_id: String,
+}
+
+#[derive(Deserialize, utoipa::ToSchema)]
+pub struct SendQuery {
+    /// `0` or `false`: do not wait for the outcome. Takes precedence over `wait` in the body.
+    pub wait: Option<String>,
+}
+
+#[derive(Deserialize, utoipa::ToSchema)]
+pub struct SendBatchRequest {
+    /// The sender's uid.
+    pub from_uid: Required,
+    /// The uids of the recipients.
+    #[schema(value_type = Vec<String>, min_items = 1, max_items = 1000)]
+    pub subscribers: Uids,
+    /// The payload, encoded as Base64.
+    #[schema(value_type = String, format = Byte, min_length = 1)]
+    pub payload: Base64,
+    #[serde(rename = "..flags")]
+    pub flags: FlagsParam,
+    /// Not supported. Must be false.
+    pub check: bool,
+}
+
+#[derive(Serialize, utoipa::ToSchema)]
+pub struct SendBatchResponse {
+    /// The recipients for whom the send failed.
+    pub fail_uids: Vec<String>,
+    /// The reason of each failure, in the order of `fail_uids`.
+    pub reason: Vec<String>,
 }

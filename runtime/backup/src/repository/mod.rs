@@ -34,6 +34,7 @@ use wukong_api::store::levels::FEATURE_LEVEL;
 use wukong_api::store::rows::Downtime;
 use wukong_storage::RESTORE_FORMAT;
 use wukong_storage::file::append_checksum;
+use wukong_types::restore::RestoreHistory;
 use wukong_util::limits::SLOTS;
 use wukong_util::time_format::rfc3339;
 
@@ -134,7 +135,7 @@ pub struct Manifest {
     pub(crate) downtime: Downtime,
     /// The effect of the restores that the backed-up data had gone through.
     #[serde(default)]
-    pub(crate) restore_history: crate::RestoreHistory,
+    pub(crate) restore_history: RestoreHistory,
     /// The total number of messages in all slots.
     pub messages: u64,
     /// The total compressed size of the backup's objects in bytes, including the objects that it shares with other

@@ -6,13 +6,14 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::value::RawValue;
+use serde::Serialize;
+use serde_json::value::{RawValue, to_raw_value};
 use std::borrow::Cow;
 use wukong_api::store::events::{Lane, LaneStatus, MessageEvents};
 use wukong_api::tables::messages::events::FINISH_LANE;
 use wukong_proto::events::parse_text;
 use wukong_types::messages::Message;
-use wukong_types::messages::events::{EventMeta, EventRow, EventRowPayload, LaneSummary, SyncHint};
+use wukong_types::messages::events::{EventMeta, EventRow, LaneSummary, SyncHint};
 
 /// Returns the lane's snapshot as raw JSON, or `None` if it is empty or is not valid JSON.
 fn snapshot(lane: &Lane) -> Option<&RawValue> {
@@ -57,17 +58,23 @@ pub(super) fn add_stream_fields<'a>(message: &mut Message<'a>, events: &'a Messa
 /// Returns the row of `lane` in the response of `/message/eventsync`.
 #[must_use]
 pub fn event_row(lane: &Lane) -> EventRow<'_> {
-    let state =
-        || EventRowPayload::State { status: lane.status.name(), end_reason: lane.end_reason, error: &lane.error };
+    #[derive(Serialize)]
+    struct LaneState<'a> {
+        status: &'a str,
+        end_reason: u8,
+        error: &'a str,
+    }
+    let state = LaneState { status: lane.status.name(), end_reason: lane.end_reason, error: &lane.error };
+    let encode_state = || Cow::Owned(to_raw_value(&state).expect("strings and a number have a JSON form"));
     EventRow {
         msg_event_seq: lane.seq,
-        event_id: &lane.event_id,
-        event_key: &lane.key,
-        event_type: &lane.event_type,
-        visibility: &lane.visibility,
+        event_id: lane.event_id.as_str().into(),
+        event_key: lane.key.as_str().into(),
+        event_type: lane.event_type.as_str().into(),
+        visibility: lane.visibility.as_str().into(),
         occurred_at: lane.occurred_at,
         incomplete: lane.incomplete,
-        payload: snapshot(lane).map_or_else(state, EventRowPayload::Snapshot),
+        payload: snapshot(lane).map_or_else(encode_state, Cow::Borrowed),
     }
 }
 

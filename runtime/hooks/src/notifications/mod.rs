@@ -12,7 +12,6 @@ mod stages;
 mod web_push;
 
 pub use hosts::{InvalidHost, WebPushHost};
-pub use service::PushServiceStatus;
 pub use web_push::subscription_keys;
 
 use crate::webhook::limits::{FILE_DESCRIPTORS_PER_CALL, HTTP_IDLE_TIMEOUT};
@@ -33,6 +32,7 @@ use wukong_api::error::Refusal;
 use wukong_api::ids::{Receiver, SlotId};
 use wukong_client::http::client_builder;
 use wukong_net::shards::ShardApi;
+use wukong_types::notifications::PushServiceStatus;
 use wukong_util::limits::SLOTS;
 
 /// The operator's settings. The default disables notifications.

@@ -7,7 +7,6 @@ use super::limits::{
 use crate::webhook::describe_error;
 use bytes::Bytes;
 use reqwest::{Client, RequestBuilder};
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -15,6 +14,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 use wukong_client::http::read_body;
 use wukong_proto::Text;
+use wukong_types::notifications::PushServiceStatus;
 use wukong_util::clock::wall_ms;
 use wukong_util::log_limiter::LogLimiter;
 use wukong_util::sync::lock;
@@ -30,39 +30,6 @@ pub(super) enum SendError {
     Failed(String),
     /// Like `Failed`, but the service needs fewer requests.
     Overloaded(String),
-}
-
-/// The results of the requests to one push service since the server started.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
-pub struct PushServiceStatus {
-    /// An entry of `notifications.webPushHosts`, or `gorush`.
-    pub host: String,
-    /// The number of accepted notifications.
-    pub sent: u64,
-    /// The number of failed requests, including retries.
-    pub failed: u64,
-    /// The number of devices that the service no longer knew.
-    pub expired: u64,
-    /// Whether the last request has failed.
-    pub failing: bool,
-    /// The error of the last failed request, or empty.
-    pub last_error: String,
-    /// The time of that error in Unix seconds, or 0.
-    pub last_error_at: u64,
-}
-
-impl PushServiceStatus {
-    /// Adds the status of the same service on another node.
-    pub fn merge(&mut self, other: Self) {
-        self.sent += other.sent;
-        self.failed += other.failed;
-        self.expired += other.expired;
-        self.failing |= other.failing;
-        if other.last_error_at > self.last_error_at {
-            self.last_error = other.last_error;
-            self.last_error_at = other.last_error_at;
-        }
-    }
 }
 
 #[derive(Default)]

@@ -3,18 +3,17 @@
 
 use super::conn::{CallError, CloseReason};
 use super::error::{PluginError, Result};
-use super::output::ProcessLog;
 use super::proto::{HttpRequest, HttpResponse};
 use super::records::{InstalledPlugin, PluginConfig};
 use super::shared::{EntryKey, EntryValues};
-use super::{Plugins, limits};
+use super::{Plugins, limits, proto};
 use prost::Message as _;
-use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Instant;
+use wukong_types::hooks::plugins::{ConfigField, ConfigTemplate, PluginFile};
 use wukong_util::sync::lock;
 
 /// The status of an installed plugin on this node.
@@ -29,15 +28,11 @@ pub struct PluginStatus {
     pub last_error: String,
 }
 
-/// The status of a file in the plugin directory, as returned by `GET /plugin/files`. Files whose process never reported
-/// a plugin number are included.
-#[derive(Serialize, Deserialize, utoipa::ToSchema)]
-pub struct PluginFile {
-    name: String,
-    running: bool,
-    last_error: String,
-    #[serde(flatten)]
-    process_log: ProcessLog,
+impl From<proto::ConfigTemplate> for ConfigTemplate {
+    fn from(template: proto::ConfigTemplate) -> Self {
+        let convert = |proto::Field { name, r#type, label }| ConfigField { name, r#type, label };
+        Self { fields: template.fields.into_iter().map(convert).collect() }
+    }
 }
 
 /// A binding of a user to a plugin. The user is a bot: messages to the user go to the plugin's `Receive` hook.
@@ -86,7 +81,7 @@ impl Plugins {
                 name: name.clone(),
                 running: state.processes.contains_key(name),
                 last_error,
-                process_log,
+                process_log: process_log.into(),
             });
         }
         files

@@ -2,26 +2,24 @@
 //! lines are also kept in memory, so that the web console can show them.
 
 use super::limits::{BURST, LINE_BYTES_MAX, LINES_PER_SECOND, OUTPUT_BYTES_PER_SECOND, OUTPUT_HISTORY_LINES};
-use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::net::unix::pipe;
+use wukong_types::hooks::plugins;
 use wukong_util::clock::wall_ms;
 use wukong_util::sync::lock;
 use wukong_util::token_bucket::TokenBucket;
 
 /// One line of plugin output.
-#[derive(Clone, Serialize, Deserialize, utoipa::ToSchema)]
+#[derive(Clone)]
 pub struct OutputLine {
     at_ms: u64,
     text: String,
     /// `true` if the text does not begin at the start of a line, because the line was split or partly dropped.
-    #[serde(skip)]
     starts_inside_line: bool,
     /// `true` if the text does not end with the end of a line.
-    #[serde(skip)]
     ends_inside_line: bool,
 }
 
@@ -57,10 +55,9 @@ impl OutputLine {
 }
 
 /// The number of times that one plugin file was started, and the most recent output of its processes.
-#[derive(Clone, Default, Serialize, Deserialize, utoipa::ToSchema)]
+#[derive(Clone, Default)]
 pub struct ProcessLog {
     pub(super) starts: u64,
-    #[schema(value_type = Vec<OutputLine>)]
     pub(super) output: VecDeque<OutputLine>,
 }
 
@@ -70,6 +67,13 @@ impl ProcessLog {
             self.output.pop_front();
         }
         self.output.push_back(line);
+    }
+}
+
+impl From<ProcessLog> for plugins::ProcessLog {
+    fn from(log: ProcessLog) -> Self {
+        let lines = log.output.into_iter().map(|OutputLine { at_ms, text, .. }| plugins::OutputLine { at_ms, text });
+        Self { starts: log.starts, output: lines.collect() }
     }
 }
 

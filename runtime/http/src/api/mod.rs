@@ -48,7 +48,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 use streaming::ResponseBudget;
 use wukong_api::ids::channel::MANAGER_UID;
-use wukong_backup::{BackupSnapshots, RestoreHistory};
+use wukong_backup::BackupSnapshots;
 use wukong_hooks::notifications::Notifier;
 use wukong_hooks::plugins::Plugins;
 use wukong_net::cluster::{Addresses, Cluster, SettingsStatus};
@@ -59,6 +59,7 @@ use wukong_services::inspect::Inspector;
 use wukong_services::metrics::Metric;
 use wukong_services::monitor::Monitor;
 use wukong_services::retention::Retention;
+use wukong_types::restore::RestoreHistory;
 use wukong_util::access::{CrossOriginPolicy, TrustedProxies};
 
 /// The state shared by all HTTP handlers.

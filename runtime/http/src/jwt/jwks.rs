@@ -14,7 +14,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, watch};
 use tonic::codegen::StdError;
 use wukong_hooks::webhook::HttpSender;
-use wukong_services::monitor::HealthCode;
+use wukong_types::stats::HealthCode;
 use wukong_util::clock::wall_ms;
 
 /// A signature key in a JWKS.

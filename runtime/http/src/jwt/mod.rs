@@ -24,7 +24,7 @@ use wukong_api::error::JwtError;
 use wukong_hooks::webhook::{self, HttpSender};
 use wukong_hooks::{CallFuture, HookCaller, Hub};
 use wukong_services::metrics::Metric;
-use wukong_services::monitor::HealthCode;
+use wukong_types::stats::HealthCode;
 use wukong_util::sync::lock;
 
 /// The user and the claims of a token that the settings accept.

@@ -7,13 +7,13 @@ use super::limits::SCANNED_KEYS_MAX;
 use super::{ReadResult, get_row, scan_rows, user};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use utoipa::ToSchema;
 use wukong_api::error::StoreFault;
 use wukong_api::ids::{ChannelKey, SlotId, channel_type};
 use wukong_api::store::keys::{self, table};
 use wukong_api::store::lists::{ChannelRecord, ListKind};
 use wukong_api::store::rows::{ChannelHead, GenerationRow};
 use wukong_api::store::{Family, Snapshot};
+use wukong_types::inspect::{ChannelSummary, UserSummary};
 
 /// Identifies a channel or a user. Sorts like the storage keys: shorter IDs come first, so `u9` is before `u10`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -48,27 +48,6 @@ pub struct ListQuery {
     pub after: Option<EntityKey>,
     /// The maximum number of entries.
     pub limit: usize,
-}
-
-/// A channel in the list of all channels. The flags are 0 or 1.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub struct ChannelSummary {
-    /// The channel ID in stored form. For a person channel, both uids joined by `@`.
-    channel_id: String,
-    channel_type: u8,
-    slot: u16,
-    last_seq: u64,
-    subscriber_count: u64,
-    ban: u8,
-    disband: u8,
-    send_ban: u8,
-}
-
-/// A user in the list of all users.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub struct UserSummary {
-    uid: String,
-    devices: Vec<user::Device>,
 }
 
 /// One page of channels or users.

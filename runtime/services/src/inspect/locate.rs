@@ -3,13 +3,13 @@
 use super::limits::{MATCHES_MAX, SEARCHED_CHANNELS_MAX};
 use super::{ReadResult, decode, get_row, scan_rows};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 use wukong_api::error::StoreFault;
 use wukong_api::ids::{ChannelNo, SlotId};
 use wukong_api::store::keys::{self, table};
 use wukong_api::store::retention::Deletions;
 use wukong_api::store::rows::{ChannelHead, DedupRow, MessageLocation};
 use wukong_api::store::{Family, Snapshot};
+use wukong_types::inspect::{LocateResult, LocatedMessage};
 
 /// Identifies the message to search for.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -18,25 +18,6 @@ pub enum MessageQuery {
     Id(i64),
     /// The `client_msg_no` that the sender chose. Several messages can have the same one.
     ClientMsgNo(String),
-}
-
-/// The location of a message.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub struct LocatedMessage {
-    /// The channel ID in stored form. For a person channel, both uids joined by `@`.
-    channel_id: String,
-    channel_type: u8,
-    message_seq: u64,
-    message_idstr: String,
-}
-
-/// The result of a search for a message.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub struct LocateResult {
-    /// The matching messages.
-    pub items: Vec<LocatedMessage>,
-    /// `false` if the search stopped at a limit, so that matches may be missing.
-    pub complete: bool,
 }
 
 struct MessageSearch<'a> {

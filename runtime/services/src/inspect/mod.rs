@@ -10,9 +10,8 @@ mod lists;
 mod locate;
 mod user;
 
-pub use lists::{ChannelSummary, EntityKey, ListPage, ListQuery, UserSummary};
-pub use locate::{LocateResult, MessageQuery};
-pub use user::{Device, ListMembership, ReadPosition};
+pub use lists::{EntityKey, ListPage, ListQuery};
+pub use locate::MessageQuery;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -1,45 +1,11 @@
 //! Reads the stored data of one user.
 
 use super::{ReadResult, decode, get_row, scan_rows};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 use wukong_api::ids::{ChannelKey, SlotId};
 use wukong_api::store::lists::{ChannelRecord, ListEntryRow, ListKind};
 use wukong_api::store::rows::{self, Membership};
 use wukong_api::store::{Family, Snapshot, keys};
-
-/// A registered device of a user.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub struct Device {
-    /// The device type: 0 app, 1 web, 2 PC.
-    device_flag: u8,
-    /// The device level: 0 slave, 1 master.
-    device_level: u8,
-    /// Whether a token is stored. The token itself is never returned.
-    has_token: bool,
-}
-
-/// A user's position in a channel.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub struct ReadPosition {
-    /// True if the user has not left the channel.
-    live: bool,
-    /// The seq up to which the user has read.
-    read_seq: u64,
-    /// The seq up to which the user has deleted the conversation.
-    deleted_to: u64,
-}
-
-/// Whether a user is on the member, deny and allow lists of a channel.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub struct ListMembership {
-    subscriber: bool,
-    /// The time at which the user was added to the member list, in Unix milliseconds.
-    #[schema(required)]
-    subscribed_at_ms: Option<u64>,
-    blacklisted: bool,
-    whitelisted: bool,
-}
+use wukong_types::inspect::{Device, ListMembership, ReadPosition};
 
 /// Returns the user's registered devices.
 pub fn read_devices(store: &dyn Snapshot, slot: SlotId, uid: &str) -> ReadResult<Vec<Device>> {

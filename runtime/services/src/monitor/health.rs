@@ -6,158 +6,90 @@
 use super::limits::SLOW_P99_MS;
 use super::sample::{Sample, quantile};
 use super::{Monitor, NodeMetrics};
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use utoipa::ToSchema;
 use wukong_api::clock::ClockState;
 use wukong_api::limits::CLOCK_OFFSET_MAX_MS;
 use wukong_api::status::MemberState;
 use wukong_api::store::topology::Topology;
 use wukong_proto::ReasonCode;
+use wukong_types::stats::{Health, HealthCode, HealthProblem, HealthState};
 use wukong_util::clock;
 
 const JWKS_REMEDY: &str = "Check its log and the identity provider.";
 
-/// The kind of a health problem. Variants are ordered from most to least severe.
-///
-/// Some kinds come with a number, called "the count" below.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum HealthCode {
-    /// The node is starting, is shutting down, has withdrawn, or is isolated from the cluster.
-    NotServing,
-    /// Free disk space is below `storage.reserve`, so the node rejects messages.
-    DiskFull,
-    /// The node did not respond to a query from the node that handles the `/stats` request.
-    NodeUnreachable,
-    /// The node has detected a violated Raft invariant since it started. The count is the number of these alarms.
-    RaftAlarm,
-    /// The node cannot do its work because of its disk, a link or a shard, or is recovering from that.
-    Impaired,
-    /// Some slots have no leader. The count is the number of these slots.
-    SlotsLeaderless,
-    /// A shard did not report its metrics within one second.
-    ShardStuck,
-    /// The node has detected data corruption since it started.
-    DataCorrupt,
-    /// RocksDB has stopped writes because the disk cannot keep up.
-    WritesStalled,
-    /// Messages recently failed with `SystemError`. The count is the number of these messages.
-    SendsFailing,
-    /// The node has no usable key from `loginJwt.jwksUrl`, so logins fail.
-    JwksKeysMissing,
-    /// Some slots that the node leads have a replica that is not in sync. The count is the number of these slots.
-    UnderReplicated,
-    /// The node's clock differs from those of other nodes. The count is the difference in seconds.
-    ClockSkew,
-    /// The clock has jumped forward, and no operator has confirmed it. The count is the size of the jump in seconds.
-    ClockJumped,
-    /// The circuit breaker of an interceptor (a hook that checks messages before they are accepted) is open. The count
-    /// is the number of such interceptors.
-    InterceptorFailing,
-    /// The last call to a hook receiver, such as a webhook, failed. The count is the number of events pending for all
-    /// receivers.
-    HookFailing,
-    /// The last request to `loginJwt.jwksUrl` failed. The count is the time in minutes until the cached keys expire.
-    JwksFailing,
-    /// Free disk space is below twice `storage.reserve`. The count is the free space in MiB.
-    DiskLow,
-    /// The recent P99 SENDACK latency is above one second. The count is that latency in milliseconds.
-    Slow,
-    /// The node is joining or leaving the cluster, and therefore accepts no clients.
-    JoiningOrLeaving,
-    /// There is no problem.
-    Ok,
+/// Returns the message for operators: the problem, its `reason` if there is one, and the remedy.
+fn format_message(code: HealthCode, node: u64, count: u64, reason: Option<&str>) -> String {
+    let counted = |noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
+    let repair = format!("run `wukongim cluster repair {node}`");
+    let impaired_remedy = format!(
+        "For corrupt data in a cluster, {repair}. For other corrupt or old data, follow its log. Otherwise, remove \
+         the cause; the node then returns."
+    );
+    let corrupt_remedy = format!("In a cluster, {repair}. On a standalone node, follow the instructions in its log.");
+    let (problem, remedy): (String, &str) = match code {
+        HealthCode::NotServing => ("not ready to serve requests".into(), "If this persists, check its log."),
+        HealthCode::DiskFull => ("the disk is nearly full and messages are rejected".into(), "Free some disk space."),
+        HealthCode::NodeUnreachable => {
+            ("unreachable".into(), "Check that it is running and that other nodes can reach it.")
+        }
+        HealthCode::RaftAlarm => (
+            format!("{} raised, so acknowledged data may be lost", counted("Raft alarm")),
+            "Check whether a node's disk was rolled back or has lost writes. Restart this node to clear the count.",
+        ),
+        HealthCode::Impaired => ("cannot do its work".into(), &impaired_remedy),
+        HealthCode::SlotsLeaderless => (
+            format!("no known leader for {}, so some messages are delayed", counted("slot")),
+            "Run `wukongim cluster status`.",
+        ),
+        HealthCode::ShardStuck => {
+            ("a shard did not respond within one second".into(), "Check the CPU load and the log.")
+        }
+        HealthCode::DataCorrupt => ("data corruption detected on disk".into(), &corrupt_remedy),
+        HealthCode::WritesStalled => {
+            ("writes are stalled because the disk cannot keep up".into(), "Reduce the load or use a faster disk.")
+        }
+        HealthCode::SendsFailing => {
+            (format!("{} recently failed with SystemError", counted("message")), "Check its log for the cause.")
+        }
+        HealthCode::UnderReplicated => (
+            format!("it leads {} with a replica that is not in sync", counted("slot")),
+            "Run `wukongim cluster status` before you stop a node.",
+        ),
+        HealthCode::ClockSkew => (clock::describe_skew(count), clock::SKEW_REMEDY),
+        HealthCode::ClockJumped => (clock::describe_jump(count), clock::JUMP_REMEDY),
+        HealthCode::InterceptorFailing => {
+            (format!("no response from {}", counted("interceptor")), "Run `wukongim hooks status`.")
+        }
+        HealthCode::HookFailing => {
+            (format!("hook delivery is failing, {} pending", counted("event")), "Run `wukongim hooks status`.")
+        }
+        HealthCode::JwksKeysMissing => ("no usable key from loginJwt.jwksUrl, so logins fail".into(), JWKS_REMEDY),
+        HealthCode::JwksFailing => {
+            (format!("loginJwt.jwksUrl is failing, and its keys expire in {}", counted("minute")), JWKS_REMEDY)
+        }
+        HealthCode::DiskLow => {
+            (format!("only {count} MiB of disk space left, so messages will soon be rejected"), "Free some disk space.")
+        }
+        HealthCode::Slow => {
+            (format!("high latency, SENDACK P99 is about {count} ms"), "Check the CPU, disk and network load.")
+        }
+        HealthCode::JoiningOrLeaving => ("accepts no clients".into(), "`wukongim cluster status` shows the progress."),
+        HealthCode::Ok => return "The server is healthy.".to_owned(),
+    };
+    let reason = reason.map(|reason| format!(" ({reason})")).unwrap_or_default();
+    format!("Node {node}: {problem}{reason}. {remedy}")
 }
 
-impl HealthCode {
-    /// Returns the message for operators: the problem, its `reason` if there is one, and the remedy.
-    fn message(self, node: u64, count: u64, reason: Option<&str>) -> String {
-        let counted = |noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
-        let repair = format!("run `wukongim cluster repair {node}`");
-        let impaired_remedy = format!(
-            "For corrupt data in a cluster, {repair}. For other corrupt or old data, follow its log. Otherwise, remove \
-             the cause; the node then returns."
-        );
-        let corrupt_remedy =
-            format!("In a cluster, {repair}. On a standalone node, follow the instructions in its log.");
-        let (problem, remedy): (String, &str) = match self {
-            Self::NotServing => ("not ready to serve requests".into(), "If this persists, check its log."),
-            Self::DiskFull => ("the disk is nearly full and messages are rejected".into(), "Free some disk space."),
-            Self::NodeUnreachable => {
-                ("unreachable".into(), "Check that it is running and that other nodes can reach it.")
-            }
-            Self::RaftAlarm => (
-                format!("{} raised, so acknowledged data may be lost", counted("Raft alarm")),
-                "Check whether a node's disk was rolled back or has lost writes. Restart this node to clear the count.",
-            ),
-            Self::Impaired => ("cannot do its work".into(), &impaired_remedy),
-            Self::SlotsLeaderless => (
-                format!("no known leader for {}, so some messages are delayed", counted("slot")),
-                "Run `wukongim cluster status`.",
-            ),
-            Self::ShardStuck => ("a shard did not respond within one second".into(), "Check the CPU load and the log."),
-            Self::DataCorrupt => ("data corruption detected on disk".into(), &corrupt_remedy),
-            Self::WritesStalled => {
-                ("writes are stalled because the disk cannot keep up".into(), "Reduce the load or use a faster disk.")
-            }
-            Self::SendsFailing => {
-                (format!("{} recently failed with SystemError", counted("message")), "Check its log for the cause.")
-            }
-            Self::UnderReplicated => (
-                format!("it leads {} with a replica that is not in sync", counted("slot")),
-                "Run `wukongim cluster status` before you stop a node.",
-            ),
-            Self::ClockSkew => (clock::describe_skew(count), clock::SKEW_REMEDY),
-            Self::ClockJumped => (clock::describe_jump(count), clock::JUMP_REMEDY),
-            Self::InterceptorFailing => {
-                (format!("no response from {}", counted("interceptor")), "Run `wukongim hooks status`.")
-            }
-            Self::HookFailing => {
-                (format!("hook delivery is failing, {} pending", counted("event")), "Run `wukongim hooks status`.")
-            }
-            Self::JwksKeysMissing => ("no usable key from loginJwt.jwksUrl, so logins fail".into(), JWKS_REMEDY),
-            Self::JwksFailing => {
-                (format!("loginJwt.jwksUrl is failing, and its keys expire in {}", counted("minute")), JWKS_REMEDY)
-            }
-            Self::DiskLow => (
-                format!("only {count} MiB of disk space left, so messages will soon be rejected"),
-                "Free some disk space.",
-            ),
-            Self::Slow => {
-                (format!("high latency, SENDACK P99 is about {count} ms"), "Check the CPU, disk and network load.")
-            }
-            Self::JoiningOrLeaving => ("accepts no clients".into(), "`wukongim cluster status` shows the progress."),
-            Self::Ok => return "The server is healthy.".to_owned(),
-        };
-        let reason = reason.map(|reason| format!(" ({reason})")).unwrap_or_default();
-        format!("Node {node}: {problem}{reason}. {remedy}")
-    }
+/// Creates a problem and formats its message. [`HealthCode`] documents the meaning of `count`; pass 0 for codes that have
+/// none.
+#[must_use]
+pub fn new_problem(code: HealthCode, node_id: u64, count: u64) -> HealthProblem {
+    HealthProblem { code, node_id, count, message: format_message(code, node_id, count, None) }
 }
 
-/// A health problem on one node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct HealthProblem {
-    code: HealthCode,
-    /// The node that has the problem.
-    node_id: u64,
-    /// The number in the message, or 0 if the message has none. Its meaning depends on `code`.
-    count: u64,
-    /// The problem and its remedy, in English.
-    message: String,
-}
-
-impl HealthProblem {
-    /// Creates a problem and formats its message. [`HealthCode`] documents the meaning of `count`; pass 0 for codes
-    /// that have none.
-    #[must_use]
-    pub fn new(code: HealthCode, node_id: u64, count: u64) -> Self {
-        Self { code, node_id, count, message: code.message(node_id, count, None) }
-    }
-
-    fn with_reason(self, reason: &str) -> Self {
-        Self { message: self.code.message(self.node_id, self.count, Some(reason)), ..self }
-    }
+/// Like [`new_problem`], for a code without a count whose message includes `reason`.
+fn problem_with_reason(code: HealthCode, node_id: u64, reason: &str) -> HealthProblem {
+    HealthProblem { code, node_id, count: 0, message: format_message(code, node_id, 0, Some(reason)) }
 }
 
 /// The state of a node's storage, as far as the health checks need it.
@@ -228,62 +160,42 @@ fn run_checks(
         (HealthCode::DiskLow, is_disk_low.then_some(disk.free_bytes >> 20)),
         (HealthCode::Slow, p99.filter(|ms| *ms > SLOW_P99_MS).map(|ms| ms as u64)),
     ];
-    let problems = checks.into_iter().filter_map(|(code, count)| Some(HealthProblem::new(code, node, count?)));
+    let problems = checks.into_iter().filter_map(|(code, count)| Some(new_problem(code, node, count?)));
     let impaired = metrics.health.problem();
-    let impaired = impaired.map(|reason| HealthProblem::new(HealthCode::Impaired, node, 0).with_reason(&reason));
+    let impaired = impaired.map(|reason| problem_with_reason(HealthCode::Impaired, node, &reason));
     // A planned change is no outage, even if it involves most of the nodes.
     let is_planned = matches!(metrics.member, MemberState::Joining | MemberState::Leaving);
     let not_ready_code = if is_planned { HealthCode::JoiningOrLeaving } else { HealthCode::NotServing };
     not_ready_reason
-        .map(|reason| HealthProblem::new(not_ready_code, node, 0).with_reason(reason))
+        .map(|reason| problem_with_reason(not_ready_code, node, reason))
         .into_iter()
         .chain(impaired)
         .chain(problems)
-        .chain(metrics.jwks_problem.map(|(code, count)| HealthProblem::new(code, node, count)))
+        .chain(metrics.jwks_problem.map(|(code, count)| new_problem(code, node, count)))
         .collect()
 }
 
-/// Whether a node or cluster accepts messages: `ok` without problems, `degraded` if a majority of the nodes or of
-/// every slot's replicas accepts messages, and `down` otherwise.
-#[derive(Clone, Copy, Debug, Serialize, ToSchema)]
-#[serde(rename_all = "snake_case")]
-enum HealthState {
-    Ok,
-    Degraded,
-    Down,
-}
-
-/// The overall health of a node or cluster. Its code and message are those of the most severe problem.
-#[derive(Clone, Debug, Serialize, ToSchema)]
-pub(super) struct Health {
-    state: HealthState,
-    code: HealthCode,
-    /// The most severe problem and its remedy, in English.
-    message: String,
-    /// All problems, the most severe first.
-    problems: Vec<HealthProblem>,
-}
-
-impl Health {
-    /// Combines the problems of `nodes`. `topology` is `None` on a standalone node.
-    ///
-    /// A node counts as not accepting messages if it is not serving, has a full disk or is unreachable.
-    #[must_use]
-    pub fn new(nodes: &BTreeSet<u64>, topology: Option<&Topology>, mut problems: Vec<HealthProblem>) -> Self {
-        problems.sort_by_key(|problem| (problem.code, problem.node_id));
-        let outages = problems.iter().filter(|problem| problem.code <= HealthCode::NodeUnreachable);
-        let accepting = nodes - &outages.map(|problem| problem.node_id).collect();
-        let has_quorums =
-            topology.is_some_and(|t| t.reaches_all_slots(|store| accepting.contains(&store.node.0.into())));
-        let HealthProblem { code, message, .. } =
-            problems.first().cloned().unwrap_or_else(|| HealthProblem::new(HealthCode::Ok, 0, 0));
-        let state = match code {
-            HealthCode::Ok => HealthState::Ok,
-            _ if has_quorums || 2 * accepting.len() > nodes.len() => HealthState::Degraded,
-            _ => HealthState::Down,
-        };
-        Self { state, code, message, problems }
-    }
+/// Combines the problems of `nodes`. `topology` is `None` on a standalone node.
+///
+/// A node counts as not accepting messages if it is not serving, has a full disk or is unreachable.
+#[must_use]
+pub(super) fn overall_health(
+    nodes: &BTreeSet<u64>,
+    topology: Option<&Topology>,
+    mut problems: Vec<HealthProblem>,
+) -> Health {
+    problems.sort_by_key(|problem| (problem.code, problem.node_id));
+    let outages = problems.iter().filter(|problem| problem.code <= HealthCode::NodeUnreachable);
+    let accepting = nodes - &outages.map(|problem| problem.node_id).collect();
+    let has_quorums = topology.is_some_and(|t| t.reaches_all_slots(|store| accepting.contains(&store.node.0.into())));
+    let HealthProblem { code, message, .. } =
+        problems.first().cloned().unwrap_or_else(|| new_problem(HealthCode::Ok, 0, 0));
+    let state = match code {
+        HealthCode::Ok => HealthState::Ok,
+        _ if has_quorums || 2 * accepting.len() > nodes.len() => HealthState::Degraded,
+        _ => HealthState::Down,
+    };
+    Health { state, code, message, problems }
 }
 
 #[cfg(test)]
@@ -339,7 +251,7 @@ mod tests {
     #[test]
     fn cluster_is_down_only_without_a_majority() {
         let health = |codes: [(HealthCode, u64); 2]| {
-            Health::new(&[1, 2, 3].into(), None, codes.map(|(code, node)| HealthProblem::new(code, node, 0)).into())
+            overall_health(&[1, 2, 3].into(), None, codes.map(|(code, node)| new_problem(code, node, 0)).into())
         };
         let one_down = health([(HealthCode::Slow, 1), (HealthCode::NodeUnreachable, 2)]);
         assert!(matches!((one_down.state, one_down.code), (HealthState::Degraded, HealthCode::NodeUnreachable)));
@@ -355,8 +267,8 @@ mod tests {
         let members = [1, 2, 3, 4].map(|id| (Replica { node: NodeId(id), store: StoreId(id.into()) }, String::new()));
         let topology = Topology::bootstrap(&members, 1, 3);
         let state = |down: [u64; 2]| {
-            let problems = down.map(|node| HealthProblem::new(HealthCode::NodeUnreachable, node, 0));
-            Health::new(&[1, 2, 3, 4].into(), Some(&topology), problems.into()).state
+            let problems = down.map(|node| new_problem(HealthCode::NodeUnreachable, node, 0));
+            overall_health(&[1, 2, 3, 4].into(), Some(&topology), problems.into()).state
         };
         assert!(matches!([[1, 4], [1, 2]].map(state), [HealthState::Degraded, HealthState::Down]));
     }

@@ -17,11 +17,10 @@ mod sample;
 mod timeline;
 mod traces;
 
-pub use health::{HealthCode, HealthProblem};
 pub use history::TimeRange;
-pub use responses::{HistoryResponse, StatsResponse, TimelineResponse, TraceResponse};
+pub use responses::{combine_histories, combine_reports, combine_timelines, describe_trace};
 pub use sample::Sample;
-pub use timeline::{StepDetails, TimelineQuery, TimelineReader, TimelineResult, TimelineRow};
+pub use timeline::{TimelineQuery, TimelineReader, TimelineResult};
 pub use traces::{TraceFilter, Tracer, trace_id};
 
 use crate::metrics::{Metric, ShardTotals};
@@ -40,6 +39,7 @@ use wukong_hooks::webhook::{self, Address};
 use wukong_net::concurrent;
 use wukong_net::inbox::Inbox;
 use wukong_storage::Storage;
+use wukong_types::stats::{HealthCode, HealthProblem};
 use wukong_util::clock::Clock;
 use wukong_util::sync::lock;
 

@@ -5,7 +5,7 @@
 //! these spans describe past events.
 
 use super::limits::{EXPORT_RESPONSE_BYTES_MAX, EXPORT_TIMEOUT};
-use super::{MonitorError, TimelineRow, trace_id};
+use super::{MonitorError, trace_id};
 use bytes::Bytes;
 use hyper::{Request, Response};
 use opentelemetry::trace::{SpanContext, SpanKind, Status, TraceState};
@@ -17,6 +17,7 @@ use opentelemetry_sdk::trace::{IdGenerator, RandomIdGenerator, SpanData, SpanEve
 use serde_json::{Value, json};
 use std::time::{Duration, SystemTime};
 use wukong_hooks::webhook::{self, Address, HttpSender};
+use wukong_types::timeline::TimelineRow;
 
 /// The HTTP client of the span exporter.
 #[derive(Debug)]

@@ -9,8 +9,8 @@ use crate::metrics::{ProcessStats, reason_name};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use utoipa::ToSchema;
 use wukong_api::histograms::{BOUNDS_US, Histogram};
+use wukong_types::stats::{RefusalCount, StatsSummary};
 
 /// The counters and histograms of one node during a time interval, and its gauges at the end of the interval.
 ///
@@ -138,59 +138,6 @@ pub(super) fn quantile(histogram: &Histogram, fraction: f64) -> Option<f64> {
     None
 }
 
-/// Declares [`StatsSummary`], and [`StatsSeries`] with one list for each of its fields.
-macro_rules! summary_fields {
-    ($(#[doc = $doc:tt] $name:ident: $type:ident,)*) => {
-        /// Rates, percentiles and gauges, summed over the nodes. A value is `null` if a node did not measure it.
-        #[derive(Debug, Default, PartialEq, Serialize, ToSchema)]
-        pub(super) struct StatsSummary { $(#[doc = $doc] $name: Option<$type>,)* }
-
-        /// One value per time step for each rate, percentile and gauge. A value is `null` if it was not measured.
-        #[derive(Debug, Default, Serialize, ToSchema)]
-        pub(super) struct StatsSeries { $(#[doc = $doc] $name: Vec<Option<$type>>,)* }
-
-        impl StatsSeries {
-            /// Appends the values of the next time step.
-            pub fn push(&mut self, summary: &StatsSummary) { $(self.$name.push(summary.$name);)* }
-        }
-    };
-}
-
-summary_fields! {
-    /// SEND frames received per second.
-    sends_per_second: f64,
-    /// Messages appended to channel logs per second.
-    stored_per_second: f64,
-    /// RECV frames sent per second.
-    recvs_per_second: f64,
-    /// Messages rejected per second.
-    refused_per_second: f64,
-    /// CPU usage in percent of one CPU.
-    cpu_percent: f64,
-    /// The median latency from a SEND to its SENDACK, in milliseconds.
-    sendack_p50_ms: f64,
-    /// The 99th percentile of the latency from a SEND to its SENDACK, in milliseconds.
-    sendack_p99_ms: f64,
-    /// The median latency from a SEND to a RECV, in milliseconds.
-    recv_p50_ms: f64,
-    /// The 99th percentile of the latency from a SEND to a RECV, in milliseconds.
-    recv_p99_ms: f64,
-    /// Client connections.
-    connections: u64,
-    /// Users with at least one connection.
-    users_online: u64,
-    /// Events that are pending for hook receivers, such as webhooks.
-    hooks_waiting: u64,
-    /// Resident memory in bytes.
-    memory_bytes: u64,
-    /// Disk space used by the data directories, in bytes.
-    disk_used_bytes: u64,
-    /// Free disk space in bytes, on the node that has the least.
-    disk_free_bytes: u64,
-    /// The number of nodes that the values cover.
-    nodes: u64,
-}
-
 /// Combines one sample per node. All values are `None` if `node_samples` is empty.
 pub(super) fn summarize(node_samples: &[&Sample]) -> StatsSummary {
     if node_samples.is_empty() {
@@ -234,17 +181,6 @@ pub(super) fn sort_by_frequency(reasons: BTreeMap<u8, u64>) -> Vec<(u8, u64)> {
     let mut reasons = Vec::from_iter(reasons);
     reasons.sort_by_key(|(_, count)| Reverse(*count));
     reasons
-}
-
-/// The number of messages that were rejected for one reason.
-#[derive(Debug, Serialize, ToSchema)]
-pub(super) struct RefusalCount {
-    /// The reason code.
-    code: u8,
-    /// The name of the reason code, or its number if the code has no name.
-    reason: String,
-    /// The number of rejected messages.
-    count: u64,
 }
 
 /// Returns the rejection counts of all `samples`, the most frequent first.

@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use utoipa::ToSchema;
 use wukong_api::ids::{ConnRef, ShardAddr};
 use wukong_api::time::Instant;
 use wukong_api::timeline::{Snippet, StepKind, TimelineSnapshot, TimelineStep};
@@ -18,6 +17,7 @@ use wukong_hooks::Hub;
 use wukong_net::inbox::{Control, Inbox};
 use wukong_net::shards::connection_id;
 use wukong_proto::ReasonCode;
+use wukong_types::timeline::{StepDetails, TimelineRow};
 use wukong_util::clock::Clock;
 
 /// Selects timeline steps by message, by user, or by both.
@@ -58,86 +58,6 @@ impl TimelineQuery {
             && (self.client_msg_no.is_empty() || step.client_msg_no.0 == self.client_msg_no.as_bytes())
             && (self.uid.is_empty() || matches_uid || is_sender_step || step.uid.0.is_empty())
     }
-}
-
-/// One timeline step, in the form that `/timeline` returns.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
-pub struct TimelineRow {
-    /// The kind of step, for example `sent`, `stored` or `pushed`.
-    pub step: String,
-    /// The time of the step in Unix milliseconds.
-    pub at_ms: u64,
-    /// The time of the step in Unix microseconds.
-    pub at_us: u64,
-    /// The microseconds since the SEND, or `None` if unknown.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub since_send_us: Option<u32>,
-    /// The node that recorded the step.
-    pub node_id: u64,
-    /// The index of the shard that recorded the step.
-    pub shard: usize,
-    /// The message ID in decimal. Empty if the step has no message ID.
-    pub message_idstr: String,
-    /// The message's `client_msg_no`. Empty if unknown or if the step is not about a message.
-    pub client_msg_no: String,
-    /// The sender, recipient or connected user, depending on the kind of step. Empty if the step has no user.
-    pub uid: String,
-    /// Additional fields that depend on the kind of step.
-    #[serde(flatten)]
-    pub details: StepDetails,
-}
-
-/// The fields that only some kinds of timeline steps have.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
-pub struct StepDetails {
-    /// The channel, for `sent` and `stored`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub channel_id: Option<String>,
-    /// The channel type, for `sent` and `stored`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub channel_type: Option<u8>,
-    /// The seq of the message, for `stored`, `accepted` and `pushed`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub message_seq: Option<u64>,
-    /// The ID under which an earlier attempt stored the message, for `accepted`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub stored_as: Option<String>,
-    /// `true` if the RECV was sent again, for `pushed`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub is_retry: Option<bool>,
-    /// The reason code, for `refused`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub code: Option<u8>,
-    /// The cause, for `refused`, `withheld`, `disconnected` and `login_refused`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub reason: Option<String>,
-    /// The number of offline recipients, for `offline`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub count: Option<u64>,
-    /// The name of the hook receiver, for `hook`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub receiver: Option<String>,
-    /// The hook event, for `hook`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub event: Option<String>,
-    /// `accepted`, `failed` or `abandoned`, for `hook`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub outcome: Option<String>,
-    /// The error of the call, or an empty string, for `hook`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub error: Option<String>,
-    /// The device level, for `connected`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub device_level: Option<u8>,
-    /// The connection, if the step concerns one.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub conn_id: Option<u64>,
-    /// The device ID of the connection.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub device_id: Option<String>,
-    /// The device flag of the connection.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub device_flag: Option<u8>,
 }
 
 /// The result of a timeline query on one or more nodes.

@@ -6,7 +6,7 @@
 
 use super::limits::{TIMELINE_STEPS_MAX, TRACE_POLL_INTERVAL};
 use super::otlp::Collector;
-use super::timeline::{MessageCache, TimelineRow};
+use super::timeline::MessageCache;
 use super::{Monitor, MonitorError, MonitorSettings};
 use crate::metrics::Metric;
 use opentelemetry::TraceId;
@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use tokio::task::spawn_blocking;
 use wukong_hooks::webhook;
+use wukong_types::timeline::TimelineRow;
 
 /// Selects the messages to trace, by their `client_msg_no`.
 #[derive(Clone, Debug, Default)]

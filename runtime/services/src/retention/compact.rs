@@ -7,7 +7,6 @@
 //! 3. The files of the search index.
 
 use super::{Retention, limits};
-use serde::Serialize;
 use tokio::time::sleep;
 use wukong_api::api::retention::{ReadAppliedIndex, TruncateLog};
 use wukong_api::error::Refusal;
@@ -15,18 +14,7 @@ use wukong_api::ids::SlotId;
 use wukong_net::concurrent;
 use wukong_net::shards::refusal_text;
 use wukong_storage::CompactionSummary;
-
-/// The result of a compaction of one node.
-#[derive(Clone, Copy, Debug, Serialize, utoipa::ToSchema)]
-pub struct CompactionReport {
-    /// The total size of the SST and blob files before the compaction, in bytes.
-    bytes_before: u64,
-    /// The total size of the SST and blob files after the compaction, in bytes.
-    bytes_after: u64,
-    /// The number of channel logs that still had rows of deleted messages when the database was compacted. If it is not
-    /// 0, these messages are still in the files, and the compaction must be repeated later.
-    unpruned: u64,
-}
+use wukong_types::retention::CompactionReport;
 
 impl Retention {
     /// Compacts this node's slot logs, database and search index.

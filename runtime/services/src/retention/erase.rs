@@ -4,7 +4,6 @@
 //! shows whether the erasure has left anything behind, for each kind of data in [`EraseStats`].
 
 use super::{Retention, limits};
-use serde::Serialize;
 use wukong_api::api::retention::{
     Deletion, EraseRows, ErasedRows, FindUserLists, RowSubject, Selection, SetRule, UserLists,
 };
@@ -17,48 +16,9 @@ use wukong_api::tables::owners::Tally;
 use wukong_net::concurrent;
 use wukong_proto::Text;
 use wukong_search::{Residue, Subject};
+use wukong_types::retention::{EraseReport, EraseStats, RemainingData};
 
 pub(super) const ALL_MESSAGES: Selection = Selection::Range { from: 1, to: u64::MAX };
-
-/// The amount of data that an erasure deleted, or would delete in a dry run.
-#[derive(Clone, Debug, Default, Serialize, utoipa::ToSchema)]
-struct EraseStats {
-    /// The number of messages, including command messages (messages sent with `sync_once`).
-    pub messages: u64,
-    /// The number of entries in member, deny and allow lists.
-    pub list_entries: u64,
-    /// The number of the user's conversations. Conversations in which the user is a fixed participant, such as person
-    /// channels, are neither erased nor counted. Always 0 when erasing a channel.
-    pub conversations: u64,
-    /// The number of the user's devices. Always 0 when erasing a channel.
-    pub devices: u64,
-    /// The number of rows that hold the streamed text of a message or name the sender of a stream.
-    pub streams: u64,
-    /// The number of read receipts, activations and settings of conversations, and bindings of command channels.
-    /// For a user, it includes the user's reactions.
-    pub read_state: u64,
-}
-
-/// The data of a channel or a user that still exists. An erasure is complete if all counts are 0.
-#[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
-struct RemainingData {
-    /// The data in the database.
-    #[serde(flatten)]
-    stored: EraseStats,
-    /// The number of entries in the search indexes of all nodes that responded.
-    search_entries: u64,
-    /// The number of nodes whose search index could not be checked, for example because they are down.
-    unchecked_nodes: usize,
-}
-
-/// The response to an erasure.
-#[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
-pub struct EraseReport {
-    /// The data that was erased.
-    erased: EraseStats,
-    /// The data that a second scan has found.
-    left: RemainingData,
-}
 
 impl Retention {
     /// Erases the data of `subject` unless `dry_run` is set, and then counts the data that remains.

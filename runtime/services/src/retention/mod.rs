@@ -16,11 +16,7 @@ mod pass;
 mod tests;
 mod user_messages;
 
-pub use compact::CompactionReport;
-pub use erase::EraseReport;
-
 use crate::pacing::Throttle;
-use serde::Serialize;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -35,6 +31,7 @@ use wukong_net::shards::{ShardApi, refusal_text};
 use wukong_proto::{ReasonCode, Text};
 use wukong_search::Search;
 use wukong_storage::Storage;
+use wukong_types::retention::PassStats;
 use wukong_util::sync::lock;
 
 /// The operator's settings for retention.
@@ -46,48 +43,21 @@ pub struct RetentionOptions {
     pub prune_delay: Duration,
 }
 
-/// The result of one retention pass over the channels.
-#[derive(Clone, Debug, Default, Serialize, utoipa::ToSchema)]
-pub struct PassStats {
-    /// The number of channels that were checked.
-    pub channels: u64,
-    /// `true` if the pass only counted the messages that it would delete.
-    pub dry_run: bool,
-    /// The number of messages that were deleted, or would be deleted in a dry run.
-    pub deleted: u64,
-    /// The number of these messages that were in a dead letter, so that a hook receiver will never get them.
-    pub undelivered: u64,
-    /// The number of channels that keep more messages than their rule allows, because a hook receiver (such as a
-    /// webhook) has not received these messages yet.
-    pub blocked_by_hooks: u64,
-    /// The number of channels in which no message could be deleted by age, because the node that leads the channel does
-    /// not trust its clock.
-    pub blocked_by_clock: u64,
-    /// The number of channels and slots that could not be processed.
-    pub failed: u64,
-    /// The last error. Empty if there was none.
-    pub error: String,
-    /// The duration of the pass in milliseconds.
-    pub took_ms: u64,
+/// Counts the step that has advanced a deletion from `before` to `after`.
+fn record_step(stats: &mut PassStats, before: &Deletion, after: &Deletion) {
+    stats.deleted += after.count - before.count;
+    stats.undelivered += after.undelivered - before.undelivered;
+    if after.is_done() {
+        stats.blocked_by_clock += u64::from(after.blocked_by_clock);
+        stats.blocked_by_hooks += u64::from(after.blocked_by_hooks);
+    }
 }
 
-impl PassStats {
-    /// Counts the step that has advanced a deletion from `before` to `after`.
-    fn record_step(&mut self, before: &Deletion, after: &Deletion) {
-        self.deleted += after.count - before.count;
-        self.undelivered += after.undelivered - before.undelivered;
-        if after.is_done() {
-            self.blocked_by_clock += u64::from(after.blocked_by_clock);
-            self.blocked_by_hooks += u64::from(after.blocked_by_hooks);
-        }
-    }
-
-    /// If `result` is an error, counts the failure and stores it as the last error. `describe` names what failed.
-    fn record_result(&mut self, describe: impl FnOnce() -> String, result: Result<(), Refusal>) {
-        if let Err(error) = result {
-            self.failed += 1;
-            self.error = format!("{}: {}", describe(), refusal_text(error));
-        }
+/// If `result` is an error, counts the failure and stores it as the last error. `describe` names what failed.
+fn record_result(stats: &mut PassStats, describe: impl FnOnce() -> String, result: Result<(), Refusal>) {
+    if let Err(error) = result {
+        stats.failed += 1;
+        stats.error = format!("{}: {}", describe(), refusal_text(error));
     }
 }
 
@@ -231,7 +201,7 @@ impl Retention {
         if dry_run {
             return PassStats { took_ms: started.elapsed().as_millis() as u64, ..stats };
         }
-        stats.record_result(|| "search".to_owned(), self.prune_index(false).await);
+        record_result(&mut stats, || "search".to_owned(), self.prune_index(false).await);
         stats.took_ms = started.elapsed().as_millis() as u64;
         if stats.failed > 0 {
             tracing::warn!(

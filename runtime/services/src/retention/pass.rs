@@ -1,6 +1,6 @@
 //! Enforces the retention rules in the channels of all slots of one pass.
 
-use super::{PassStats, Retention, limits, step_cost};
+use super::{Retention, limits, record_result, record_step, step_cost};
 use crate::pacing::Pacer;
 use std::sync::Mutex;
 use tokio::sync::OnceCell;
@@ -12,6 +12,7 @@ use wukong_api::ids::{ChannelKey, SlotId};
 use wukong_api::store::retention::RetentionRule;
 use wukong_net::concurrent;
 use wukong_proto::Text;
+use wukong_types::retention::PassStats;
 use wukong_util::sync::lock;
 
 /// The default rules by channel type, which apply if a channel has no rule of its own.
@@ -36,7 +37,7 @@ impl Retention {
             concurrent::map(self.slot_ids(), limits::SLOTS_MAX, |slot| pass.enforce_slot(slot, all_slots)).await;
         let mut stats = lock(&pass.stats).clone();
         for (slot, result) in self.slot_ids().zip(results) {
-            stats.record_result(|| format!("slot {slot}"), result);
+            record_result(&mut stats, || format!("slot {slot}"), result);
         }
         stats
     }
@@ -84,7 +85,7 @@ impl Pass<'_> {
                 Ok(()) => {}
                 Err(Refusal::Timeout) => return Err(Refusal::Timeout),
                 Err(error) => {
-                    lock(&self.stats).record_result(|| format!("slot {slot}"), Err(error));
+                    record_result(&mut lock(&self.stats), || format!("slot {slot}"), Err(error));
                     return Ok(());
                 }
             }
@@ -101,11 +102,11 @@ impl Pass<'_> {
                 // Each of the slot's other channels would also time out.
                 Err(Refusal::Timeout) => return Err(Refusal::Timeout),
                 Err(error) => {
-                    lock(&self.stats).record_result(|| format!("channel {}", step.channel.id), Err(error));
+                    record_result(&mut lock(&self.stats), || format!("channel {}", step.channel.id), Err(error));
                     break;
                 }
             };
-            lock(&self.stats).record_step(&step, &next);
+            record_step(&mut lock(&self.stats), &step, &next);
             if matches!(next.progress.stage, DeletionStage::HookTasks(_)) {
                 return Ok(Some(next));
             }

@@ -2,7 +2,7 @@
 
 use crate::cli::api_client::{format_table, printable};
 use serde_json::json;
-use wukong_types::cluster::{ClusterStatus, NodeDetails, NodeStatus, StoredClusterState, UnfinishedChange};
+use wukong_types::cluster::status::{ClusterStatus, NodeDetails, NodeStatus, StoredClusterState, UnfinishedChange};
 
 /// Exit code of `status` if the cluster is not healthy, of `can-stop` if the node must keep running, and of `--wait`
 /// after its timeout.
@@ -209,7 +209,9 @@ pub fn format_status(state: &ClusterStatus) -> (String, u8) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use wukong_types::cluster::{ChangeProgress, NodeReplication, SlotMoveStatus};
+    use wukong_types::cluster::status::ChangeProgress;
+    use wukong_types::cluster::status::NodeReplication;
+    use wukong_types::cluster::status::SlotMoveStatus;
 
     fn node(id: u64, state: &str, membership: &str) -> NodeStatus {
         NodeStatus { id, state: state.into(), membership: membership.into(), error: "e".into(), ..Default::default() }

@@ -8,7 +8,7 @@ use crate::cli::print_line;
 use std::time::{Duration, Instant};
 use wukong_client::ApiError;
 use wukong_client::blocking::Api;
-use wukong_types::cluster::{ClusterStatus, UnfinishedChange};
+use wukong_types::cluster::status::{ClusterStatus, UnfinishedChange};
 
 /// Interval between two requests for the status.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -110,7 +110,8 @@ pub fn wait_for(api: &Api, goal: Goal, timeout: Duration) -> Result<(String, u8)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use wukong_types::cluster::{NodeStatus, SlotMoveStatus};
+    use wukong_types::cluster::status::NodeStatus;
+    use wukong_types::cluster::status::SlotMoveStatus;
 
     #[test]
     fn change_is_finished_only_in_a_current_status_without_work_that_can_proceed() {

@@ -4,11 +4,12 @@ use anyhow::{Context, Result, bail};
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
+use wukong_types::cluster::status::ClusterStatus;
 
 use serde_json::json;
 use wukong_client::Login;
 use wukong_client::blocking::Api;
-use wukong_types::cluster::{ClusterStatus, RouteGroup};
+use wukong_types::cluster::RouteGroup;
 
 use super::args::Args;
 use super::report::Report;

@@ -24,11 +24,17 @@ use utoipa::ToSchema;
 use wukong_api::limits;
 
 // `wukong_types` repeats these limits, because it does not depend on the core.
-const _: () = assert!(LIST_CHANGE_MAX == limits::LIST_CHANGE_MAX && FIND_MESSAGES_MAX == limits::FIND_MESSAGES_MAX);
-const _: () = assert!(wukong_types::users::ONLINE_UIDS_MAX == limits::ONLINE_UIDS_MAX);
-const _: () = assert!(wukong_types::cluster::REMOVED_NODES_MAX == limits::BOOTSTRAP_NODES_MAX);
-const _: () =
+const _: () = {
+    assert!(LIST_CHANGE_MAX == limits::LIST_CHANGE_MAX);
+    assert!(FIND_MESSAGES_MAX == limits::FIND_MESSAGES_MAX);
+    assert!(wukong_types::users::ONLINE_UIDS_MAX == limits::ONLINE_UIDS_MAX);
+    assert!(wukong_types::users::SYSTEM_UIDS_MAX == limits::SYSTEM_UIDS_MAX);
+    assert!(wukong_types::import::IMPORT_MESSAGES_MAX == limits::IMPORT_MESSAGES_MAX);
+    assert!(wukong_types::import::AUDIENCE_MAX == limits::AUDIENCE_MAX);
+    assert!(wukong_types::cluster::changes::REMOVED_NODES_MAX == limits::BOOTSTRAP_NODES_MAX);
+    assert!(wukong_types::conversations::CONVERSATIONS_MAX == limits::CONVERSATIONS_MAX as usize);
     assert!(wukong_types::conversations::list::CHANNELS_MAX == wukong_api::api::ConversationPage::CHANNELS_MAX);
+};
 
 /// The first two bytes of gzip data.
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];

@@ -9,8 +9,9 @@ use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use std::sync::Arc;
 use wukong_api::ids::NodeId;
-use wukong_backup::{self as backup, BackupRpc, BackupSnapshots, ReadRequest, SnapshotInfo, SnapshotRequest};
+use wukong_backup::{self as backup, BackupRpc, BackupSnapshots, ReadRequest, SnapshotRequest};
 use wukong_net::rpc::Base64Bytes;
+use wukong_types::backup::{EndBackupRequest, ReadBackupRequest, SnapshotInfo};
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Backup":
@@ -53,18 +54,6 @@ async fn begin_backup(api: ApiState, request: Parts) -> HandlerResult<SnapshotIn
     Ok(Json::new(&backup::begin_snapshot(authorize(&api, &request)?, api.cluster.as_ref()).await.map_err(unavailable)?))
 }
 
-#[derive(Deserialize, ToSchema)]
-struct ReadBackupRequest {
-    /// The snapshot ID that `/backup/begin` returned.
-    snapshot: Required,
-    /// The ID of the node to read from.
-    #[schema(minimum = 1, maximum = 65535)]
-    node_id: u64,
-    /// The ranges to read, encoded as Base64. The format can change between server versions.
-    #[schema(value_type = String, format = Byte, min_length = 1)]
-    ranges: Base64,
-}
-
 /// Reads rows from an open snapshot. Used by `wukongim backup`.
 #[utoipa::path(post, path = "/backup/read", responses(
     (status = 200, description = "OK", content_type = "application/octet-stream"),
@@ -92,12 +81,6 @@ async fn read_backup(
         }
     };
     Ok(page.into_response())
-}
-
-#[derive(Deserialize, ToSchema)]
-struct EndBackupRequest {
-    /// The snapshot ID that `/backup/begin` returned.
-    snapshot: Required,
 }
 
 /// Closes a snapshot. Used by `wukongim backup`.

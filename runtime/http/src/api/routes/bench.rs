@@ -7,17 +7,15 @@ use super::prelude::*;
 use super::users::token_request;
 use crate::api::body_budget::BODY_BYTES_MAX;
 use crate::api::metrics::shard_totals;
-use std::collections::BTreeMap;
 use wukong_api::api::{ChangeList, ListChange, RequestSpec, SetChannel};
 use wukong_api::store::lists::ListKind;
 use wukong_net::concurrent;
-use wukong_types::cluster::ClientAddresses;
-use wukong_types::members::ChannelSettings;
-use wukong_types::users::SetTokenRequest;
+use wukong_types::bench::{
+    BENCH_BATCH_MAX, BatchId, BenchAccepted, BenchCapabilities, BenchChannelsRequest, BenchFeatures, BenchLimits,
+    BenchSnapshot, BenchSubscribersRequest, BenchTarget, BenchTokensRequest,
+};
 
 const VERSION: &str = "bench/v1";
-/// The maximum number of items in a batch.
-const BATCH_MAX: usize = 10_000;
 /// The maximum number of subscribers across all items of a batch.
 const SUBSCRIBERS_MAX: usize = 1_000_000;
 /// The maximum number of concurrent shard calls for one batch. The calls run concurrently so that their writes can
@@ -35,43 +33,10 @@ pub(super) fn routes() -> Vec<Route> {
     }
 }
 
-#[derive(Serialize, ToSchema)]
-struct BenchCapabilities {
-    enabled: bool,
-    version: &'static str,
-    supports: BenchFeatures,
-    /// A copy of `supports.channel_types`, for older load generators.
-    channel_types: Vec<&'static str>,
-    limits: BenchLimits,
-}
-
-#[derive(Default, Serialize, ToSchema)]
-struct BenchFeatures {
-    users_tokens_batch: bool,
-    channels_batch: bool,
-    channel_subscribers_batch: bool,
-    channel_subscriber_removals_batch: bool,
-    snapshot: bool,
-    presence_snapshot: bool,
-    channel_runtime_snapshot: bool,
-    channel_runtime_probe: bool,
-    channel_runtime_evict: bool,
-    channel_runtime_faults: bool,
-    channel_runtime_activate: bool,
-    terminal_fence_prepare: bool,
-    channel_types: Vec<&'static str>,
-}
-
-#[derive(Serialize, ToSchema)]
-struct BenchLimits {
-    max_batch_size: usize,
-    max_payload_bytes: usize,
-}
-
 /// Lists the supported features and limits.
 #[utoipa::path(get, path = "/bench/v1/capabilities")]
 async fn bench_capabilities() -> Json<BenchCapabilities> {
-    let channel_types = vec!["person", "group"];
+    let channel_types = vec!["person".to_owned(), "group".to_owned()];
     let supports = BenchFeatures {
         users_tokens_batch: true,
         channels_batch: true,
@@ -81,63 +46,30 @@ async fn bench_capabilities() -> Json<BenchCapabilities> {
         channel_types: channel_types.clone(),
         ..BenchFeatures::default()
     };
-    let limits = BenchLimits { max_batch_size: BATCH_MAX, max_payload_bytes: BODY_BYTES_MAX };
-    Json::new(&BenchCapabilities { enabled: true, version: VERSION, supports, channel_types, limits })
-}
-
-#[derive(Serialize, ToSchema)]
-struct BenchTarget {
-    version: &'static str,
-    gateway: ClientAddresses,
+    let limits = BenchLimits { max_batch_size: BENCH_BATCH_MAX, max_payload_bytes: BODY_BYTES_MAX };
+    Json::new(&BenchCapabilities { enabled: true, version: VERSION.into(), supports, channel_types, limits })
 }
 
 /// Returns the addresses that clients connect to.
 #[utoipa::path(get, path = "/bench/v1/capacity-target")]
 async fn bench_capacity_target(api: ApiState) -> Json<BenchTarget> {
-    Json::new(&BenchTarget { version: VERSION, gateway: client_addresses(api.addresses.clone()) })
-}
-
-#[derive(Serialize, ToSchema)]
-struct BenchSnapshot {
-    version: &'static str,
-    #[schema(value_type = BTreeMap<String, u64>)]
-    counts: BTreeMap<&'static str, u64>,
+    Json::new(&BenchTarget { version: VERSION.into(), gateway: client_addresses(api.addresses.clone()) })
 }
 
 /// Returns this node's counters and gauges, summed over its shards.
 #[utoipa::path(get, path = "/bench/v1/snapshot")]
 async fn bench_snapshot(api: ApiState) -> Json<BenchSnapshot> {
-    Json::new(&BenchSnapshot { version: VERSION, counts: shard_totals(&api).await.by_name })
+    let counts = shard_totals(&api).await.by_name.into_iter().map(|(name, count)| (name.to_owned(), count));
+    Json::new(&BenchSnapshot { version: VERSION.into(), counts: counts.collect() })
 }
 
-/// The identifiers of a batch, which the response repeats.
-#[derive(Deserialize, ToSchema)]
-struct BatchId {
-    run_id: Required,
-    batch_id: Required,
-}
-
-#[derive(Serialize, ToSchema)]
-struct BenchAccepted {
-    run_id: String,
-    batch_id: String,
-    /// The number of items.
-    accepted: usize,
-    /// The number of subscribers in all items. Present only for the routes that change subscribers.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    accepted_subscribers: Option<usize>,
-}
-
-impl BatchId {
-    /// Returns the response for a batch of `accepted` items. Fails if the batch is empty.
-    fn accept(self, accepted: usize, accepted_subscribers: Option<usize>) -> HandlerResult<BenchAccepted> {
-        let run_id = self.run_id.0.to_string();
-        let batch_id = self.batch_id.0.to_string();
-        let response =
-            (accepted > 0).then(|| Json::new(&BenchAccepted { run_id, batch_id, accepted, accepted_subscribers }));
-        response.ok_or_else(|| HttpError::new("the batch is empty; add items to it"))
-    }
+/// Returns the response for a batch of `accepted` items. Fails if the batch is empty.
+fn accept_batch(id: BatchId, accepted: usize, accepted_subscribers: Option<usize>) -> HandlerResult<BenchAccepted> {
+    let run_id = id.run_id.0.to_string();
+    let batch_id = id.batch_id.0.to_string();
+    let response =
+        (accepted > 0).then(|| Json::new(&BenchAccepted { run_id, batch_id, accepted, accepted_subscribers }));
+    response.ok_or_else(|| HttpError::new("the batch is empty; add items to it"))
 }
 
 /// Executes the requests, at most `IN_FLIGHT_MAX` at a time. Stops at the first error and returns it. Requests that
@@ -147,69 +79,25 @@ async fn call_all(api: &Api, requests: Vec<impl RequestSpec<Response = ()>>) -> 
     Ok(())
 }
 
-type Users = List<SetTokenRequest, BATCH_MAX>;
-
-#[derive(Deserialize, ToSchema)]
-struct BenchTokensRequest {
-    #[serde(rename = "..id")]
-    id: BatchId,
-    /// Needed without `items`.
-    users: Users,
-    /// Used if `users` is empty.
-    items: Users,
-}
-
 /// Sets the tokens of a batch of users.
 #[utoipa::path(post, path = "/bench/v1/users/tokens")]
 async fn bench_set_tokens(api: ApiState, Body(body): Body<BenchTokensRequest>) -> HandlerResult<BenchAccepted> {
     let users = if body.users.0.is_empty() { body.items.0 } else { body.users.0 };
-    let response = body.id.accept(users.len(), None)?;
+    let response = accept_batch(body.id, users.len(), None)?;
     call_all(&api, users.into_iter().map(token_request).collect()).await.map(|()| response)
-}
-
-type Channels = List<ChannelSettings, BATCH_MAX>;
-
-#[derive(Deserialize, ToSchema)]
-struct BenchChannelsRequest {
-    #[serde(rename = "..id")]
-    id: BatchId,
-    /// Needed without `items`.
-    channels: Channels,
-    /// Used if `channels` is empty.
-    items: Channels,
 }
 
 /// Creates or updates a batch of channels.
 #[utoipa::path(post, path = "/bench/v1/channels")]
 async fn bench_create_channels(api: ApiState, Body(body): Body<BenchChannelsRequest>) -> HandlerResult<BenchAccepted> {
     let channels = if body.channels.0.is_empty() { body.items.0 } else { body.channels.0 };
-    let response = body.id.accept(channels.len(), None)?;
+    let response = accept_batch(body.id, channels.len(), None)?;
     let mut requests = Vec::new();
     for settings in channels {
         let (channel, flags) = split_settings(settings)?;
         requests.push(SetChannel { channel: channel.reject_reserved_chars()?.into_key(), flags });
     }
     call_all(&api, requests).await.map(|()| response)
-}
-
-/// The items are parsed one by one, so that the limit on all their subscribers also limits the memory.
-type MemberChanges = List<Lazy<BenchMembers>, BATCH_MAX>;
-
-#[derive(Deserialize, ToSchema)]
-struct BenchSubscribersRequest {
-    #[serde(rename = "..id")]
-    id: BatchId,
-    #[schema(value_type = Vec<BenchMembers>, min_items = 1, max_items = 10000)]
-    items: MemberChanges,
-}
-
-#[derive(Deserialize, ToSchema)]
-struct BenchMembers {
-    #[serde(rename = "..channel")]
-    channel: ChannelParam,
-    subscribers: Uids,
-    /// Not supported. Must be false.
-    reset: bool,
 }
 
 /// Adds members to a batch of channels.
@@ -250,6 +138,6 @@ async fn change_members(
             changes.push(ChangeList { channel, list: ListKind::Members, change: make_change(uids) });
         }
     }
-    let response = body.id.accept(body.items.0.len(), Some(accepted))?;
+    let response = accept_batch(body.id, body.items.0.len(), Some(accepted))?;
     call_all(api, changes).await.map(|()| response)
 }

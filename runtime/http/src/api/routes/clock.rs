@@ -7,7 +7,7 @@ use wukong_api::api::retention::ReadClock;
 use wukong_api::clock::{ClockState, ClockStatus};
 use wukong_api::error::Refusal;
 use wukong_api::limits::CALL_TIMEOUT;
-use wukong_types::cluster::{ClockConfirmation, ClockReport};
+use wukong_types::clock::{ClockConfirmation, ClockReport};
 use wukong_util::clock::describe_problem;
 
 /// The delay between two checks whether a confirmation has become durable.

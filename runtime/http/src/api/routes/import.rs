@@ -3,11 +3,10 @@
 use super::prelude::*;
 use wukong_api::api::Import;
 use wukong_api::ids::channel::stored_key_for_read;
-use wukong_api::limits;
 use wukong_api::store::Record;
 use wukong_api::store::record::Extras;
 use wukong_proto::Setting;
-use wukong_types::messages::send::FlagsParam;
+use wukong_types::import::{ImportRequest, ImportedMessage};
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Messages":
@@ -16,46 +15,6 @@ pub(super) fn routes() -> Vec<Route> {
                 [{"message_seq":1,"message_id":4711,"timestamp":1700000000,"from_uid":"ann","payload":"aGVsbG8="}]}"#
         ),
     }
-}
-
-type ImportedMessages = List<ImportedMessage, { limits::IMPORT_MESSAGES_MAX }>;
-type Audience = Texts<{ limits::AUDIENCE_MAX }>;
-
-#[derive(Deserialize, ToSchema)]
-struct ImportRequest {
-    #[serde(rename = "..channel")]
-    channel: ChannelParam,
-    /// The messages, in the format that `/channel/messagesync` returns.
-    #[schema(value_type = Vec<ImportedMessage>, min_items = 1, max_items = 500)]
-    messages: ImportedMessages,
-}
-
-/// A message from another server. Its ID must be unique. If it has none, a new ID is generated.
-#[derive(Deserialize, ToSchema)]
-struct ImportedMessage {
-    /// The seq of the message. It must be the channel's next seq.
-    #[schema(minimum = 1)]
-    message_seq: u64,
-    #[serde(rename = "..id")]
-    id: MessageIdParam,
-    /// The time of the message, in Unix seconds.
-    #[schema(required)]
-    timestamp: Option<u32>,
-    #[serde(rename = "..flags")]
-    flags: FlagsParam,
-    /// The setting bits of the message.
-    setting: u8,
-    /// The number of seconds after `timestamp` at which the message expires. 0 means never.
-    expire: u32,
-    /// The sender's uid. Empty means the system account.
-    from_uid: String,
-    /// The sender's identifier for the message.
-    client_msg_no: String,
-    /// The topic of the message.
-    topic: String,
-    payload: Base64,
-    /// The audience: only these users and the sender see the message.
-    subscribers: Audience,
 }
 
 /// Imports messages from another server, preserving their seqs, IDs and timestamps.

@@ -12,13 +12,14 @@ use std::collections::BTreeMap;
 use wukong_api::error::Refusal;
 use wukong_api::ids::access;
 use wukong_api::ids::channel::peer;
-use wukong_api::ids::{NodeId, SlotId, channel_type, slot_of};
+use wukong_api::ids::{SlotId, channel_type, slot_of};
 use wukong_api::status::SlotReport;
 use wukong_net::concurrent;
 use wukong_services::inspect::limits::{PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX, PARAM_BYTES_MAX};
-use wukong_services::inspect::{
-    ChannelSummary, Device, EntityKey, InspectRequest, Inspector, ListMembership, ListPage, ListQuery, LocateResult,
-    MessageQuery, ReadPosition, UserSummary,
+use wukong_services::inspect::{EntityKey, InspectRequest, Inspector, ListPage, ListQuery, MessageQuery};
+use wukong_types::inspect::{
+    ChannelSummary, Device, LocateQuery, LocateResult, Membership, MembershipQuery, PrefixQuery, SlotStatus,
+    UserSummary,
 };
 use wukong_util::limits::SLOTS;
 
@@ -84,16 +85,6 @@ fn check_lengths(uri: &Uri) -> Result<(), HttpError> {
     too_long.map_or(Ok(()), |(name, _)| Err(HttpError::new(format!("{name} must be at most {PARAM_BYTES_MAX} bytes"))))
 }
 
-#[derive(Deserialize, ToSchema)]
-struct PrefixQuery {
-    /// Return only IDs that start with this prefix.
-    prefix: String,
-    /// The page size. Default: 100, maximum: 500.
-    limit: usize,
-    /// The `next` value of the previous page.
-    after: String,
-}
-
 /// Returns one page of channels or users, merged from all slots.
 async fn list<T: Serialize + DeserializeOwned>(
     api: &Api,
@@ -129,23 +120,6 @@ async fn list_devices(api: ApiState, uri: Uri, Query(query): Query<UserParam>) -
     Ok(Json::new(&Array(inspect_slot_of(&api, &query.uid.0, InspectRequest::Devices(query.uid.0.to_string())).await?)))
 }
 
-#[derive(Deserialize, ToSchema)]
-struct MembershipQuery {
-    /// The user's uid.
-    uid: Required,
-    #[serde(rename = "..channel")]
-    channel: ChannelParam,
-}
-
-#[derive(Serialize, ToSchema)]
-struct Membership {
-    #[serde(flatten)]
-    lists: ListMembership,
-    /// Null if the user was never in the channel.
-    #[schema(required)]
-    position: Option<ReadPosition>,
-}
-
 /// Returns the lists of a channel that contain a user, and the user's read position.
 ///
 /// For a person channel, the lists are those of the other user. The result can be up to one second out of date.
@@ -160,12 +134,6 @@ async fn get_membership(api: ApiState, uri: Uri, Query(query): Query<MembershipQ
     let lists = inspect_slot_of(&api, lists_owner, lists).await?;
     let position = InspectRequest::Position { uid: uid.to_owned(), channel: EntityKey::new(&key.id, key.kind) };
     Ok(Json::new(&Membership { lists, position: inspect_slot_of(&api, uid, position).await? }))
-}
-
-#[derive(Deserialize, ToSchema)]
-struct LocateQuery {
-    /// A message ID or a `client_msg_no`. The value is tried as a message ID first.
-    id: Required,
 }
 
 /// Finds the channel that contains a message.
@@ -184,25 +152,6 @@ async fn locate_message(api: ApiState, uri: Uri, Query(query): Query<LocateQuery
     }
     let complete = results.iter().all(|result| result.complete);
     Ok(Json::new(&LocateResult { items: results.into_iter().flat_map(|result| result.items).collect(), complete }))
-}
-
-#[derive(Serialize, ToSchema)]
-struct SlotStatus {
-    id: u16,
-    leader_id: u16,
-    epoch: u64,
-    /// The index of the last committed entry in the slot's own log.
-    committed: u64,
-    #[schema(value_type = Vec<u16>)]
-    voters: Vec<NodeId>,
-    /// The voters that are unresponsive or lag far behind in the slot's log.
-    #[schema(value_type = Vec<u16>)]
-    behind: Vec<NodeId>,
-    /// The voters that are not known to have all data of the slot and its channels.
-    #[schema(value_type = Vec<u16>)]
-    out_of_sync: Vec<NodeId>,
-    /// The ID of the node to which leadership is being transferred, or 0.
-    moving_to: u16,
 }
 
 /// Returns the report of each slot whose leader responds, in slot order.
@@ -227,14 +176,14 @@ async fn list_slots(api: ApiState) -> HandlerResult<Array<SlotStatus>> {
     let slots = collect_slot_reports(&api).await.into_iter().map(|report| {
         let SlotReport { slot, leader, epoch, committed, voters, behind, moving_to, out_of_sync, .. } = report;
         let moving_to = moving_to.map_or(0, |node| node.0);
-        let out_of_sync = out_of_sync.iter().map(|p| p.node).collect();
+        let out_of_sync = out_of_sync.iter().map(|p| p.node.0).collect();
         SlotStatus {
             id: slot.0,
             leader_id: leader.0,
             epoch: epoch.0,
             committed,
-            voters,
-            behind,
+            voters: voters.iter().map(|node| node.0).collect(),
+            behind: behind.iter().map(|node| node.0).collect(),
             out_of_sync,
             moving_to,
         }

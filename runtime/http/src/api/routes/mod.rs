@@ -46,7 +46,6 @@ mod prelude {
     pub(super) use crate::api::route::{Route, routes};
     pub(super) use crate::auth::{Permission::*, Resource::*};
     pub(super) use serde::{Deserialize, Serialize};
-    pub(super) use utoipa::ToSchema;
     pub(super) use wukong_proto::{Actor, Text};
     pub(super) use wukong_types::{ChannelParam, op};
 }
@@ -188,13 +187,6 @@ impl ChannelParamExt for ChannelParam {
     fn into_locator(self, actor: Actor) -> ChannelLocator {
         ChannelLocator::new(actor, self.channel_id.0, self.channel_type)
     }
-}
-
-/// The node that a request is about.
-#[derive(Deserialize, ToSchema)]
-struct NodeParam {
-    /// The ID of the node. By default, the node that receives the request.
-    node_id: u64,
 }
 
 #[cfg(test)]

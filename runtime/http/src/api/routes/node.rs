@@ -3,11 +3,12 @@
 use super::cluster::{client_addresses, remote_node};
 use super::prelude::*;
 use super::rpc::ApiRpc;
-use super::users::connections::{Connection, ConnzQuery, ROWS_DEFAULT, ROWS_MAX, local_connections};
+use super::users::connections::{ROWS_DEFAULT, ROWS_MAX, local_connections};
 use crate::api::metrics::shard_totals;
 use std::time::{Duration, Instant};
 use wukong_services::metrics::ProcessStats;
-use wukong_types::cluster::ClientAddresses;
+use wukong_types::node::{NodeSettings, Varz, VarzQuery};
+use wukong_types::users::connections::ConnzQuery;
 use wukong_util::time_format::format_duration;
 
 pub(super) fn routes() -> Vec<Route> {
@@ -27,61 +28,6 @@ fn cpu_percent(api: &Api, cpu_time: Option<Duration>) -> f64 {
     let (last_time, last_cpu_time) = std::mem::replace(&mut *last, (now, cpu_time));
     let elapsed_secs = now.duration_since(last_time).as_secs_f64();
     if elapsed_secs > 0.0 { 100.0 * cpu_time.saturating_sub(last_cpu_time).as_secs_f64() / elapsed_secs } else { 0.0 }
-}
-
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub(super) struct VarzQuery {
-    /// The ID of the node. By default, the node that receives the request.
-    node_id: u64,
-    /// `conn`: also list connections.
-    show: String,
-    /// The maximum number of connections. Default: 20.
-    conn_limit: usize,
-    /// The sort key of the connections, as in `/connz`.
-    sort: String,
-}
-
-/// The statistics of a node. Fields of upstream WuKongIM that have no equivalent in this server are 0 or empty.
-#[derive(Default, Serialize, Deserialize, ToSchema)]
-pub(super) struct Varz {
-    /// The ID of the node.
-    server_id: String,
-    server_name: String,
-    version: String,
-    /// The Git commit from which the server was built.
-    commit: String,
-    connections: u64,
-    /// The number of users who are online.
-    user_handler_count: u64,
-    user_handler_conn_count: u64,
-    uptime: String,
-    /// The number of threads.
-    goroutine: u64,
-    /// The resident memory in bytes.
-    mem: u64,
-    /// The CPU usage since the previous request, in percent of one CPU.
-    cpu: f64,
-    in_msgs: u64,
-    out_msgs: u64,
-    in_bytes: u64,
-    out_bytes: u64,
-    slow_clients: u64,
-    #[serde(flatten)]
-    addresses: ClientAddresses,
-    /// The listen address of the console.
-    manager_addr: String,
-    manager_on: u8,
-    manager_uid: String,
-    manager_token_on: u8,
-    retry_queue: u64,
-    api_url: String,
-    conversation_cache_count: u64,
-    commit_date: String,
-    tree_state: String,
-    /// Present only with `show=conn`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    conns: Option<Vec<Connection>>,
 }
 
 /// Returns the statistics of a node.
@@ -124,22 +70,6 @@ pub(super) async fn local_varz(api: &Api, query: VarzQuery) -> Result<Varz, Http
         conns: if query.show == "conn" { Some(local_connections(api, &connections).await?) } else { None },
         ..Varz::default()
     })
-}
-
-/// The fields named `*_on` are always 0. Upstream's console uses them to decide which pages to show.
-#[derive(Default, Serialize, ToSchema)]
-struct NodeSettings {
-    logger: LoggerSettings,
-    prometheus_on: u8,
-    stress_on: u8,
-    /// Identifies the data directories. It is equal on all nodes, and changes if they are recreated or restored.
-    data_id: String,
-}
-
-#[derive(Default, Serialize, ToSchema)]
-struct LoggerSettings {
-    trace_on: u8,
-    loki_on: u8,
 }
 
 /// Returns the node's settings.

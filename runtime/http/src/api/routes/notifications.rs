@@ -7,8 +7,10 @@ use crate::api::route::TokenData;
 use axum::Extension;
 use bytes::Bytes;
 use wukong_api::api::notifications::{ListMentions, NotificationTarget, Platform, RegisterTarget, UnregisterTarget};
-use wukong_hooks::notifications::{PushServiceStatus, subscription_keys};
-use wukong_types::notifications::{Mention, MentionsResponse, NotificationConfig, RegisterDeviceRequest};
+use wukong_hooks::notifications::subscription_keys;
+use wukong_types::notifications::{
+    Mention, MentionsResponse, NotificationConfig, NotificationStatus, PushServiceStatus, RegisterDeviceRequest,
+};
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Notifications":
@@ -91,14 +93,6 @@ async fn list_mentions(api: ApiState, Call { subject, .. }: Call<op::ListMention
         message_seq,
     });
     Ok(Json::new(&MentionsResponse { mentions: mentions.collect() }))
-}
-
-/// The state of push notifications.
-#[derive(Serialize, ToSchema)]
-struct NotificationStatus {
-    /// Whether any platform is configured.
-    enabled: bool,
-    services: Vec<PushServiceStatus>,
 }
 
 /// Returns the status of each push service on this node.

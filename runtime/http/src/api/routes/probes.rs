@@ -1,8 +1,8 @@
 //! The health probes (docs/operations/cluster.md).
 
 use super::prelude::*;
-use std::collections::BTreeMap;
 use wukong_api::status::MemberState;
+use wukong_types::probes::{Healthy, NotReady, Ready, Unhealthy};
 use wukong_util::limits::SLOTS;
 
 pub(super) fn routes() -> Vec<Route> {
@@ -57,44 +57,14 @@ async fn settings_warning(api: &Api) -> Option<(&'static str, String)> {
     Some(("settings", message))
 }
 
-#[derive(Serialize, ToSchema)]
-pub struct Healthy {
-    /// Always `ok`.
-    status: &'static str,
-}
-
-#[derive(Serialize, ToSchema)]
-pub struct Unhealthy {
-    /// Always `error`.
-    status: &'static str,
-    /// The reason why the node cannot serve requests.
-    message: String,
-}
-
-/// Each other field is a warning, such as `disk`, `impaired`, `links`, `settings` or `slots`.
-#[derive(Serialize, ToSchema)]
-struct Ready {
-    /// Always true.
-    ready: bool,
-    #[serde(flatten)]
-    warnings: BTreeMap<String, String>,
-}
-
-#[derive(Serialize, ToSchema)]
-pub struct NotReady {
-    /// Always false.
-    ready: bool,
-    reason: String,
-}
-
 /// Returns the response of `/health` and `/healthz` for a healthy node.
 pub fn healthy() -> Json<Healthy> {
-    Json::new(&Healthy { status: "ok" })
+    Json::new(&Healthy { status: "ok".to_owned() })
 }
 
 /// Returns the `/health` response of a node that is not ready.
 pub fn unhealthy(message: String) -> Json<Unhealthy, 500> {
-    Json::new(&Unhealthy { status: "error", message })
+    Json::new(&Unhealthy { status: "error".to_owned(), message })
 }
 
 /// Returns the `/readyz` response of a node that is not ready.

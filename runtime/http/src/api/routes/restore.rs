@@ -3,17 +3,10 @@
 use super::prelude::*;
 use axum::http::{HeaderName, HeaderValue};
 use axum::response::Response;
+use wukong_types::restore::RestoreEpoch;
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Backup": get_restore_epoch }
-}
-
-#[derive(Serialize, ToSchema)]
-struct RestoreEpoch {
-    /// Equal on all nodes. 0 if the data was never restored. Otherwise all responses have it in `X-Restore-Epoch`.
-    restore_epoch: u64,
-    /// The total number of seqs that restores have skipped in a new channel, which starts at the next seq.
-    skipped_seqs: u64,
 }
 
 /// Returns the restore epoch, which increases each time the data is restored from a backup.

@@ -5,8 +5,8 @@
 
 use super::hooks::{self, plugins};
 use super::messages::search;
-use super::node::{self, VarzQuery};
-use super::users::connections::{self, ConnzQuery};
+use super::node::{self};
+use super::users::connections::{self};
 use super::{Api, HttpError, backup, cluster, inspect, notifications, stats, timeline};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -20,6 +20,8 @@ use wukong_net::rpc::{self, Base64Bytes, Rpc, RpcClass};
 use wukong_search::{Backlog, SearchRpc};
 use wukong_services::inspect::InspectRequest;
 use wukong_services::monitor::{TimeRange, TimelineQuery};
+use wukong_types::node::VarzQuery;
+use wukong_types::users::connections::ConnzQuery;
 
 /// The node RPCs that an HTTP route sends to read or change the state of another node. In the variants, "the node" is
 /// the node that receives the RPC.

@@ -8,7 +8,8 @@ use axum::response::Response;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use wukong_services::monitor::{HistoryResponse, Monitor, Sample, StatsReport, StatsResponse, TimeRange, limits};
+use wukong_services::monitor::{Monitor, Sample, StatsReport, TimeRange, combine_histories, combine_reports, limits};
+use wukong_types::stats::{HistoryQuery, HistoryResponse, StatsQuery, StatsResponse};
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Node":
@@ -60,35 +61,17 @@ pub(super) async fn local_report(api: &Api) -> Result<StatsReport, HttpError> {
     Ok(monitor.report(&metrics::collect(api).await, not_ready_reason.as_deref()))
 }
 
-#[derive(Deserialize, ToSchema)]
-struct StatsQuery {
-    /// Report only this node. Default: the whole cluster.
-    node_id: u64,
-}
-
 /// Returns a health summary, and the rates, latencies and rejections of the last 30 seconds.
 #[utoipa::path(get, path = "/stats")]
 async fn get_stats(api: ApiState, Query(query): Query<StatsQuery>) -> HandlerResult<StatsResponse> {
     let reports = query_nodes(&api, query.node_id, ApiRpc::Stats, local_report(&api)).await?;
     let topology = api.cluster.as_ref().map(|cluster| cluster.topology());
-    Ok(Json::new(&StatsResponse::new(&reports, topology.as_deref())))
+    Ok(Json::new(&combine_reports(&reports, topology.as_deref())))
 }
 
 /// Returns this node's contribution to `/stats/history`.
 pub(super) async fn local_history(api: &Api, range: TimeRange) -> Result<Vec<Option<Sample>>, HttpError> {
     monitor(api)?.read_history(range).await.map_err(HttpError::new)
-}
-
-#[derive(Deserialize, ToSchema)]
-struct HistoryQuery {
-    /// Report only this node. Default: the whole cluster.
-    node_id: u64,
-    /// The length of the period to return, in seconds. Default: 3600.
-    #[schema(value_type = Option<u64>, minimum = 1)]
-    seconds: Positive,
-    /// The maximum number of samples. Default: 360, maximum: 1440.
-    #[schema(value_type = Option<u64>, minimum = 1)]
-    points: Positive,
 }
 
 /// Returns the metrics of `/stats` as time series for up to one day.
@@ -97,5 +80,5 @@ async fn get_stats_history(api: ApiState, Query(query): Query<HistoryQuery>) -> 
     let seconds = query.seconds.0.unwrap_or(limits::RANGE_SECONDS_DEFAULT);
     let range = monitor(&api)?.history_range(seconds, query.points.0.unwrap_or(limits::RANGE_STEPS_DEFAULT));
     let responses = query_nodes(&api, query.node_id, ApiRpc::History(range), local_history(&api, range)).await?;
-    Ok(Json::new(&HistoryResponse::new(range, &responses)))
+    Ok(Json::new(&combine_histories(range, &responses)))
 }

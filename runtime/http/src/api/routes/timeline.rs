@@ -8,7 +8,8 @@ use super::rpc::ApiRpc;
 use super::stats::{monitor, query_nodes};
 use wukong_api::limits::TIMELINE_TEXT_MAX;
 use wukong_services::monitor::limits::{TIMELINE_STEPS_DEFAULT, TIMELINE_STEPS_MAX};
-use wukong_services::monitor::{TimelineQuery, TimelineResponse, TimelineResult, TraceResponse};
+use wukong_services::monitor::{TimelineQuery, TimelineResult, combine_timelines, describe_trace};
+use wukong_types::timeline::{StepsQuery, TimelineResponse, TraceRequest, TraceResponse};
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Node":
@@ -30,20 +31,7 @@ async fn find_in_cluster(api: &Api, query: TimelineQuery) -> Result<TimelineResp
     let limit = query.limit;
     let responses = query_nodes(api, 0, ApiRpc::Timeline(query.clone()), find_local(api, query)).await?;
     let results = responses.into_iter().map(|(node, response)| (node, response.map_err(|error| error.msg)));
-    Ok(TimelineResponse::new(results.collect(), limit))
-}
-
-#[derive(Deserialize, ToSchema)]
-struct StepsQuery {
-    #[serde(rename = "..id")]
-    id: MessageIdParam,
-    /// Return the steps of the messages with this `client_msg_no`.
-    client_msg_no: String,
-    /// Return the steps of this user. Combined with a message, omits the steps of other recipients.
-    uid: String,
-    /// The maximum number of steps. The newest steps are returned. Default: 200, maximum: 2000.
-    #[schema(value_type = Option<u64>, minimum = 1)]
-    limit: Positive,
+    Ok(combine_timelines(results.collect(), limit))
 }
 
 /// Returns the recent processing steps of a message or user from all nodes.
@@ -63,12 +51,6 @@ async fn get_timeline(api: ApiState, Query(query): Query<StepsQuery>) -> Handler
     Ok(Json::new(&find_in_cluster(&api, query).await?))
 }
 
-#[derive(Deserialize, ToSchema)]
-struct TraceRequest {
-    /// The `client_msg_no` of the message.
-    client_msg_no: Required,
-}
-
 /// Exports the timeline of a recent message as trace spans.
 ///
 /// The spans go to `trace.endpoint` if it is set, otherwise to this node's log.
@@ -77,7 +59,7 @@ async fn export_trace(api: ApiState, Body(body): Body<TraceRequest>) -> HandlerR
     let client_msg_no = body.client_msg_no.0.to_string();
     let query = TimelineQuery { client_msg_no: client_msg_no.clone(), limit: TIMELINE_STEPS_MAX, ..Default::default() };
     let timeline = find_in_cluster(&api, query).await?;
-    let trace = TraceResponse::new(&client_msg_no, &timeline);
+    let trace = describe_trace(&client_msg_no, &timeline);
     monitor(&api)?.tracer.emit(timeline.steps).await.map_err(HttpError::new)?;
     Ok(Json::new(&trace))
 }

@@ -2,24 +2,16 @@
 //! without the feature (http-api 11.2, 12).
 
 use super::prelude::*;
+use wukong_types::unsupported::MigrationResult;
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Unsupported": get_migration_result, get_tag, list_tags, remove_tag }
 }
 
-#[derive(Serialize, ToSchema)]
-struct MigrationResult {
-    status: &'static str,
-    step: &'static str,
-    #[schema(required)]
-    last_err: Option<String>,
-    try_count: u8,
-}
-
 /// Always reports completion, because this server does not migrate data from upstream v1.
 #[utoipa::path(get, path = "/migrate/result")]
 async fn get_migration_result() -> Json<MigrationResult> {
-    Json::new(&MigrationResult { status: "completed", step: "", last_err: None, try_count: 0 })
+    Json::new(&MigrationResult { status: "completed".to_owned(), step: String::new(), last_err: None, try_count: 0 })
 }
 
 /// Always fails, because this server has no tags.

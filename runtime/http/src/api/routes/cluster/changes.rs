@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use wukong_api::api::{ChangeCluster, ChangeError, ChangeResponse, ClusterChange, SlotMove};
 use wukong_api::ids::{NodeId, SlotId, StoreId};
 use wukong_api::store::limits::NODE_ID_MAX;
-use wukong_types::cluster::{
+use wukong_types::cluster::changes::{
     AcceptedChange, MoveReplicaRequest, PlannedMove, PlannerRequest, RemoveNodesRequest, RepairNodeRequest,
     ReplaceNodeRequest, SetReplicasRequest,
 };

@@ -10,7 +10,9 @@ use wukong_api::api::{ChangeError, ClusterChange, TransferSlot};
 use wukong_api::ids::{NodeId, SlotId};
 use wukong_api::raft::config::Replica;
 use wukong_api::store::topology::{NodeState, Topology};
-use wukong_types::cluster::{UpstreamSlot, UpstreamSlotList};
+use wukong_types::cluster::compat::{
+    MigrateSlotRequest, UpstreamNode, UpstreamNodeList, UpstreamSlot, UpstreamSlotList,
+};
 use wukong_util::limits::SLOTS;
 
 pub fn routes() -> Vec<Route> {
@@ -21,41 +23,6 @@ pub fn routes() -> Vec<Route> {
         list_all_slots,
         migrate_slot.audit(Audit::Always).example(r#"{"migrate_from":1001,"migrate_to":1004}"#),
     }
-}
-
-/// A node, in the format of upstream WuKongIM.
-#[derive(Serialize, ToSchema)]
-struct UpstreamNode {
-    id: u16,
-    /// Always 0, which means that the node can have replicas.
-    role: u8,
-    /// The address for other nodes.
-    cluster_addr: String,
-    /// Always 1.
-    allow_vote: u8,
-    /// 1 if the node leads the cluster slot or is standalone, otherwise 0.
-    is_leader: u8,
-    /// 1 if the node has responded, otherwise 0.
-    online: u8,
-    /// The address of the HTTP API. Empty unless the node is online.
-    api_server_addr: String,
-    /// Empty unless the node is online.
-    uptime: String,
-    /// Empty unless the node is online.
-    app_version: String,
-    /// The number of slots in which the node is a voter, or will be after the moves in progress.
-    slot_count: usize,
-    slot_leader_count: usize,
-    /// The number of replicas that are moving away from the node.
-    export_count: usize,
-    /// The number of replicas that are moving to the node.
-    import_count: usize,
-    /// The `topology_version` of the node that responds.
-    config_version: u64,
-    /// 1 while the node awaits a new store, 2 while it is joining, otherwise 3.
-    status: u8,
-    /// The `membership` of `/cluster/status`.
-    status_format: &'static str,
 }
 
 fn topology_of(snapshot: &ClusterSnapshot) -> Option<&Topology> {
@@ -78,48 +45,40 @@ fn count_slots(topology: &Topology, node: NodeId) -> [usize; 3] {
     [voting, exports, imports]
 }
 
-impl UpstreamNode {
-    fn new(snapshot: &ClusterSnapshot, node: &NodeSnapshot) -> Self {
-        let topology = topology_of(snapshot);
-        let info = node.info.as_ref().ok();
-        let [slot_count, export_count, import_count] =
-            topology.map_or([usize::from(SLOTS), 0, 0], |topology| count_slots(topology, node.id));
-        Self {
-            id: node.id.0,
-            role: 0,
-            cluster_addr: node.record.as_ref().map(|record| record.addr.clone()).unwrap_or_default(),
-            allow_vote: 1,
-            is_leader: snapshot.report.as_ref().is_none_or(|report| report.leader == Some(node.id)).into(),
-            online: info.is_some().into(),
-            api_server_addr: info.map(|info| info.api_addr.clone()).unwrap_or_default(),
-            uptime: info.map(|info| info.uptime.clone()).unwrap_or_default(),
-            app_version: info.map(|info| info.version.clone()).unwrap_or_default(),
-            slot_count,
-            slot_leader_count: snapshot.slots.iter().filter(|slot| slot.leader == node.id).count(),
-            export_count,
-            import_count,
-            config_version: topology.map_or(0, |topology| topology.version),
-            status: match node.membership() {
-                NodeState::AwaitingStore => 1,
-                NodeState::Joining => 2,
-                NodeState::Active | NodeState::Leaving | NodeState::Repairing => 3,
-            },
-            status_format: membership_name(node.membership()),
-        }
+fn upstream_node(snapshot: &ClusterSnapshot, node: &NodeSnapshot) -> UpstreamNode {
+    let topology = topology_of(snapshot);
+    let info = node.info.as_ref().ok();
+    let [slot_count, export_count, import_count] =
+        topology.map_or([usize::from(SLOTS), 0, 0], |topology| count_slots(topology, node.id));
+    UpstreamNode {
+        id: node.id.0,
+        role: 0,
+        cluster_addr: node.record.as_ref().map(|record| record.addr.clone()).unwrap_or_default(),
+        allow_vote: 1,
+        is_leader: snapshot.report.as_ref().is_none_or(|report| report.leader == Some(node.id)).into(),
+        online: info.is_some().into(),
+        api_server_addr: info.map(|info| info.api_addr.clone()).unwrap_or_default(),
+        uptime: info.map(|info| info.uptime.clone()).unwrap_or_default(),
+        app_version: info.map(|info| info.version.clone()).unwrap_or_default(),
+        slot_count,
+        slot_leader_count: snapshot.slots.iter().filter(|slot| slot.leader == node.id).count(),
+        export_count,
+        import_count,
+        config_version: topology.map_or(0, |topology| topology.version),
+        status: match node.membership() {
+            NodeState::AwaitingStore => 1,
+            NodeState::Joining => 2,
+            NodeState::Active | NodeState::Leaving | NodeState::Repairing => 3,
+        },
+        status_format: membership_name(node.membership()).to_owned(),
     }
-}
-
-#[derive(Serialize, ToSchema)]
-struct UpstreamNodeList {
-    total: usize,
-    data: Vec<UpstreamNode>,
 }
 
 /// Lists the nodes in the format of upstream WuKongIM. `/cluster/status` has more details.
 #[utoipa::path(get, path = "/cluster/nodes")]
 async fn list_nodes(api: ApiState) -> HandlerResult<UpstreamNodeList> {
     let snapshot = ClusterSnapshot::collect(&api).await?;
-    let data = Vec::from_iter(snapshot.nodes.iter().map(|node| UpstreamNode::new(&snapshot, node)));
+    let data = Vec::from_iter(snapshot.nodes.iter().map(|node| upstream_node(&snapshot, node)));
     Ok(Json::new(&UpstreamNodeList { total: data.len(), data }))
 }
 
@@ -135,7 +94,7 @@ async fn get_local_node(api: ApiState) -> HandlerResult<UpstreamNode> {
     let snapshot = ClusterSnapshot::collect(&api).await?;
     let node = snapshot.nodes.iter().find(|node| u64::from(node.id.0) == api.node_id);
     let node = node.ok_or_else(|| HttpError::new("this node was removed from the cluster; ask another node"))?;
-    Ok(Json::new(&UpstreamNode::new(&snapshot, node)))
+    Ok(Json::new(&upstream_node(&snapshot, node)))
 }
 
 fn upstream_slot(snapshot: &ClusterSnapshot, slot: SlotId) -> UpstreamSlot {
@@ -165,16 +124,6 @@ async fn list_all_slots(api: ApiState) -> HandlerResult<UpstreamSlotList> {
     let snapshot = ClusterSnapshot::collect(&api).await?;
     let data = Vec::from_iter((0..SLOTS).map(|slot| upstream_slot(&snapshot, SlotId(slot))));
     Ok(Json::new(&UpstreamSlotList { total: data.len(), data }))
-}
-
-#[derive(Deserialize, ToSchema)]
-struct MigrateSlotRequest {
-    /// The ID of a node that has a replica of the slot.
-    #[schema(minimum = 1, maximum = 1023)]
-    migrate_from: u64,
-    /// The ID of the node that takes over.
-    #[schema(minimum = 1, maximum = 1023)]
-    migrate_to: u64,
 }
 
 /// Transfers the leadership of a slot if `migrate_to` has a replica, and otherwise moves a replica to that node.

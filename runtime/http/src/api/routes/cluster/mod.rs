@@ -19,7 +19,7 @@ use wukong_api::error::Refusal;
 use wukong_api::ids::{NodeId, SlotId, slot_of};
 use wukong_api::status::MemberState;
 use wukong_net::cluster::{Addresses, Cluster, ProcessInfo};
-use wukong_types::cluster::{ClientAddresses, RouteGroup, TransferSlotRequest};
+use wukong_types::cluster::{ClientAddresses, RouteGroup, RouteQuery, TransferSlotRequest, UserRouteQuery};
 use wukong_util::limits::SLOTS;
 use wukong_util::time_format::format_duration;
 
@@ -66,21 +66,6 @@ async fn node_addresses(api: &Api, id: u64) -> Result<Addresses, HttpError> {
 /// Returns the addresses that the API publishes.
 pub(super) fn client_addresses(Addresses { tcp_addr, ws_addr, wss_addr, .. }: Addresses) -> ClientAddresses {
     ClientAddresses { tcp_addr, ws_addr, wss_addr }
-}
-
-#[derive(Default, Deserialize, ToSchema)]
-struct RouteQuery {
-    /// 1: return the TCP address for the internal network.
-    intranet: u8,
-    /// Return the addresses of this node. The names `nodeId` and `nodeID` are also accepted.
-    #[schema(minimum = 1)]
-    node_id: Option<u64>,
-    #[serde(rename = "nodeId")]
-    #[schema(ignore)]
-    node_id_camel: Option<u64>,
-    #[serde(rename = "nodeID")]
-    #[schema(ignore)]
-    node_id_upper: Option<u64>,
 }
 
 /// Groups `uids` by the node that they should connect to, and returns each group with that node's addresses. The result
@@ -184,14 +169,6 @@ fn choose_node(slot: usize, leaders: &[u64], serving_peers: &[u64], has_withdraw
     let leader = leaders.get(slot).filter(|id| serving_peers.contains(id));
     let substitute = || serving_peers.get(slot.checked_rem(serving_peers.len())?).filter(|_| has_withdrawn);
     leader.or_else(substitute).copied()
-}
-
-#[derive(Deserialize, ToSchema)]
-struct UserRouteQuery {
-    /// In a cluster, return the addresses of the best node for this user.
-    uid: String,
-    #[serde(rename = "..route")]
-    route: RouteQuery,
 }
 
 /// Returns the addresses that a client should connect to.

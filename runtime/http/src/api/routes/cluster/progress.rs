@@ -5,7 +5,7 @@ use wukong_api::ids::{NodeId, SlotId};
 use wukong_api::raft::config::Replica;
 use wukong_api::status::{ClusterReport, MoveProgress, MoveStage, MoveWait, SlotReport};
 use wukong_api::store::topology::{Blocker, PendingWork, TopologyStatus};
-use wukong_types::cluster::{ChangeProgress, SlotMoveStatus, UnfinishedChange};
+use wukong_types::cluster::status::{ChangeProgress, SlotMoveStatus, UnfinishedChange};
 
 /// Combines the `status` of the topology in `report` with the reports of the slot leaders.
 pub(super) async fn change_progress(

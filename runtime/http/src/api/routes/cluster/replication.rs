@@ -4,7 +4,7 @@
 use wukong_api::ids::NodeId;
 use wukong_api::status::{ClusterReport, SlotReport, SyncProgress};
 use wukong_api::store::levels::FIRST_LEVEL;
-use wukong_types::cluster::NodeReplication;
+use wukong_types::cluster::status::NodeReplication;
 use wukong_util::limits::SLOTS;
 
 /// The latest report of each slot, and the state of the nodes.

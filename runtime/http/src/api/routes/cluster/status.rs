@@ -12,7 +12,7 @@ use wukong_api::status::{ClusterReport, MemberState, SlotReport};
 use wukong_api::store::topology::{ChangeError, NodeRecord, NodeState};
 use wukong_net::cluster::{ClusterRpc, ProcessInfo};
 use wukong_net::concurrent;
-use wukong_types::cluster::{
+use wukong_types::cluster::status::{
     ChangeProgress, ClusterMember, ClusterSlot, ClusterStatus, NodeDetails, NodeStatus, SlotLeader, StoredClusterState,
 };
 

@@ -5,7 +5,7 @@ use crate::api::routes::prelude::*;
 use std::sync::Arc;
 use wukong_api::api::{ChangeCluster, ChangeResponse, ClusterChange};
 use wukong_api::error::Refusal;
-use wukong_types::cluster::{UpgradeRequest, UpgradeResult};
+use wukong_types::cluster::upgrade::{UpgradeRequest, UpgradeResult};
 
 pub fn routes() -> Vec<Route> {
     routes! { "Cluster": upgrade_cluster.audit(Audit::Always).example(r#"{"dry_run":true}"#) }

@@ -19,7 +19,7 @@ use wukong_api::ids::access;
 use wukong_api::ids::{ChannelKey, channel, channel_type};
 use wukong_api::limits;
 use wukong_hooks::message::encode_conversation;
-use wukong_types::conversations::ConversationItem;
+use wukong_types::conversations::{ConversationItem, SyncByChannelsRequest};
 
 /// The default number of messages per channel for `/conversation/syncByChannels`.
 const MSG_COUNT_DEFAULT: i64 = 15;
@@ -139,19 +139,6 @@ fn parse_last_seqs(text: &str) -> Vec<(Text, u8, u64)> {
     };
     text.as_bytes().split(|byte| *byte == b'|').filter_map(parse_part).take(limits::LAST_SEQS_MAX + 1).collect()
 }
-
-#[derive(Deserialize, ToSchema)]
-struct SyncByChannelsRequest {
-    /// The user's uid.
-    uid: Required,
-    /// The channels whose conversations are returned.
-    #[schema(value_type = Vec<ChannelParam>, min_items = 1, max_items = 1000)]
-    channels: ChannelList,
-    /// The maximum number of messages per conversation. Default: 15.
-    msg_count: i64,
-}
-
-type ChannelList = List<ChannelParam, { limits::CONVERSATIONS_MAX as usize }>;
 
 /// Returns a user's conversations for the given channels.
 #[utoipa::path(post, path = "/conversation/syncByChannels")]

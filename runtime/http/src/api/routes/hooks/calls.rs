@@ -4,25 +4,10 @@
 use crate::api::routes::prelude::*;
 use crate::api::routes::rpc::ApiRpc;
 use wukong_hooks::CallRecord;
+use wukong_types::hooks::calls::HookCall;
 
 pub fn routes() -> Vec<Route> {
     routes! { "Hooks": list_hook_calls.console(&[Read(Hooks)]), test_webhooks.console(&[Write(Hooks)]) }
-}
-
-/// A completed call to a receiver.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub struct HookCall {
-    node_id: u64,
-    /// The time at which the call ended, in Unix milliseconds.
-    at_ms: u64,
-    receiver: String,
-    event: String,
-    items: usize,
-    /// The duration of the call, in microseconds.
-    took_us: u64,
-    /// `accepted`, `allowed`, `denied`, `failed` or `timeout`.
-    outcome: String,
-    error: String,
 }
 
 fn describe_call(api: &Api, call: CallRecord) -> HookCall {

@@ -8,8 +8,9 @@ use wukong_api::error::Refusal;
 use wukong_api::ids::{DeadLetterId, SlotId};
 use wukong_api::store::hooks::{DeadLetter, DeadLetterCause, TaskSubject};
 use wukong_net::concurrent::{self, StreamExt};
-use wukong_types::hooks::{
-    DeadLetterCount, DeadLetterDetails, DeadLetterSelection, DeadLetterSubject, DeadLetterSummary,
+use wukong_types::hooks::dead_letters::{
+    DeadLetterCount, DeadLetterDetails, DeadLetterQuery, DeadLetterSelection, DeadLetterSubject, DeadLetterSummary,
+    DeadLettersQuery,
 };
 use wukong_util::time_format::rfc3339;
 
@@ -137,14 +138,6 @@ fn summarize(api: &Api, id: DeadLetterId, dead_letter: &DeadLetter) -> DeadLette
     }
 }
 
-#[derive(Deserialize, ToSchema)]
-struct DeadLettersQuery {
-    /// The page size. Default: 100, maximum: 1,000.
-    limit: usize,
-    /// The `next` value of the previous page.
-    after: String,
-}
-
 /// Lists dead letters in pages. A dead letter holds hook events that could not be delivered.
 #[utoipa::path(get, path = "/hooks/dead_letters")]
 async fn list_dead_letters(
@@ -155,12 +148,6 @@ async fn list_dead_letters(
     let after = parse_optional_id(&api, &query.after)?;
     let page = read_page(&api, after, limit, |id, dead_letter| summarize(&api, id, dead_letter)).await?;
     Ok(Json::new(&Paged { items: page.dead_letters, next: format_cursor(page.next) }))
-}
-
-#[derive(Deserialize, ToSchema)]
-struct DeadLetterQuery {
-    /// The ID of the dead letter, from `/hooks/dead_letters`.
-    id: Required,
 }
 
 /// Returns one dead letter with its undelivered request bodies.

@@ -5,7 +5,6 @@
 
 use crate::api::input::RawBody;
 use crate::api::response;
-use crate::api::routes::NodeParam;
 use crate::api::routes::cluster::remote_node;
 use crate::api::routes::prelude::*;
 use crate::api::routes::rpc::ApiRpc;
@@ -14,13 +13,14 @@ use axum::extract::Path;
 use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::response::Response;
-use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use wukong_hooks::plugins::{
-    Binding, CallError, ConfigTemplate, HttpRequest, HttpResponse, PluginFile, PluginStatus, Plugins,
+use wukong_hooks::plugins::{Binding, CallError, HttpRequest, HttpResponse, PluginStatus, Plugins};
+use wukong_types::hooks::plugins::{
+    BindRequest, BindingsQuery, ConfigurePluginRequest, Plugin, PluginBinding, PluginFile, PluginsQuery,
+    UninstallRequest,
 };
-use wukong_types::is_zero;
+use wukong_types::node::NodeParam;
 use wukong_util::time_format::rfc3339;
 
 /// The `status` of a running plugin whose installation is not confirmed (upstream's "initial").
@@ -58,14 +58,6 @@ pub fn plugins(api: &Api) -> Result<&Arc<Plugins>, HttpError> {
     api.plugins.as_ref().ok_or_else(not_found)
 }
 
-#[derive(Deserialize, ToSchema)]
-struct PluginsQuery {
-    /// The ID of the node. By default, the node that receives the request.
-    node_id: u64,
-    /// `ai`: return only plugins that implement the `Receive` hook.
-    r#type: String,
-}
-
 /// Lists the plugins of a node that have started and have not been uninstalled.
 #[utoipa::path(get, path = "/plugins")]
 async fn list_plugins(api: ApiState, Query(query): Query<PluginsQuery>) -> HandlerResult<Array<Plugin>> {
@@ -84,42 +76,6 @@ async fn list_plugin_files(api: ApiState, Query(query): Query<NodeParam>) -> Han
     })))
 }
 
-/// An installed plugin. Fields that are empty or 0, except `status`, are omitted, as in upstream WuKongIM.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub struct Plugin {
-    node_id: u64,
-    /// The plugin number (the plugin's ID), such as `wk.plugin.example`.
-    no: String,
-    /// The name of the plugin's file.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    name: String,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    config_template: Option<ConfigTemplate>,
-    /// The configuration values. Secrets are shown as `******`.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    #[schema(value_type = BTreeMap<String, Value>)]
-    config: Map<String, Value>,
-    created_at: String,
-    updated_at: String,
-    /// 0: running, but not confirmed by all slot leaders. 1: running. 3: not connected.
-    status: u8,
-    #[serde(default, skip_serializing_if = "is_zero")]
-    version: String,
-    /// The hooks that the plugin implements.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    methods: Vec<String>,
-    /// The plugin with the highest priority is called first.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    priority: i32,
-    /// 1 if the plugin can serve bots.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    is_ai: u8,
-    /// The reason why the plugin's process last exited.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    last_error: String,
-}
-
 /// Lists this node's plugins. If `kind` is `"ai"`, includes only the plugins that can serve bots, which means that they
 /// implement the `Receive` hook.
 pub fn local_plugins(api: &Api, kind: &str) -> Vec<Plugin> {
@@ -136,7 +92,7 @@ fn describe_plugin(node_id: u64, PluginStatus { plugin, running, is_confirmed, l
         is_ai: info.has_method("Receive").into(),
         no: info.no,
         name: plugin.file.unwrap_or(info.name),
-        config_template: info.config_template,
+        config_template: info.config_template.map(Into::into),
         config,
         created_at: rfc3339(plugin.created_ms),
         updated_at: rfc3339(plugin.updated_ms),
@@ -247,16 +203,6 @@ fn convert_response(plugin_response: HttpResponse) -> Option<Response> {
     Some(response)
 }
 
-#[derive(Deserialize, ToSchema)]
-struct ConfigurePluginRequest {
-    /// The ID of any node. It is only validated, because the configuration applies to all nodes.
-    #[schema(minimum = 1)]
-    node_id: u64,
-    /// The values by field name. The value `******` leaves a secret unchanged.
-    #[schema(required, value_type = Option<BTreeMap<String, Value>>)]
-    config: AnyJson,
-}
-
 /// Replaces the configuration of the plugin with the number `plugin`.
 #[utoipa::path(post, path = "/pluginconfig/{plugin}", params(("plugin" = String, Path)))]
 async fn configure_plugin(
@@ -269,27 +215,6 @@ async fn configure_plugin(
     }
     remote_node(&api, body.node_id)?;
     plugins(&api)?.configure(no, &body.config.0).await.map(|()| ok()).map_err(HttpError::new)
-}
-
-#[derive(Deserialize, ToSchema)]
-struct BindingsQuery {
-    /// Return only the bots of this plugin.
-    plugin_no: String,
-    /// Return only the bot with this uid.
-    uid: String,
-    /// The ID of any node. It is only validated, because all nodes share the same bindings.
-    node_id: u64,
-}
-
-/// The binding of a bot to a plugin. Both times are that of its creation, in Unix nanoseconds.
-#[derive(Serialize, ToSchema)]
-struct PluginBinding {
-    plugin_no: String,
-    uid: String,
-    created_at: u64,
-    updated_at: u64,
-    created_at_str: String,
-    updated_at_str: String,
 }
 
 /// Lists the bots (users who are bound to a plugin), newest first.
@@ -311,14 +236,6 @@ async fn list_plugin_bindings(
     Ok(Json::new(&Array(bindings.collect())))
 }
 
-#[derive(Deserialize, ToSchema)]
-struct BindRequest {
-    /// The plugin number (the plugin's ID), such as `wk.plugin.example`.
-    plugin_no: Required,
-    /// The uid of the bot.
-    uid: Required,
-}
-
 /// Binds a user to a plugin. The user becomes a bot, and the plugin receives the messages sent to the user.
 #[utoipa::path(post, path = "/plugin/bind")]
 async fn bind_plugin(api: ApiState, Body(BindRequest { plugin_no, uid }): Body<BindRequest>) -> HandlerResult {
@@ -335,14 +252,6 @@ async fn update_plugin_no(api: ApiState, body: Body<BindRequest>) -> HandlerResu
 #[utoipa::path(post, path = "/plugin/unbind")]
 async fn unbind_plugin(api: ApiState, Body(BindRequest { plugin_no, uid }): Body<BindRequest>) -> HandlerResult {
     plugins(&api)?.unbind(plugin_no.0.to_string(), uid.0.to_string()).await.map(|()| ok()).map_err(HttpError::new)
-}
-
-#[derive(Deserialize, ToSchema)]
-struct UninstallRequest {
-    /// The plugin number (the plugin's ID), such as `wk.plugin.example`.
-    plugin_no: Required,
-    /// The ID of the node from which the plugin is uninstalled. By default, the node that receives the request.
-    node_id: u64,
 }
 
 /// Stops a plugin, and deletes its file and configuration.

@@ -3,6 +3,7 @@
 //!
 //! To read a user's own lists and flags, the caller passes the uid as `channel_id` and 1 as `channel_type`.
 
+use super::history_name;
 use crate::api::routes::prelude::*;
 use crate::api::routes::{ChannelRef, page_size};
 use crate::api::streaming::{self, ResponseReservation};
@@ -12,6 +13,7 @@ use wukong_api::ids::channel::{split, temp_channel_id};
 use wukong_api::ids::{ChannelKey, channel_type};
 use wukong_api::limits;
 use wukong_api::store::lists::ListKind;
+use wukong_types::members::lookups::{ChannelInfo, ListEntriesQuery, ListEntry, PageQuery, UserChannelsQuery};
 use wukong_util::time_format::rfc3339;
 
 /// The default number of items per page.
@@ -48,36 +50,6 @@ pub fn parse_cursor(after: &str) -> Result<Option<(&str, u8)>, HttpError> {
     }
 }
 
-/// A channel's flags, each 0 or 1 and named as in `POST /channel`, and the sizes of its lists.
-#[derive(Serialize, ToSchema)]
-struct ChannelInfo {
-    channel_id: String,
-    channel_type: u8,
-    /// 0: the channel was never created. Users can send to each other without creating a person channel.
-    exists: u8,
-    large: u8,
-    ban: u8,
-    disband: u8,
-    send_ban: u8,
-    allow_stranger: u8,
-    whitelist_only: u8,
-    allow_comments: u8,
-    /// `all` or `joined`. Absent if the setting `access.history` applies.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>)]
-    history: Option<wukong_api::config::HistoryVisibility>,
-    /// The number of members.
-    subscriber_count: u64,
-    /// The number of users on the deny list.
-    blacklist_count: u64,
-    /// The number of users on the allow list.
-    whitelist_count: u64,
-    /// The time of creation in RFC 3339 format. Empty if it is unknown.
-    created_at: String,
-    /// The time of the last change in RFC 3339 format. Empty if it is unknown.
-    updated_at: String,
-}
-
 /// Returns a channel's flags and the sizes of its member, deny and allow lists.
 #[utoipa::path(get, path = "/channel/info")]
 async fn get_channel(api: ApiState, Query(query): Query<ChannelParam>) -> HandlerResult<ChannelInfo> {
@@ -97,7 +69,7 @@ async fn get_channel(api: ApiState, Query(query): Query<ChannelParam>) -> Handle
         allow_stranger: record.flags.allow_stranger.into(),
         whitelist_only: record.flags.whitelist_only.into(),
         allow_comments: record.flags.allow_comments.into(),
-        history: record.flags.history,
+        history: record.flags.history.map(|history| history_name(history).to_owned()),
         subscriber_count: record.list(ListKind::Members).count,
         blacklist_count: record.list(ListKind::Denied).count,
         whitelist_count: record.list(ListKind::Allowed).count,
@@ -116,62 +88,27 @@ fn page_response<T: Serialize>(
     streaming::json_list(&Paged { next, items: Vec::new() }, items.map(|item| streaming::encode(&item)), reservation)
 }
 
-#[derive(Deserialize, ToSchema)]
-struct PageQuery {
-    /// The page size. Default: 100, maximum: 10,000.
-    limit: Option<usize>,
-    /// The `next` value of the previous page.
-    after: String,
+fn list_page_size(page: &PageQuery) -> u32 {
+    page_size(page.limit.unwrap_or(0), PAGE_SIZE_DEFAULT, limits::LIST_PAGE_MAX as usize) as u32
 }
 
-impl PageQuery {
-    fn size(&self) -> u32 {
-        page_size(self.limit.unwrap_or(0), PAGE_SIZE_DEFAULT, limits::LIST_PAGE_MAX as usize) as u32
-    }
-}
-
-#[derive(Deserialize, ToSchema)]
-struct ListEntriesQuery {
-    #[serde(rename = "..channel")]
-    channel: ChannelParam,
-    #[serde(rename = "..page")]
-    page: PageQuery,
-}
-
-/// An entry of a member, deny or allow list.
-#[derive(Serialize, ToSchema)]
-struct ListEntry {
-    /// The FNV-1a hash of the uid, which upstream uses as the row id. It can exceed `int64`, so use `id_str`.
-    #[schema(value_type = f64)]
-    id: u64,
-    /// `id` as a decimal string.
-    id_str: String,
-    uid: String,
-    /// The time at which the user was added, in RFC 3339 format.
-    created_at: String,
-    /// Equal to `created_at`.
-    updated_at: String,
-}
-
-impl From<api::ListEntry> for ListEntry {
-    fn from(entry: api::ListEntry) -> Self {
-        // For a single uid, `temp_channel_id` returns the FNV-1a hash of that uid as a decimal string.
-        let id_str = temp_channel_id(std::slice::from_ref(&entry.uid)).to_string();
-        let id = id_str.parse().unwrap_or_default();
-        let timestamp = rfc3339(entry.since_ms);
-        Self { id, id_str, uid: entry.uid.to_string(), created_at: timestamp.clone(), updated_at: timestamp }
-    }
+fn describe_entry(entry: api::ListEntry) -> ListEntry {
+    // For a single uid, `temp_channel_id` returns the FNV-1a hash of that uid as a decimal string.
+    let id_str = temp_channel_id(std::slice::from_ref(&entry.uid)).to_string();
+    let id = id_str.parse().unwrap_or_default();
+    let timestamp = rfc3339(entry.since_ms);
+    ListEntry { id, id_str, uid: entry.uid.to_string(), created_at: timestamp.clone(), updated_at: timestamp }
 }
 
 /// Returns one page of a channel's member, deny or allow list, ordered by uid.
 async fn list_page(api: &Api, query: ListEntriesQuery, list: ListKind) -> HandlerResult<Paged<ListEntry>> {
     let channel = query.channel.require_type()?.into_key();
-    let limit = query.page.size();
+    let limit = list_page_size(&query.page);
     let after = query.page.after.into();
     let reservation = api.response_budget.reserve(limit as usize * ENTRY_BYTES).await?;
     let ListPage { entries, more } = call_shard(api, ReadList { channel, list, after, limit }).await?;
     let next = entries.last().filter(|_| more).map(|entry| entry.uid.to_string()).unwrap_or_default();
-    Ok(page_response(entries.into_iter().map(ListEntry::from), next, reservation))
+    Ok(page_response(entries.into_iter().map(describe_entry), next, reservation))
 }
 
 /// Lists the members of a group in pages.
@@ -208,7 +145,7 @@ async fn list_whitelist(
         all = read_unchanged_list(|| read_list_version(&api, &channel), read_page).await?;
     }
     reservation.shrink_to(all.len() * ENTRY_BYTES);
-    let entries = all.into_iter().map(|entry| streaming::encode(&ListEntry::from(entry)));
+    let entries = all.into_iter().map(|entry| streaming::encode(&describe_entry(entry)));
     Ok(Either::Right(streaming::json_list(&Array(Vec::new()), entries, reservation)))
 }
 
@@ -276,19 +213,11 @@ fn channel_for_viewer(uid: &str, channel: &ChannelKey) -> ChannelRef {
     ChannelRef { channel_id: id.to_owned(), channel_type: channel.kind }
 }
 
-#[derive(Deserialize, ToSchema)]
-struct UserChannelsQuery {
-    /// The user's uid.
-    uid: Required,
-    #[serde(rename = "..page")]
-    page: PageQuery,
-}
-
 /// Lists the channels that a user belongs to, in pages. The ID of a person channel is the other user's uid.
 #[utoipa::path(get, path = "/user/channels")]
 async fn list_user_channels(api: ApiState, Query(query): Query<UserChannelsQuery>) -> HandlerResult<Paged<ChannelRef>> {
     let uid = query.uid.0;
-    let limit = query.page.size();
+    let limit = list_page_size(&query.page);
     let after = parse_cursor(&query.page.after)?.map(|(id, kind)| ChannelKey { id: id.into(), kind });
     let reservation = api.response_budget.reserve(limit as usize * ENTRY_BYTES).await?;
     // Request one extra item to detect whether there is another page.

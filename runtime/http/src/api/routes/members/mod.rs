@@ -72,6 +72,14 @@ pub(super) fn parse_history(text: &str) -> Result<Option<HistoryVisibility>, Htt
     }
 }
 
+/// The inverse of [`parse_history`].
+const fn history_name(history: HistoryVisibility) -> &'static str {
+    match history {
+        HistoryVisibility::All => "all",
+        HistoryVisibility::Joined => "joined",
+    }
+}
+
 /// Applies a change to a channel's member list, deny list or allow list.
 ///
 /// Large additions and removals are split into several shard calls, so that each call finishes within the call timeout.

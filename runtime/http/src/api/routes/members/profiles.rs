@@ -1,6 +1,6 @@
 //! Routes for profiles, blocking and the online query (http-api 6.12).
 
-use super::parse_history;
+use super::{history_name, parse_history};
 use crate::api::client::{ClientFeature, ProfileClaims};
 use crate::api::route::TokenData;
 use crate::api::routes::conversations::settings::settings_of;
@@ -11,7 +11,6 @@ use wukong_api::api::{
     BlockUsers, ChangeGroup, ChangeList, GroupOp, GroupPatch, ListChange, OnlineStatus, ProfilePatch, ProfileView,
     ReadList, ReadProfile, Role, SetUserProfile, Validate,
 };
-use wukong_api::config::HistoryVisibility;
 use wukong_api::error::{ErrorCode, Refusal};
 use wukong_api::ids::channel::{check_uid, person_key};
 use wukong_api::ids::{ChannelKey, channel_type};
@@ -83,7 +82,7 @@ fn group_info(record: &ChannelRecord, viewer: &Actor) -> GroupInfo {
         role: viewer.uid().map_or(Role::Member, |uid| record.role_of(uid)) as u8,
         member_count: record.list(ListKind::Members).count,
         post: String::from(if record.is_announcement { "admins" } else { "all" }),
-        history: String::from(if record.flags.history == Some(HistoryVisibility::Joined) { "joined" } else { "all" }),
+        history: history_name(record.flags.history.unwrap_or_default()).to_owned(),
         disbanded: record.flags.disband,
         version: record.version,
     }

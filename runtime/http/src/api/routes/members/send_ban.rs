@@ -6,6 +6,10 @@ use crate::api::routes::prelude::*;
 use wukong_api::api::{ReadChannel, SetSendBan};
 use wukong_api::error::{ErrorCode, Refusal};
 use wukong_api::ids::{ChannelKey, channel, channel_type};
+use wukong_types::ChannelRef;
+use wukong_types::members::send_ban::{
+    ChannelSendBanRequest, SendBan, SendBanChange, SendBanResponse, UserSendBanRequest,
+};
 
 pub fn routes() -> Vec<Route> {
     routes! { "Channels":
@@ -17,34 +21,12 @@ pub fn routes() -> Vec<Route> {
     }
 }
 
-/// The send ban of a user or a channel.
-#[derive(Serialize, ToSchema)]
-struct SendBan {
-    /// The user's uid. Absent for a channel.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    uid: Option<String>,
-    #[serde(flatten)]
-    channel: Option<crate::api::routes::ChannelRef>,
-    /// 1 if sending is banned, otherwise 0.
-    send_ban: u8,
-    /// The number of times that `send_ban` has changed, as a decimal string.
-    send_ban_version: String,
-}
-
-#[derive(Serialize, ToSchema)]
-struct SendBanResponse {
-    /// Always 200.
-    status: u16,
-    data: SendBan,
-}
-
 type SendBanResult = HandlerResult<SendBanResponse>;
 
 fn to_response(key: &ChannelKey, send_ban: bool, version: u64) -> Json<SendBanResponse> {
     let (uid, channel) = match key.kind {
         channel_type::PERSON => (Some(key.id.to_string()), None),
-        channel_type => (None, Some(crate::api::routes::ChannelRef { channel_id: key.id.to_string(), channel_type })),
+        channel_type => (None, Some(ChannelRef { channel_id: key.id.to_string(), channel_type })),
     };
     let data = SendBan { uid, channel, send_ban: send_ban.into(), send_ban_version: version.to_string() };
     Json::new(&SendBanResponse { status: 200, data })
@@ -71,44 +53,15 @@ async fn read_send_ban(api: &Api, channel: ChannelKey) -> SendBanResult {
     Ok(to_response(&channel, record.flags.send_ban, record.send_ban_version))
 }
 
-/// A change of a send ban.
-#[derive(Deserialize, ToSchema)]
-struct SendBanChange {
-    /// 1 bans sending, and 0 lifts the ban.
-    #[schema(required, maximum = 1)]
-    send_ban: Option<u8>,
-    /// If given, the request fails with 409 `version_conflict` unless this is the current `send_ban_version`.
-    expected_version: Option<String>,
-}
-
-impl SendBanChange {
-    async fn apply(self, api: &Api, channel: ChannelKey) -> SendBanResult {
-        let send_ban = match self.send_ban {
-            Some(value @ 0..=1) => value == 1,
-            Some(value) => return Err(HttpError::new(format!("send_ban must be 0 or 1, not {value}"))),
-            None => return Err(HttpError::new("send_ban is required and must be 0 or 1")),
-        };
-        let expected_version =
-            self.expected_version.map(|text| parse_decimal("expected_version", &text)).transpose()?;
-        let version = call_shard(api, SetSendBan { channel: channel.clone(), send_ban, expected_version }).await?;
-        Ok(to_response(&channel, send_ban, version.0))
-    }
-}
-
-#[derive(Deserialize, ToSchema)]
-struct UserSendBanRequest {
-    #[serde(rename = "..user")]
-    user: UserParam,
-    #[serde(rename = "..change")]
-    change: SendBanChange,
-}
-
-#[derive(Deserialize, ToSchema)]
-struct ChannelSendBanRequest {
-    #[serde(rename = "..channel")]
-    channel: ChannelParam,
-    #[serde(rename = "..change")]
-    change: SendBanChange,
+async fn change_send_ban(api: &Api, change: SendBanChange, channel: ChannelKey) -> SendBanResult {
+    let send_ban = match change.send_ban {
+        Some(value @ 0..=1) => value == 1,
+        Some(value) => return Err(HttpError::new(format!("send_ban must be 0 or 1, not {value}"))),
+        None => return Err(HttpError::new("send_ban is required and must be 0 or 1")),
+    };
+    let expected_version = change.expected_version.map(|text| parse_decimal("expected_version", &text)).transpose()?;
+    let version = call_shard(api, SetSendBan { channel: channel.clone(), send_ban, expected_version }).await?;
+    Ok(to_response(&channel, send_ban, version.0))
 }
 
 /// Returns whether a user is banned from sending.
@@ -120,7 +73,7 @@ async fn get_user_send_ban(api: ApiState, Query(query): Query<UserParam>) -> Sen
 /// Bans a user from sending, or lifts the ban. The user can still log in and receive messages.
 #[utoipa::path(post, path = "/user/send_ban")]
 async fn set_user_send_ban(api: ApiState, StrictBody(body): StrictBody<UserSendBanRequest>) -> SendBanResult {
-    body.change.apply(&api, user_key(&body.user)?).await
+    change_send_ban(&api, body.change, user_key(&body.user)?).await
 }
 
 /// Returns whether a channel is muted.
@@ -132,5 +85,5 @@ async fn get_channel_send_ban(api: ApiState, Query(query): Query<ChannelParam>) 
 /// Mutes or unmutes a channel. Its other flags do not change.
 #[utoipa::path(post, path = "/channel/send_ban")]
 async fn set_channel_send_ban(api: ApiState, StrictBody(body): StrictBody<ChannelSendBanRequest>) -> SendBanResult {
-    body.change.apply(&api, channel_key(body.channel)?).await
+    change_send_ban(&api, body.change, channel_key(body.channel)?).await
 }

@@ -16,10 +16,11 @@ use wukong_api::limits::{FIND_MESSAGES_MAX, SYNC_BYTES_MAX};
 use wukong_hooks::message::placeholder::{self, PageItem, placeholder_json};
 use wukong_hooks::message::reactions::with_reactions;
 use wukong_hooks::message::{message_json, message_with_events, page_json, page_without_messages};
-use wukong_types::messages::{Message, MessageRange, Page};
+use wukong_types::messages::{
+    BatchPage, ClientMsgNoQuery, FindMessageRequest, FindMessagesRequest, LookupParam, MaxMessageSeq, Message,
+    MessageRange, Page, ReaderParam, SyncMessagesBatchRequest, SyncMessagesBatchResponse,
+};
 
-/// The maximum number of channels in one `/channel/messagesyncbatch` request.
-const BATCH_CHANNELS_MAX: usize = 200;
 /// The soft limit on the size of a `/channel/messagesyncbatch` response. Once it is exceeded, each remaining channel
 /// gets an error instead of messages, and the caller must request that channel again.
 const BATCH_BYTES_MAX: usize = 48 * 1024 * 1024;
@@ -74,44 +75,26 @@ fn single_message_response(page: &MessagePage) -> MessageResult {
     })
 }
 
-/// A channel, and the user who reads it.
-#[derive(Deserialize, ToSchema)]
-struct ReaderParam {
-    #[serde(rename = "..channel")]
-    channel: ChannelParam,
-    /// The uid of the user for whom the channel is read. Required for a person channel.
-    login_uid: String,
+/// Fails if the channel is a person channel and `login_uid` is missing.
+fn locate(reader: ReaderParam) -> Result<ChannelLocator, HttpError> {
+    if reader.channel.channel_type == channel_type::PERSON && reader.login_uid.trim().is_empty() {
+        return Err(HttpError::new("login_uid is required for a person channel (channel_type 1)"));
+    }
+    Ok(locate_unchecked(reader))
 }
 
-impl ReaderParam {
-    /// Fails if the channel is a person channel and `login_uid` is missing.
-    fn into_locator(self) -> Result<ChannelLocator, HttpError> {
-        if self.channel.channel_type == channel_type::PERSON && self.login_uid.trim().is_empty() {
-            return Err(HttpError::new("login_uid is required for a person channel (channel_type 1)"));
-        }
-        Ok(self.into_unchecked_locator())
-    }
-
-    fn into_unchecked_locator(self) -> ChannelLocator {
-        self.channel.into_locator(Actor::from_login_uid(self.login_uid))
-    }
+fn locate_unchecked(reader: ReaderParam) -> ChannelLocator {
+    reader.channel.into_locator(Actor::from_login_uid(reader.login_uid))
 }
 
-/// The channel in which messages are looked up, and an optional sender.
-#[derive(Deserialize, ToSchema)]
-struct LookupParam {
-    #[serde(rename = "..reader")]
-    reader: ReaderParam,
-    /// Return only messages from this sender. If several senders have used the same `client_msg_no`, the default is
-    /// `login_uid`, who must be one of them.
-    from_uid: String,
-}
-
-impl LookupParam {
-    fn find(self, seqs: Vec<u64>, ids: Vec<i64>, client_msg_nos: Vec<Text>) -> Result<FindMessages, HttpError> {
-        let locator = ReaderParam { channel: self.reader.channel.require_type()?, ..self.reader }.into_locator()?;
-        Ok(FindMessages { locator, seqs, ids, client_msg_nos, from_uid: self.from_uid.into() })
-    }
+fn find_request(
+    lookup: LookupParam,
+    seqs: Vec<u64>,
+    ids: Vec<i64>,
+    client_msg_nos: Vec<Text>,
+) -> Result<FindMessages, HttpError> {
+    let locator = locate(ReaderParam { channel: lookup.reader.channel.require_type()?, ..lookup.reader })?;
+    Ok(FindMessages { locator, seqs, ids, client_msg_nos, from_uid: lookup.from_uid.into() })
 }
 
 /// Runs a [`FindMessages`], and returns the messages of only one sender for each of its `client_msg_nos`.
@@ -144,34 +127,12 @@ async fn find_unambiguous(api: &Api, request: FindMessages) -> Result<(MessagePa
     Ok((with_requested_id(page, locator.channel_id), reservation))
 }
 
-type Seqs = List<i64, FIND_MESSAGES_MAX, u64>;
-type ClientMsgNos = Texts<FIND_MESSAGES_MAX>;
-
-/// Lists that select at most 1000 messages in total.
-#[derive(Deserialize, ToSchema)]
-pub(super) struct MessageLists {
-    /// The seqs of the messages.
-    pub message_seqs: Seqs,
-    #[serde(rename = "..ids")]
-    pub ids: MessageIdsParam,
-    /// The `client_msg_no` values of the messages.
-    pub client_msg_nos: ClientMsgNos,
-}
-
-#[derive(Deserialize, ToSchema)]
-struct FindMessagesRequest {
-    #[serde(rename = "..lookup")]
-    lookup: LookupParam,
-    #[serde(rename = "..lists")]
-    lists: MessageLists,
-}
-
 /// Looks up at most 1000 messages of a channel by seq, ID or `client_msg_no`.
 #[utoipa::path(post, path = "/messages")]
 async fn find_messages(api: ApiState, Body(body): Body<FindMessagesRequest>) -> HandlerResult<Page<'static>> {
     let seqs: Result<Vec<_>, _> = body.lists.message_seqs.0.into_iter().map(u64::try_from).collect();
     let seqs = seqs.map_err(|_| HttpError::new("message_seqs must be non-negative integers"))?;
-    let request = body.lookup.find(seqs, body.lists.ids.get()?, body.lists.client_msg_nos.0)?;
+    let request = find_request(body.lookup, seqs, body.lists.ids.get()?, body.lists.client_msg_nos.0)?;
     let count = request.seqs.len() + request.ids.len() + request.client_msg_nos.len();
     if count > FIND_MESSAGES_MAX {
         let reason = format!("the request specifies {count} messages, but at most {FIND_MESSAGES_MAX} are allowed");
@@ -181,33 +142,15 @@ async fn find_messages(api: ApiState, Body(body): Body<FindMessagesRequest>) -> 
     Ok(page_response(MessagePage { start: 0, end: 0, ..page }, reservation, true))
 }
 
-#[derive(Deserialize, ToSchema)]
-struct FindMessageRequest {
-    #[serde(rename = "..lookup")]
-    lookup: LookupParam,
-    #[serde(rename = "..id")]
-    id: MessageIdParam,
-    /// The sender's identifier for the message. Needed without `message_id`.
-    client_msg_no: String,
-}
-
 /// Looks up one message by its ID or `client_msg_no`. Returns `{"status":404}` if there is none.
 #[utoipa::path(post, path = "/message")]
 async fn find_message(api: ApiState, Body(body): Body<FindMessageRequest>) -> MessageResult {
     let request = match body.id.get()? {
         0 if body.client_msg_no.trim().is_empty() => Err(HttpError::new("message_id or client_msg_no is required")),
-        0 => body.lookup.find(Vec::new(), Vec::new(), vec![body.client_msg_no.into()]),
-        id => body.lookup.find(Vec::new(), vec![id], Vec::new()),
+        0 => find_request(body.lookup, Vec::new(), Vec::new(), vec![body.client_msg_no.into()]),
+        id => find_request(body.lookup, Vec::new(), vec![id], Vec::new()),
     };
     single_message_response(&find_unambiguous(&api, request?).await?.0)
-}
-
-#[derive(Deserialize, ToSchema)]
-struct ClientMsgNoQuery {
-    #[serde(rename = "..lookup")]
-    lookup: LookupParam,
-    /// The sender's identifier for the message.
-    client_msg_no: Required,
 }
 
 /// Looks up one message by its `client_msg_no`. Returns `{"status":404}` if there is none.
@@ -249,39 +192,11 @@ async fn sync_messages(
     Ok(page_response(page, reservation, matches!(body.event_summary_mode.as_str(), "" | "full")))
 }
 
-type MessageRanges = List<Lazy<MessageRange>, BATCH_CHANNELS_MAX>;
-
-#[derive(Deserialize, ToSchema)]
-struct SyncMessagesBatchRequest {
-    /// The user for whom messages are read, as in `/channel/messagesync`.
-    login_uid: Required,
-    /// The channels to read.
-    items: MessageRanges,
-}
-
 /// The channel of a batch item, which the response repeats even if the item is invalid.
 #[derive(Deserialize)]
 struct ItemChannel {
     channel_id: Lazy<String>,
     channel_type: Lazy<u8>,
-}
-
-/// The messages of one channel of a batch.
-#[derive(Serialize, ToSchema)]
-struct BatchPage<'a> {
-    #[serde(flatten)]
-    page: Page<'a>,
-    channel_id: String,
-    channel_type: u8,
-    /// The reason why the channel could not be read. If it is present, the page is empty.
-    #[serde(skip_serializing_if = "str::is_empty")]
-    error: &'a str,
-}
-
-#[derive(Serialize, ToSchema)]
-struct SyncMessagesBatchResponse {
-    /// One page for each item of the request.
-    items: Vec<BatchPage<'static>>,
 }
 
 /// Returns a page of messages from each of several channels. Each item succeeds or fails independently.
@@ -317,7 +232,7 @@ async fn sync_messages_batch(
             page: page_json(page.as_ref().unwrap_or(&MessagePage::default())),
             channel_id: channel.channel_id.parse("").unwrap_or_default(),
             channel_type: channel.channel_type.parse("").unwrap_or_default(),
-            error: page.as_ref().err().map_or("", |error| &error.msg),
+            error: page.as_ref().err().map_or("", |error| &error.msg).into(),
         });
         bytes += encoded.as_ref().map_or(0, Vec::len);
         items.push(encoded);
@@ -326,18 +241,12 @@ async fn sync_messages_batch(
     Ok(streaming::json_list(&SyncMessagesBatchResponse { items: Vec::new() }, items.into_iter(), reservation))
 }
 
-#[derive(Serialize, ToSchema)]
-struct MaxMessageSeq {
-    /// The seq of the newest message, or 0 if the channel has none.
-    message_seq: u64,
-}
-
 /// Returns the seq of a channel's newest message.
 #[utoipa::path(get, path = "/channel/max_message_seq")]
 async fn get_max_message_seq(api: ApiState, Query(query): Query<ReaderParam>) -> HandlerResult<MaxMessageSeq> {
     // An id of the form `a@b` already names both users of a person channel, so it needs no `login_uid`.
     let names_both_users = split(&query.channel.channel_id.0).is_some();
-    let locator = if names_both_users { query.into_unchecked_locator() } else { query.into_locator()? };
+    let locator = if names_both_users { locate_unchecked(query) } else { locate(query)? };
     let (page, _) = streaming::call_with_reservation(&api, LastMessage { locator }).await?;
     Ok(Json::new(&MaxMessageSeq { message_seq: page.end }))
 }
@@ -346,6 +255,6 @@ async fn get_max_message_seq(api: ApiState, Query(query): Query<ReaderParam>) ->
 #[utoipa::path(get, path = "/channel/last_message")]
 async fn get_last_message(api: ApiState, Query(query): Query<ReaderParam>) -> MessageResult {
     let requested_id = query.channel.channel_id.0.clone();
-    let (page, _) = streaming::call_with_reservation(&api, LastMessage { locator: query.into_locator()? }).await?;
+    let (page, _) = streaming::call_with_reservation(&api, LastMessage { locator: locate(query)? }).await?;
     single_message_response(&with_requested_id(page, requested_id))
 }

@@ -15,7 +15,7 @@ use wukong_api::store::record::payload_hash;
 use wukong_hooks::message::{message_with_events, msg_no_or_generate};
 use wukong_proto::{ReasonCode, Setting};
 use wukong_types::messages::Message;
-use wukong_types::messages::send::{FlagsParam, SendOutcome, SendResponse};
+use wukong_types::messages::send::{SendBatchRequest, SendBatchResponse, SendOutcome, SendQuery, SendResponse};
 
 /// The default number of commands in a `/message/sync` response.
 const COMMAND_LIMIT_DEFAULT: u32 = 200;
@@ -29,12 +29,6 @@ pub fn routes() -> Vec<Route> {
         }
         send_batch.example(r#"{"from_uid":"ann","subscribers":["bob"],"payload":"aGVsbG8="}"#),
     }
-}
-
-#[derive(Deserialize, ToSchema)]
-struct SendQuery {
-    /// `0` or `false`: do not wait for the outcome. Takes precedence over `wait` in the body.
-    wait: Option<String>,
 }
 
 async fn send_message(
@@ -102,30 +96,6 @@ fn unknown_outcome_error(dedup_key: Option<Text>, timeout: Duration) -> HttpErro
         "no outcome within {} s, or the node handling the message failed; it may or may not be stored; {remedy}",
         timeout.as_secs_f64()
     ))
-}
-
-#[derive(Deserialize, ToSchema)]
-struct SendBatchRequest {
-    /// The sender's uid.
-    from_uid: Required,
-    /// The uids of the recipients.
-    #[schema(value_type = Vec<String>, min_items = 1, max_items = 1000)]
-    subscribers: Uids,
-    /// The payload, encoded as Base64.
-    #[schema(value_type = String, format = Byte, min_length = 1)]
-    payload: Base64,
-    #[serde(rename = "..flags")]
-    flags: FlagsParam,
-    /// Not supported. Must be false.
-    check: bool,
-}
-
-#[derive(Serialize, ToSchema)]
-struct SendBatchResponse {
-    /// The recipients for whom the send failed.
-    fail_uids: Vec<String>,
-    /// The reason of each failure, in the order of `fail_uids`.
-    reason: Vec<String>,
 }
 
 /// Sends the same message to each of several users, and returns the users for whom it failed.

@@ -12,6 +12,7 @@ use wukong_net::inbox::ConnInfo;
 use wukong_net::reactor::node_ordinal_of_conn;
 use wukong_net::shards::{SHARD_BITS, connection_id};
 use wukong_services::monitor::unix_time;
+use wukong_types::users::connections::{CloseConnectionRequest, Connection, ConnectionPage, ConnzQuery};
 use wukong_util::limits::SLOTS;
 use wukong_util::time_format::{format_duration, rfc3339};
 
@@ -127,59 +128,6 @@ fn device_name(flag: u8) -> String {
     }
 }
 
-/// A client connection. The counters named `in_*` and `out_*` count the traffic from and to the client.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub struct Connection {
-    id: u64,
-    /// `id` as a decimal string, which JavaScript does not round.
-    id_str: String,
-    uid: String,
-    ip: String,
-    port: u16,
-    /// The time of the client's last packet, in RFC 3339 format.
-    last_activity: String,
-    uptime: String,
-    idle: String,
-    /// The size of the output buffer.
-    pending_bytes: usize,
-    in_msgs: u64,
-    out_msgs: u64,
-    in_msg_bytes: u64,
-    out_msg_bytes: u64,
-    in_packets: u64,
-    out_packets: u64,
-    in_packet_bytes: u64,
-    out_packet_bytes: u64,
-    /// The name of the device type, such as `APP`, `WEB` or `PC`.
-    device: String,
-    device_id: String,
-    /// The protocol version.
-    version: u8,
-    /// Always empty.
-    proxy_type_format: String,
-    /// The node that leads the user's slot, or 0 if it is unknown.
-    leader_id: u64,
-    /// The node that has the connection.
-    node_id: u64,
-}
-
-/// Selects a page of connections.
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
-pub struct ConnzQuery {
-    /// The ID of the node whose connections are listed. By default, the node that receives the request.
-    pub node_id: u64,
-    /// The maximum number of connections. Default: 20.
-    pub limit: usize,
-    /// The number of connections to skip.
-    pub offset: usize,
-    /// Return only connections whose uid contains this text.
-    pub uid: String,
-    /// 1: `uid` must match the whole uid.
-    pub exact: u8,
-    /// The sort key, such as `id`, `uptime` or `inMsg`. Append `Desc` for descending order.
-    pub sort: String,
-}
-
 /// Returns the connections of this node that `query` selects. `query.limit` must not be 0.
 pub async fn local_connections(api: &Api, query: &ConnzQuery) -> Result<Vec<Connection>, HttpError> {
     let row_count = query.offset.saturating_add(query.limit);
@@ -221,17 +169,6 @@ pub async fn local_connections(api: &Api, query: &ConnzQuery) -> Result<Vec<Conn
     Ok(rows.iter().skip(query.offset).map(describe).collect())
 }
 
-#[derive(Serialize, Deserialize, ToSchema)]
-pub struct ConnectionPage {
-    connections: Vec<Connection>,
-    /// The current time in RFC 3339 format.
-    now: String,
-    /// The number of all connections of the node.
-    total: u64,
-    offset: usize,
-    limit: usize,
-}
-
 /// Builds the `/connz` response for this node.
 pub async fn local_connz(api: &Api, mut query: ConnzQuery) -> Result<ConnectionPage, HttpError> {
     query.limit = crate::api::routes::page_size(query.limit, ROWS_DEFAULT, usize::MAX);
@@ -248,20 +185,6 @@ async fn list_connections(api: ApiState, Query(query): Query<ConnzQuery>) -> Han
         Some((cluster, node)) => cluster.call(node, &ApiRpc::Connz(query)).await?,
         None => local_connz(&api, query).await?,
     }))
-}
-
-/// A connection. If it does not exist or belongs to another user, the request does nothing and still succeeds.
-#[derive(Deserialize, ToSchema)]
-struct CloseConnectionRequest {
-    /// The user's uid.
-    uid: String,
-    /// The connection ID: `id` or `id_str` from `/connz`.
-    #[schema(required)]
-    conn_id: Option<LargeInteger>,
-    /// The ID of the node that has the connection. By default, it is derived from `conn_id`.
-    node_id: u64,
-    /// The ID of any node. It is only validated, because the request runs on the node that has the connection.
-    op_node_id: u64,
 }
 
 /// Closes a connection on whichever node owns it. If `kick` is true, the client is sent a DISCONNECT first.

@@ -9,9 +9,8 @@ pub(super) mod sessions;
 use super::prelude::*;
 use wukong_api::api::{ChangeSystemUids, OnlineStatus, QuitDevices, SetToken, SystemUids};
 use wukong_api::error::Refusal;
-use wukong_api::limits;
 use wukong_proto::ReasonCode;
-use wukong_types::users::{OnlineDevice, SetTokenRequest};
+use wukong_types::users::{OnlineDevice, SetTokenRequest, SystemUidsRequest};
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Users":
@@ -73,14 +72,6 @@ async fn get_online_status(
 #[utoipa::path(get, path = "/user/systemuids")]
 async fn list_system_uids(api: ApiState) -> HandlerResult<Array<String>> {
     Ok(Json::new(&Array(call_shard(&api, SystemUids).await?.iter().map(Text::to_string).collect())))
-}
-
-type SystemUidList = Texts<{ limits::SYSTEM_UIDS_MAX }>;
-
-#[derive(Deserialize, ToSchema)]
-struct SystemUidsRequest {
-    /// The uids of the accounts.
-    uids: SystemUidList,
 }
 
 async fn change_system_uids(api: &Api, body: SystemUidsRequest, add: bool) -> HandlerResult {

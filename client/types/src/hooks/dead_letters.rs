@@ -1,52 +1,7 @@
-//! The requests and responses of the `/hooks` routes.
+//! Hook events that the server has stopped retrying (docs/guide/hooks.md).
 
+use crate::input::Required;
 use serde::{Deserialize, Serialize};
-
-#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
-pub struct HookStatus {
-    pub feeds: Vec<FeedStatus>,
-    pub interceptors: Vec<InterceptorStatus>,
-    /// Warnings about nodes that are not included in the counts or that lack a receiver.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub warnings: Vec<String>,
-}
-
-/// The delivery of one type of events to one receiver.
-#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
-pub struct FeedStatus {
-    /// The name of the receiver, such as a webhook or a plugin.
-    pub receiver: String,
-    /// The event type, such as `msg.notify`.
-    pub event: String,
-    /// The number of events that are pending delivery.
-    pub waiting: u64,
-    /// True if more events may be pending on disk.
-    pub more: bool,
-    pub calls: u64,
-    pub failed_calls: u64,
-    /// The number of events that the receiver accepted.
-    pub accepted: u64,
-    /// The number of events that became dead letters.
-    pub dead: u64,
-    /// The number of events that were abandoned without a dead letter.
-    pub lost: u64,
-    /// The error of the last call. Empty if the call succeeded.
-    pub error: String,
-}
-
-/// A hook that allows or denies requests, with the number of requests for each outcome.
-#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
-pub struct InterceptorStatus {
-    /// The name of the receiver, such as a webhook or a plugin.
-    pub receiver: String,
-    /// True if the circuit breaker is open. The interceptor is then called only occasionally.
-    pub breaker_open: bool,
-    pub allowed: u64,
-    pub denied: u64,
-    pub unanswered: u64,
-    /// The error of the last call. Empty if the call succeeded.
-    pub error: String,
-}
 
 /// Hook events that could not be delivered.
 #[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
@@ -109,4 +64,18 @@ pub struct DeadLetterDetails {
     pub summary: DeadLetterSummary,
     /// For each event that can still be read, the body of a webhook call that contains only this event.
     pub bodies: Vec<serde_json::Value>,
+}
+
+#[derive(Deserialize, utoipa::ToSchema)]
+pub struct DeadLettersQuery {
+    /// The page size. Default: 100, maximum: 1,000.
+    pub limit: usize,
+    /// The `next` value of the previous page.
+    pub after: String,
+}
+
+#[derive(Deserialize, utoipa::ToSchema)]
+pub struct DeadLetterQuery {
+    /// The ID of the dead letter, from `/hooks/dead_letters`.
+    pub id: Required,
 }

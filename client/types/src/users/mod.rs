@@ -1,5 +1,7 @@
 //! The tokens and the connections of users.
 
+pub mod connections;
+
 use crate::cluster::ClientAddresses;
 use crate::input::{Required, Texts};
 use crate::operation::operations;
@@ -9,6 +11,8 @@ use serde::{Deserialize, Serialize};
 
 /// The maximum number of users in a request for their online status.
 pub const ONLINE_UIDS_MAX: usize = 10_000;
+/// The maximum number of system accounts.
+pub const SYSTEM_UIDS_MAX: usize = 10_000;
 
 operations! {
     /// Registers the token with which a device logs in.
@@ -103,3 +107,11 @@ pub struct RenewSessionRequest {
 
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct OwnRouteRequest {}
+
+pub type SystemUidList = Texts<SYSTEM_UIDS_MAX>;
+
+#[derive(Deserialize, utoipa::ToSchema)]
+pub struct SystemUidsRequest {
+    /// The uids of the accounts.
+    pub uids: SystemUidList,
+}

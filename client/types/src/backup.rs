@@ -1,0 +1,55 @@
+//! The storage snapshots that `wukongim backup` reads (docs/operations/backup.md).
+
+use crate::input::{Base64, Required};
+use crate::restore::RestoreHistory;
+use serde::{Deserialize, Serialize};
+
+#[derive(Deserialize, utoipa::ToSchema)]
+pub struct ReadBackupRequest {
+    /// The snapshot ID that `/backup/begin` returned.
+    pub snapshot: Required,
+    /// The ID of the node to read from.
+    #[schema(minimum = 1, maximum = 65535)]
+    pub node_id: u64,
+    /// The ranges to read, encoded as Base64. The format can change between server versions.
+    #[schema(value_type = String, format = Byte, min_length = 1)]
+    pub ranges: Base64,
+}
+
+#[derive(Deserialize, utoipa::ToSchema)]
+pub struct EndBackupRequest {
+    /// The snapshot ID that `/backup/begin` returned.
+    pub snapshot: Required,
+}
+
+/// The response to `POST /backup/begin`.
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
+pub struct SnapshotInfo {
+    /// The random name that identifies the snapshot in later requests.
+    pub snapshot: String,
+    /// The server's version and backup format.
+    pub version: String,
+    /// The properties of the data.
+    pub data: DataInfo,
+    /// The stores that opened the snapshot, encoded as Base64. The format can change between server versions.
+    #[schema(format = Byte)]
+    pub layout: String,
+    /// The CRC-32 of the other fields, which detects corruption in transit.
+    pub checksum: u32,
+}
+
+/// The properties of the backed-up data that are not in the database.
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
+pub struct DataInfo {
+    /// The cluster id in hex. A standalone node also has a cluster id.
+    pub cluster: String,
+    /// The time of the snapshot, in milliseconds since the Unix epoch.
+    pub taken_ms: u64,
+    /// The node that has provided these properties. A backup prefers its replicas.
+    pub node_id: u16,
+    /// The contents of the `PLUGINS` file, or `None` if the file does not exist.
+    #[schema(required)]
+    pub plugins: Option<String>,
+    /// The effect of the restores that the data has gone through.
+    pub restore_history: RestoreHistory,
+}
