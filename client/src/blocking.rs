@@ -14,6 +14,7 @@ use tokio::task::yield_now;
 use tokio::time::timeout;
 use wukong_proto::{EncodeError, Recv};
 use wukong_types::input::to_json;
+use wukong_types::operation::Operation;
 
 use crate::api::{ApiError, parse_json};
 use crate::connection::{ConnectError, RecvError};
@@ -157,6 +158,15 @@ impl Api {
             yield_now().await;
             call(&self.api).await
         })
+    }
+
+    /// Calls a [declared operation](crate::types::op) that is not made for a user. See [`Api::call`](crate::Api::call).
+    ///
+    /// # Errors
+    ///
+    /// Returns an [`ApiError`] if the request fails or the status is not 200.
+    pub fn call<O: Operation<Subject = ()>>(&self, request: &O::Request) -> Result<O::Response, ApiError> {
+        self.block_on(async |api| api.call::<O>(&(), request).await)
     }
 
     /// Sends a GET request to any route and returns the response body as text.

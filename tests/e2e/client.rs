@@ -5,6 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
+use wukong_client::types::input::MessageIdsParam;
+use wukong_client::types::messages::{MessageLists, ReaderParam};
+use wukong_client::types::response::Either;
+use wukong_client::types::retention::{DeleteMessagesRequest, TargetParam};
+use wukong_client::types::{ChannelParam, Status, op};
 use wukong_client::{
     Api, ApiError, Channel, ChannelFlags, Client, Draft, HistoryRange, Inbox, Login, Message, Notification,
     SendOptions, Token,
@@ -175,4 +180,30 @@ async fn backend_manages_group_through_api_client() {
     api.sign_out("bob", None).await.expect("sign-out failed");
     let ended = timeout(TIMEOUT, inbox.next()).await.expect("timed out");
     assert!(matches!(ended, Some(Notification::Ended(_))), "{ended:?}");
+}
+
+#[tokio::test]
+async fn declared_operations_are_called_with_their_method_and_format() -> anyhow::Result<()> {
+    let server = Server::start(Options::default());
+    let api = Api::new(&server.http());
+    // A query string must escape these characters.
+    let team = Channel::group("\u{56E2}\u{961F} a+b=1%");
+    api.create_channel(&team, &["ann", "bob"]).await?;
+    let sent = api.send("ann", &Draft::text(&team, "hello")).await?;
+    let channel = ChannelParam::from(&team);
+    let info = api.call::<op::GetChannel>(&(), &channel).await?;
+    assert_eq!((info.channel_id, info.subscriber_count), (team.id, 2));
+
+    let reader = ReaderParam { channel: channel.clone(), login_uid: "bob".into() };
+    let last = api.call::<op::GetLastMessage>(&(), &reader).await?;
+    assert!(matches!(&last, Either::Left(message) if message.message_id == sent.message_id), "{last:?}");
+    let deletion = DeleteMessagesRequest {
+        target: TargetParam { channel, ..Default::default() },
+        lists: MessageLists { ids: MessageIdsParam::new(&[sent.message_id]), ..Default::default() },
+        ..Default::default()
+    };
+    assert_eq!(api.call::<op::DeleteMessages>(&(), &deletion).await?.messages, 1);
+    let last = api.call::<op::GetLastMessage>(&(), &reader).await?;
+    assert!(matches!(last, Either::Right(Status { status: 404 })), "{last:?}");
+    Ok(())
 }

@@ -1,10 +1,13 @@
-//! Checks a real server against its OpenAPI spec. Each example must succeed, each response must match its schema, and
-//! omitting a required field must return an error that names the field. An integer above 2^53 must also be present as a
-//! string.
+//! Checks a real server against its OpenAPI spec. Each example must succeed, each response must match its schema and
+//! its declared type, and omitting a required field must return an error that names the field. An integer above 2^53
+//! must also be present as a string.
 
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use wukong_client::Login;
 use wukong_client::blocking::Connection;
+use wukong_client::types::op;
+use wukong_client::types::operation::{Method, Operation, OperationVisitor};
 use wukong_tests::support::large_integers::assert_large_integers_have_strings;
 use wukong_tests::support::openapi::contradictions;
 use wukong_tests::support::{Api, HttpResponse, Options, Server};
@@ -132,6 +135,24 @@ fn post_example(api: &Api, path: &str, operation: &Value) -> HttpResponse {
     api.post(&post_path(path), &body["example"])
 }
 
+/// Reads a response as its declared type, and writes it again.
+type Rewrite = fn(&str) -> serde_json::Result<Value>;
+
+/// The [`Rewrite`] of each operation with a typed response, by its method in lowercase and its path.
+#[derive(Default)]
+struct ResponseTypes(BTreeMap<String, Rewrite>);
+
+impl OperationVisitor for ResponseTypes {
+    fn visit<O: Operation>(&mut self) {
+        if O::DECLARATION.access.allows_backend() && !O::DECLARATION.responses.is_empty() {
+            let method = if O::DECLARATION.method == Method::Post { "post" } else { "get" };
+            self.0.insert(format!("{method} {}", O::PATH), |body| {
+                serde_json::to_value(serde_json::from_str::<O::Response>(body)?)
+            });
+        }
+    }
+}
+
 #[test]
 fn server_matches_openapi_spec() {
     let options = Options::default().with_fake_bucket().arg("--search").arg("--read-receipts");
@@ -148,6 +169,13 @@ fn server_matches_openapi_spec() {
         "payload": "aGVsbG8=", "client_msg_no": "n1", "is_stream": 1,
     });
     assert_eq!(api.post("/message/send", &message).status, 200);
+    let event = json!({
+        "channel_id": "group1", "channel_type": 2, "client_msg_no": "n1", "event_id": "e0",
+        "event_type": "stream.delta", "payload": {"kind": "text", "delta": "\u{4F60}\u{597D}"},
+    });
+    assert_eq!(api.post("/message/event", &event).status, 200);
+    let mut response_types = ResponseTypes::default();
+    op::visit_all(&mut response_types);
     let (mut checked, mut large_integers) = (0, 0);
     for (path, method, operation) in routes(&spec) {
         let response =
@@ -161,8 +189,12 @@ fn server_matches_openapi_spec() {
         if content_type == "application/json" {
             large_integers += assert_large_integers_have_strings(path, &response.json());
         }
+        if let Some(rewrite) = response_types.0.remove(&format!("{method} {path}")).filter(|_| !is_rejected) {
+            assert_eq!(rewrite(&response.body).map_err(|error| error.to_string()), Ok(response.json()), "{path}");
+        }
         checked += 1;
     }
+    assert_eq!(Vec::from_iter(response_types.0.keys()), [""; 0], "the document lacks these operations");
     assert!(checked > 110 && large_integers > 5, "{checked} {large_integers}");
 }
 

@@ -15,6 +15,7 @@ use wukong_types::members::{
 use wukong_types::messages::send::{FlagsParam, MessageFlags, SendMessageRequest, SendOutcome};
 use wukong_types::messages::{HistoryViewerParam, MessageRange, SyncMessagesRequest};
 use wukong_types::operation::Operation;
+use wukong_types::response::Either;
 use wukong_types::subject::UserParam;
 use wukong_types::users::{QuitDevicesRequest, SetTokenRequest};
 use wukong_types::{ChannelParam, op};
@@ -57,7 +58,10 @@ impl Api {
         if uids.is_empty() {
             return Ok(Vec::new());
         }
-        Ok(self.call::<op::GetOnlineStatus>(&(), &List::new(uids)).await?.0)
+        match self.call::<op::GetOnlineStatus>(&(), &List::new(uids)).await? {
+            Either::Left(devices) => Ok(devices.0),
+            Either::Right(status) => expect_ok(status).map(|()| Vec::new()),
+        }
     }
 }
 

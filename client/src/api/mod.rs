@@ -24,7 +24,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use wukong_proto::ReasonCode;
-use wukong_types::operation::Operation;
+use wukong_types::operation::{self, Operation};
 use wukong_types::{ErrorBody, Status};
 
 use crate::http::{self, BodyError};
@@ -139,7 +139,8 @@ impl Api {
         Ok(self.request(Method::POST, path, body.into()).await?.0)
     }
 
-    /// Calls any [declared operation](crate::types::op) as the backend.
+    /// Calls any [declared operation](crate::types::op) as the backend. An operation whose path has a parameter, or
+    /// whose response has no type, does not compile.
     ///
     /// # Errors
     ///
@@ -159,7 +160,14 @@ impl Api {
         request: &O::Request,
     ) -> Result<(O::Response, u64), ApiError> {
         const { assert!(O::DECLARATION.access.allows_backend(), "the backend may not call this operation") };
-        self.post_with_epoch(O::PATH, &O::backend_body(subject, request)).await
+        const { assert!(O::DECLARATION.path_parameter.is_none(), "the path has a parameter; use `get` or `post`") };
+        const { assert!(!O::DECLARATION.responses.is_empty(), "the response has no type; use `get` or `post`") };
+        let fields = O::backend_body(subject, request);
+        let (response, epoch) = match O::DECLARATION.method {
+            operation::Method::Post => self.request(Method::POST, O::PATH, fields.to_string().into()).await?,
+            _ => self.request(Method::GET, &with_query(O::PATH, &fields), Bytes::new()).await?,
+        };
+        Ok((parse_json(&response)?, epoch))
     }
 
     /// Calls an operation that is not made for a user, and whose response has only a status.
@@ -205,6 +213,18 @@ impl Api {
         }
         let text = String::from_utf8_lossy(&body[..body.len().min(ERROR_BODY_BYTES_MAX)]).into_owned();
         Err(ApiError::Status(response.status().as_u16(), text))
+    }
+}
+
+/// Returns `path` with a query parameter for each of the `fields` of a request.
+fn with_query(path: &str, fields: &Value) -> String {
+    let mut query = form_urlencoded::Serializer::new(String::new());
+    for (name, value) in fields.as_object().into_iter().flatten() {
+        query.append_pair(name, &value.as_str().map_or_else(|| value.to_string(), str::to_owned));
+    }
+    match query.finish() {
+        query if query.is_empty() => path.to_owned(),
+        query => format!("{path}?{query}"),
     }
 }
 

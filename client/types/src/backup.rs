@@ -1,10 +1,36 @@
 //! The storage snapshots that `wukongim backup` reads (docs/operations/backup.md).
 
+use crate::Status;
 use crate::input::{Base64, Required};
+use crate::operation::operations;
+use crate::response::{OtherResponse, Untyped};
 use crate::restore::RestoreHistory;
 use serde::{Deserialize, Serialize};
 
-#[derive(Deserialize, utoipa::ToSchema)]
+operations! {
+    /// Opens a snapshot of the current data on all nodes. Used by `wukongim backup`.
+    ///
+    /// Without a manager token, only local requests are accepted.
+    BeginBackup: Post "/backup/begin" (()) -> SnapshotInfo {
+        access: BackendOnly,
+        format: Unparsed,
+    }
+
+    /// Reads rows from an open snapshot. Used by `wukongim backup`.
+    ReadBackup: Post "/backup/read" (ReadBackupRequest) -> Untyped {
+        access: BackendOnly,
+        other_responses: &[OtherResponse::bytes(200, "application/octet-stream")],
+        example: r#"{"snapshot":"5f0c1e9a7b3d4c2e","node_id":1001,"ranges":"AA=="}"#,
+    }
+
+    /// Closes a snapshot. Used by `wukongim backup`.
+    EndBackup: Post "/backup/end" (EndBackupRequest) -> Status {
+        access: BackendOnly,
+        example: r#"{"snapshot":"5f0c1e9a7b3d4c2e"}"#,
+    }
+}
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ReadBackupRequest {
     /// The snapshot ID that `/backup/begin` returned.
     pub snapshot: Required,
@@ -16,7 +42,7 @@ pub struct ReadBackupRequest {
     pub ranges: Base64,
 }
 
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct EndBackupRequest {
     /// The snapshot ID that `/backup/begin` returned.
     pub snapshot: Required,

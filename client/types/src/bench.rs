@@ -4,12 +4,54 @@ use crate::ChannelParam;
 use crate::cluster::ClientAddresses;
 use crate::input::{Lazy, List, Required, Uids};
 use crate::members::ChannelSettings;
+use crate::operation::operations;
 use crate::users::SetTokenRequest;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// The maximum number of items in a batch.
 pub const BENCH_BATCH_MAX: usize = 10_000;
+
+operations! {
+    /// Lists the supported features and limits.
+    GetBenchCapabilities: Get "/bench/v1/capabilities" (()) -> BenchCapabilities {
+        access: BackendOnly,
+    }
+
+    /// Returns the addresses that clients connect to.
+    GetBenchCapacityTarget: Get "/bench/v1/capacity-target" (()) -> BenchTarget {
+        access: BackendOnly,
+    }
+
+    /// Returns this node's counters and gauges, summed over its shards.
+    GetBenchSnapshot: Get "/bench/v1/snapshot" (()) -> BenchSnapshot {
+        access: BackendOnly,
+    }
+
+    /// Sets the tokens of a batch of users.
+    BenchSetTokens: Post "/bench/v1/users/tokens" (BenchTokensRequest) -> BenchAccepted {
+        access: BackendOnly,
+        example: r#"{"run_id":"r","batch_id":"b","users":[{"uid":"u","token":"t"}]}"#,
+    }
+
+    /// Creates or updates a batch of channels.
+    BenchCreateChannels: Post "/bench/v1/channels" (BenchChannelsRequest) -> BenchAccepted {
+        access: BackendOnly,
+        example: r#"{"run_id":"r","batch_id":"b","channels":[{"channel_id":"g","channel_type":2}]}"#,
+    }
+
+    /// Adds members to a batch of channels.
+    BenchAddSubscribers: Post "/bench/v1/channels/subscribers" (BenchSubscribersRequest) -> BenchAccepted {
+        access: BackendOnly,
+        example: r#"{"run_id":"r","batch_id":"b","items":[{"channel_id":"g","channel_type":2,"subscribers":["u"]}]}"#,
+    }
+
+    /// Removes members from a batch of channels.
+    BenchRemoveSubscribers: Post "/bench/v1/channels/subscribers/remove" (BenchSubscribersRequest) -> BenchAccepted {
+        access: BackendOnly,
+        example: r#"{"run_id":"r","batch_id":"b","items":[{"channel_id":"g","channel_type":2,"subscribers":["u"]}]}"#,
+    }
+}
 
 pub type Users = List<SetTokenRequest, BENCH_BATCH_MAX>;
 
@@ -18,7 +60,7 @@ pub type Channels = List<ChannelSettings, BENCH_BATCH_MAX>;
 /// The items are parsed one by one, so that the limit on all their subscribers also limits the memory.
 pub type MemberChanges = List<Lazy<BenchMembers>, BENCH_BATCH_MAX>;
 
-#[derive(Serialize, utoipa::ToSchema)]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub struct BenchCapabilities {
     pub enabled: bool,
     pub version: String,
@@ -28,7 +70,7 @@ pub struct BenchCapabilities {
     pub limits: BenchLimits,
 }
 
-#[derive(Default, Serialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct BenchFeatures {
     pub users_tokens_batch: bool,
     pub channels_batch: bool,
@@ -45,32 +87,32 @@ pub struct BenchFeatures {
     pub channel_types: Vec<String>,
 }
 
-#[derive(Serialize, utoipa::ToSchema)]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub struct BenchLimits {
     pub max_batch_size: usize,
     pub max_payload_bytes: usize,
 }
 
-#[derive(Serialize, utoipa::ToSchema)]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub struct BenchTarget {
     pub version: String,
     pub gateway: ClientAddresses,
 }
 
-#[derive(Serialize, utoipa::ToSchema)]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub struct BenchSnapshot {
     pub version: String,
     pub counts: BTreeMap<String, u64>,
 }
 
 /// The identifiers of a batch, which the response repeats.
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct BatchId {
     pub run_id: Required,
     pub batch_id: Required,
 }
 
-#[derive(Serialize, utoipa::ToSchema)]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub struct BenchAccepted {
     pub run_id: String,
     pub batch_id: String,
@@ -82,7 +124,7 @@ pub struct BenchAccepted {
     pub accepted_subscribers: Option<usize>,
 }
 
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct BenchTokensRequest {
     #[serde(rename = "..id")]
     pub id: BatchId,
@@ -92,7 +134,7 @@ pub struct BenchTokensRequest {
     pub items: Users,
 }
 
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct BenchChannelsRequest {
     #[serde(rename = "..id")]
     pub id: BatchId,
@@ -102,7 +144,7 @@ pub struct BenchChannelsRequest {
     pub items: Channels,
 }
 
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct BenchSubscribersRequest {
     #[serde(rename = "..id")]
     pub id: BatchId,
@@ -110,7 +152,7 @@ pub struct BenchSubscribersRequest {
     pub items: MemberChanges,
 }
 
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct BenchMembers {
     #[serde(rename = "..channel")]
     pub channel: ChannelParam,

@@ -1,6 +1,17 @@
 //! The status of a node's clock (docs/operations/clocks.md).
 
+use crate::operation::operations;
 use serde::{Deserialize, Serialize};
+
+operations! {
+    /// Confirms that the date is right after a forward jump of the clock, so that deletion by age resumes.
+    ///
+    /// Responds when the confirmation is durable. The other nodes of a cluster follow this node.
+    ConfirmClock: Post "/cluster/confirm_clock" (()) -> ClockConfirmation {
+        access: BackendOnly,
+        format: NoFields,
+    }
+}
 
 /// The status of a node's clock.
 #[derive(Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]

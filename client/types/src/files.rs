@@ -1,6 +1,7 @@
 //! Attachments (docs/guide/files.md).
 
 use crate::operation::{Operation, operations};
+use crate::response::{OtherResponse, Untyped};
 use crate::subject::LoginParam;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -19,10 +20,15 @@ operations! {
     }
 
     /// Redirects to the content of a file while its message or profile exists.
-    DownloadFile: Get "/file/{file_id}" (()) -> () {
+    DownloadFile: Get "/file/{file_id}" (()) -> Untyped {
         access: LinkHolders,
-        subject: (),
-        example: "",
+        path_parameter: String,
+        other_responses: &[OtherResponse {
+            status: Some(302),
+            description: Some("`Location` is valid for five minutes."),
+            media_type: None,
+            schema: None,
+        }],
     }
 }
 

@@ -1,19 +1,32 @@
 //! Messages from another server (http-api 21.6).
 
-use crate::ChannelParam;
 use crate::input::{Base64, List, MessageIdParam, Texts};
 use crate::messages::send::FlagsParam;
-use serde::Deserialize;
+use crate::operation::operations;
+use crate::{ChannelParam, Status};
+use serde::{Deserialize, Serialize};
 
 /// The maximum number of messages in one request.
 pub const IMPORT_MESSAGES_MAX: usize = 500;
 /// The maximum number of users in the audience of a message.
 pub const AUDIENCE_MAX: usize = 1_000;
 
+operations! {
+    /// Imports messages from another server, preserving their seqs, IDs and timestamps.
+    ///
+    /// Does not check permissions or send notifications. The ID of a person channel must have both uids, as in `a@b`. After
+    /// an error, call `/channel/max_message_seq` and continue after that seq.
+    ImportMessages: Post "/message/import" (ImportRequest) -> Status {
+        access: BackendOnly,
+        example: r#"{"channel_id":"old1","channel_type":2,"messages":
+            [{"message_seq":1,"message_id":4711,"timestamp":1700000000,"from_uid":"ann","payload":"aGVsbG8="}]}"#,
+    }
+}
+
 pub type ImportedMessages = List<ImportedMessage, IMPORT_MESSAGES_MAX>;
 pub type Audience = Texts<AUDIENCE_MAX>;
 
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ImportRequest {
     #[serde(rename = "..channel")]
     pub channel: ChannelParam,
@@ -23,7 +36,7 @@ pub struct ImportRequest {
 }
 
 /// A message from another server. Its ID must be unique. If it has none, a new ID is generated.
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ImportedMessage {
     /// The seq of the message. It must be the channel's next seq.
     #[schema(minimum = 1)]

@@ -1,10 +1,53 @@
 //! Lookups for operators (docs/operations/console.md).
 
-use crate::ChannelParam;
 use crate::input::Required;
+use crate::operation::operations;
+use crate::subject::UserParam;
+use crate::{Array, ChannelParam, Paged};
 use serde::{Deserialize, Serialize};
 
-#[derive(Deserialize, utoipa::ToSchema)]
+operations! {
+    /// Lists all channels in pages, shorter IDs first. The result can be up to one second out of date.
+    ListChannels: Get "/channels" (PrefixQuery) -> Paged<ChannelSummary> {
+        access: BackendOnly,
+        example: "prefix=group",
+    }
+
+    /// Lists the users who have a device or a channel, shorter uids first. The result can be up to one second out of date.
+    ListUsers: Get "/users" (PrefixQuery) -> Paged<UserSummary> {
+        access: BackendOnly,
+        example: "prefix=a",
+    }
+
+    /// Lists a user's registered devices. The result can be up to one second out of date.
+    ListDevices: Get "/user/devices" (UserParam) -> Array<Device> {
+        access: BackendOnly,
+        example: "uid=ann",
+    }
+
+    /// Returns the lists of a channel that contain a user, and the user's read position.
+    ///
+    /// For a person channel, the lists are those of the other user. The result can be up to one second out of date.
+    GetMembership: Get "/user/membership" (MembershipQuery) -> Membership {
+        access: BackendOnly,
+        example: "uid=ann&channel_id=group1&channel_type=2",
+    }
+
+    /// Finds the channel that contains a message.
+    ///
+    /// Intended for operators, because a lookup by `client_msg_no` searches every channel.
+    LocateMessage: Get "/message/locate" (LocateQuery) -> LocateResult {
+        access: BackendOnly,
+        example: "id=n1",
+    }
+
+    /// Returns the status of each slot as reported by its leader. A slot is omitted if its leader does not respond.
+    ListSlots: Get "/cluster/slots" (()) -> Array<SlotStatus> {
+        access: BackendOnly,
+    }
+}
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct PrefixQuery {
     /// Return only IDs that start with this prefix.
     pub prefix: String,
@@ -14,7 +57,7 @@ pub struct PrefixQuery {
     pub after: String,
 }
 
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct MembershipQuery {
     /// The user's uid.
     pub uid: Required,
@@ -22,7 +65,7 @@ pub struct MembershipQuery {
     pub channel: ChannelParam,
 }
 
-#[derive(Serialize, utoipa::ToSchema)]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Membership {
     #[serde(flatten)]
     pub lists: ListMembership,
@@ -31,13 +74,13 @@ pub struct Membership {
     pub position: Option<ReadPosition>,
 }
 
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct LocateQuery {
     /// A message ID or a `client_msg_no`. The value is tried as a message ID first.
     pub id: Required,
 }
 
-#[derive(Serialize, utoipa::ToSchema)]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SlotStatus {
     pub id: u16,
     pub leader_id: u16,

@@ -12,6 +12,7 @@ pub mod bench;
 pub mod clock;
 pub mod cluster;
 pub mod conversations;
+pub mod docs;
 pub mod files;
 pub mod hooks;
 pub mod import;
@@ -27,6 +28,7 @@ pub mod pins;
 pub mod probes;
 pub mod reactions;
 pub mod receipts;
+pub mod response;
 pub mod restore;
 pub mod retention;
 pub mod schema;
@@ -48,6 +50,10 @@ pub struct Status {
     /// 200, unless the description of the route names another value.
     pub status: u16,
 }
+
+/// A request without fields.
+#[derive(Default, Serialize, Deserialize, ToSchema)]
+pub struct Empty {}
 
 /// The reason why a request failed.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]

@@ -1,11 +1,25 @@
 //! A node's statistics and settings in the format of upstream WuKongIM (http-api 11).
 
 use crate::cluster::ClientAddresses;
+use crate::operation::operations;
 use crate::users::connections::Connection;
 use serde::{Deserialize, Serialize};
 
+operations! {
+    /// Returns the statistics of a node.
+    GetVarz: Get "/varz" (VarzQuery) -> Varz {
+        access: BackendOnly,
+        example: "show=conn",
+    }
+
+    /// Returns the node's settings.
+    GetSettings: Get "/varz/setting" (()) -> NodeSettings {
+        access: BackendOnly,
+    }
+}
+
 /// The node that a request is about.
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct NodeParam {
     /// The ID of the node. By default, the node that receives the request.
     pub node_id: u64,
@@ -67,7 +81,7 @@ pub struct Varz {
 }
 
 /// The fields named `*_on` are always 0. Upstream's console uses them to decide which pages to show.
-#[derive(Default, Serialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct NodeSettings {
     pub logger: LoggerSettings,
     pub prometheus_on: u8,
@@ -76,7 +90,7 @@ pub struct NodeSettings {
     pub data_id: String,
 }
 
-#[derive(Default, Serialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct LoggerSettings {
     pub trace_on: u8,
     pub loki_on: u8,

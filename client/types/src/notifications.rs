@@ -11,7 +11,6 @@ operations! {
     /// Returns the enabled platforms, and the key with which browsers subscribe.
     GetNotificationConfig: Post "/notifications/config" (NotificationConfigRequest) -> NotificationConfig {
         access: Users(Fixed),
-        subject: (),
         example: "{}",
     }
 
@@ -39,6 +38,11 @@ operations! {
         access: Users(Scan),
         subject: UserParam,
         example: r#"{"uid":"ann"}"#,
+    }
+
+    /// Returns the counts and the last error of each push service, summed over the nodes that respond.
+    GetNotificationStatus: Get "/notifications/status" (()) -> NotificationStatus {
+        access: BackendOnly,
     }
 }
 
@@ -117,7 +121,7 @@ impl Subject for DeviceOwnerParam {
 }
 
 /// The state of push notifications.
-#[derive(Serialize, utoipa::ToSchema)]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub struct NotificationStatus {
     /// Whether any platform is configured.
     pub enabled: bool,

@@ -1,15 +1,39 @@
 //! The health probes (docs/operations/cluster.md).
 
-use serde::Serialize;
+use crate::operation::operations;
+use crate::response::OtherResponse;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-#[derive(Serialize, utoipa::ToSchema)]
+operations! {
+    /// Health check: reports whether the server can serve requests.
+    GetHealth: Get "/health" (()) -> Healthy {
+        access: Public,
+        other_responses: &[OtherResponse::json::<Unhealthy>(500)],
+    }
+
+    /// Liveness probe: reports whether the process is running.
+    GetLiveness: Get "/healthz" (()) -> Healthy {
+        access: Public,
+    }
+
+    /// Readiness probe: reports whether clients should be sent to this node, and lists any problems.
+    ///
+    /// An impaired node, such as one with a full disk, is not ready if the other nodes can take over. Otherwise it can
+    /// still serve some requests, so it stays ready and reports a warning.
+    GetReadiness: Get "/readyz" (()) -> Ready {
+        access: Public,
+        other_responses: &[OtherResponse::json::<NotReady>(503)],
+    }
+}
+
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Healthy {
     /// Always `ok`.
     pub status: String,
 }
 
-#[derive(Serialize, utoipa::ToSchema)]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Unhealthy {
     /// Always `error`.
     pub status: String,
@@ -18,7 +42,7 @@ pub struct Unhealthy {
 }
 
 /// Each other field is a warning, such as `disk`, `impaired`, `links`, `settings` or `slots`.
-#[derive(Serialize, utoipa::ToSchema)]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Ready {
     /// Always true.
     pub ready: bool,
@@ -26,7 +50,7 @@ pub struct Ready {
     pub warnings: BTreeMap<String, String>,
 }
 
-#[derive(Serialize, utoipa::ToSchema)]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub struct NotReady {
     /// Always false.
     pub ready: bool,

@@ -1,8 +1,16 @@
 //! The effects of restores from a backup (http-api 21.7).
 
+use crate::operation::operations;
 use serde::{Deserialize, Serialize};
 
-#[derive(Serialize, utoipa::ToSchema)]
+operations! {
+    /// Returns the restore epoch, which increases each time the data is restored from a backup.
+    GetRestoreEpoch: Get "/restore" (()) -> RestoreEpoch {
+        access: BackendOnly,
+    }
+}
+
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub struct RestoreEpoch {
     /// Equal on all nodes. 0 if the data was never restored. Otherwise all responses have it in `X-Restore-Epoch`.
     pub restore_epoch: u64,

@@ -1,13 +1,70 @@
 //! Retention rules, deletion and erasure (docs/operations/retention.md).
 
-use crate::ChannelParam;
 use crate::clock::ClockReport;
 use crate::input::Required;
 use crate::messages::MessageLists;
+use crate::operation::operations;
+use crate::{ChannelParam, Empty, Status};
 use serde::{Deserialize, Serialize};
 
+operations! {
+    /// Returns the global and per-type retention rules, optionally the rule of one channel, and this node's progress.
+    GetRetention: Get "/retention" (RetentionQuery) -> RetentionStatus {
+        access: BackendOnly,
+    }
+
+    /// Sets the retention rule for one channel, one channel type or all channels. The most specific rule applies.
+    SetRetentionRule: Post "/retention" (SetRuleRequest) -> Status {
+        access: BackendOnly,
+        format: StrictJson,
+        example: r#"{"channel_id":"old","channel_type":9,"max_age_seconds":7776000}"#,
+    }
+
+    /// Removes a retention rule.
+    RemoveRetentionRule: Post "/retention/remove" (RuleScope) -> Status {
+        access: BackendOnly,
+        format: StrictJson,
+        example: r#"{"channel_id":"old","channel_type":9}"#,
+    }
+
+    /// Enforces all retention rules now, and responds when the pass has finished.
+    RunRetention: Post "/retention/run" (RunRetentionRequest) -> PassStats {
+        access: BackendOnly,
+        format: StrictJson,
+        example: r#"{"dry_run":true}"#,
+    }
+
+    /// Compacts this node's storage to remove pruned data from its files.
+    CompactStorage: Post "/retention/compact" (Empty) -> CompactionReport {
+        access: BackendOnly,
+        format: StrictJson,
+        example: "{}",
+    }
+
+    /// Deletes messages of a channel for all users. Select the messages by list, by seq range or by sender.
+    DeleteMessages: Post "/message/delete" (DeleteMessagesRequest) -> DeletedMessages {
+        access: BackendOnly,
+        format: StrictJson,
+        example: r#"{"channel_id":"old","channel_type":9,"to_seq":7,"dry_run":true}"#,
+    }
+
+    /// Erases the messages, commands, lists and retention rule of a channel, and then counts the remaining data.
+    EraseChannel: Post "/channel/erase" (EraseChannelRequest) -> EraseReport {
+        access: BackendOnly,
+        format: StrictJson,
+        example: r#"{"channel_id":"old","channel_type":9,"dry_run":true}"#,
+    }
+
+    /// Erases a user's messages, conversations, devices and list entries, and then counts the remaining data.
+    EraseUser: Post "/user/erase" (EraseUserRequest) -> EraseReport {
+        access: BackendOnly,
+        format: StrictJson,
+        example: r#"{"uid":"eve","dry_run":true}"#,
+    }
+}
+
 /// A channel. The ID of a person channel can also have both uids, as in `ann@bob`.
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct TargetParam {
     #[serde(rename = "..channel")]
     pub channel: ChannelParam,
@@ -17,7 +74,7 @@ pub struct TargetParam {
 }
 
 /// The channels to which a rule applies.
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct RuleScope {
     /// The channel ID. For a person channel, the other user's uid, or both uids in the form `ann@bob`.
     pub channel_id: Option<Required>,
@@ -30,7 +87,7 @@ pub struct RuleScope {
 }
 
 /// The limits of a retention rule. 0 means no limit.
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SetRuleRequest {
     #[serde(rename = "..scope")]
     pub scope: RuleScope,
@@ -43,7 +100,7 @@ pub struct SetRuleRequest {
 }
 
 /// A retention rule, with the limits of `POST /retention`.
-#[derive(Serialize, utoipa::ToSchema)]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Rule {
     /// Empty if the rule is not for a single channel.
     pub channel_id: String,
@@ -54,7 +111,7 @@ pub struct Rule {
     pub max_bytes: u64,
 }
 
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct RetentionQuery {
     /// Also return the rule of this channel.
     pub channel_id: Option<String>,
@@ -64,7 +121,7 @@ pub struct RetentionQuery {
     pub login_uid: String,
 }
 
-#[derive(Serialize, utoipa::ToSchema)]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub struct RetentionStatus {
     pub rules: Vec<Rule>,
     /// The number of logs on this node that may still contain rows of deleted messages.
@@ -75,13 +132,13 @@ pub struct RetentionStatus {
     pub clock: ClockReport,
 }
 
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct RunRetentionRequest {
     /// Only count the messages and delete nothing.
     pub dry_run: bool,
 }
 
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct DeleteMessagesRequest {
     #[serde(rename = "..target")]
     pub target: TargetParam,
@@ -98,14 +155,14 @@ pub struct DeleteMessagesRequest {
     pub dry_run: bool,
 }
 
-#[derive(Serialize, utoipa::ToSchema)]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub struct DeletedMessages {
     /// The number of messages that were deleted, or that would be deleted in a dry run.
     pub messages: u64,
     pub dry_run: bool,
 }
 
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct EraseChannelRequest {
     #[serde(rename = "..target")]
     pub target: TargetParam,
@@ -113,7 +170,7 @@ pub struct EraseChannelRequest {
     pub dry_run: bool,
 }
 
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct EraseUserRequest {
     /// The user's uid.
     pub uid: Required,
@@ -122,7 +179,7 @@ pub struct EraseUserRequest {
 }
 
 /// The result of one retention pass over the channels.
-#[derive(Clone, Debug, Default, Serialize, utoipa::ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct PassStats {
     /// The number of channels that were checked.
     pub channels: u64,
@@ -147,7 +204,7 @@ pub struct PassStats {
 }
 
 /// The result of a compaction of one node.
-#[derive(Clone, Copy, Debug, Serialize, utoipa::ToSchema)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct CompactionReport {
     /// The total size of the SST and blob files before the compaction, in bytes.
     pub bytes_before: u64,
@@ -159,7 +216,7 @@ pub struct CompactionReport {
 }
 
 /// The amount of data that an erasure deleted, or would delete in a dry run.
-#[derive(Clone, Debug, Default, Serialize, utoipa::ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct EraseStats {
     /// The number of messages, including command messages (messages sent with `sync_once`).
     pub messages: u64,
@@ -178,7 +235,7 @@ pub struct EraseStats {
 }
 
 /// The data of a channel or a user that still exists. An erasure is complete if all counts are 0.
-#[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct RemainingData {
     /// The data in the database.
     #[serde(flatten)]
@@ -190,7 +247,7 @@ pub struct RemainingData {
 }
 
 /// The response to an erasure.
-#[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct EraseReport {
     /// The data that was erased.
     pub erased: EraseStats,

@@ -17,7 +17,7 @@ use utoipa::openapi::Ref;
 /// A type that has a schema. A function that takes this instead of a type parameter is compiled only once.
 #[derive(Clone, Copy)]
 pub struct TypeSchema {
-    pub(crate) name: fn() -> Cow<'static, str>,
+    name: fn() -> Cow<'static, str>,
     collect: fn(&mut Schemas),
 }
 
@@ -25,6 +25,11 @@ impl TypeSchema {
     /// Describes the type `T`.
     pub const fn of<T: ToSchema>() -> Self {
         Self { name: T::name, collect: collect_schemas::<T> }
+    }
+
+    /// Returns the name of the type's schema.
+    pub fn name(self) -> Cow<'static, str> {
+        (self.name)()
     }
 
     /// Returns the names of the fields of this request type.
@@ -54,13 +59,13 @@ impl Components {
     /// Returns the schema of `ty`, which is a reference if `ty` is an object or an enum.
     pub fn schema_of(&mut self, ty: TypeSchema, usage: Usage) -> Value {
         self.add(ty.collect);
-        self.convert(json!(Ref::from_schema_name((ty.name)())), usage)
+        self.convert(json!(Ref::from_schema_name(ty.name())), usage)
     }
 
     /// Returns the schema of `ty` itself, without making it a named component.
     pub fn expand(&mut self, ty: TypeSchema, usage: Usage) -> Value {
         self.add(ty.collect);
-        self.convert(self.derived[&*(ty.name)()].clone(), usage)
+        self.convert(self.derived[&*ty.name()].clone(), usage)
     }
 
     fn add(&mut self, collect: fn(&mut Schemas)) {

@@ -1,15 +1,36 @@
 //! The metrics and the health of a node or a cluster (docs/operations/monitoring.md).
 
 use crate::input::Positive;
+use crate::operation::operations;
+use crate::response::{OtherResponse, Untyped};
 use serde::{Deserialize, Serialize};
 
-#[derive(Deserialize, utoipa::ToSchema)]
+operations! {
+    /// Returns this node's metrics in the Prometheus text format.
+    GetMetrics: Any "/metrics" (()) -> Untyped {
+        access: BackendOnly,
+        other_responses: &[OtherResponse { media_type: Some("text/plain"), ..OtherResponse::json::<String>(200) }],
+    }
+
+    /// Returns a health summary, and the rates, latencies and rejections of the last 30 seconds.
+    GetStats: Get "/stats" (StatsQuery) -> StatsResponse {
+        access: BackendOnly,
+    }
+
+    /// Returns the metrics of `/stats` as time series for up to one day.
+    GetStatsHistory: Get "/stats/history" (HistoryQuery) -> HistoryResponse {
+        access: BackendOnly,
+        example: "seconds=600&points=60",
+    }
+}
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct StatsQuery {
     /// Report only this node. Default: the whole cluster.
     pub node_id: u64,
 }
 
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct HistoryQuery {
     /// Report only this node. Default: the whole cluster.
     pub node_id: u64,
@@ -22,7 +43,7 @@ pub struct HistoryQuery {
 }
 
 /// The health and recent activity of a cluster or of one node.
-#[derive(Debug, Serialize, utoipa::ToSchema)]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct StatsResponse {
     /// The time of the response in Unix milliseconds.
     pub at_ms: u64,
@@ -39,7 +60,7 @@ pub struct StatsResponse {
 }
 
 /// The recent activity of one node.
-#[derive(Debug, Serialize, utoipa::ToSchema)]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct NodeStats {
     /// The ID of the node.
     pub node_id: u64,
@@ -47,7 +68,7 @@ pub struct NodeStats {
 }
 
 /// The activity of a cluster or of one node as time series.
-#[derive(Debug, Serialize, utoipa::ToSchema)]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct HistoryResponse {
     /// The length of each step in seconds.
     pub step_seconds: u64,
@@ -61,7 +82,7 @@ pub struct HistoryResponse {
 }
 
 /// The number of messages that were rejected for one reason.
-#[derive(Debug, Serialize, utoipa::ToSchema)]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct RefusalCount {
     /// The reason code.
     pub code: u8,
@@ -125,7 +146,7 @@ summary_fields! {
 }
 
 /// The overall health of a node or cluster. Its code and message are those of the most severe problem.
-#[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Health {
     pub state: HealthState,
     pub code: HealthCode,
@@ -137,7 +158,7 @@ pub struct Health {
 
 /// Whether a node or cluster accepts messages: `ok` without problems, `degraded` if a majority of the nodes or of
 /// every slot's replicas accepts messages, and `down` otherwise.
-#[derive(Clone, Copy, Debug, Serialize, utoipa::ToSchema)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum HealthState {
     Ok,

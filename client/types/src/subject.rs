@@ -21,7 +21,7 @@ impl Subject for () {
 }
 
 /// A user.
-#[derive(Serialize, Deserialize, ToSchema)]
+#[derive(Default, Serialize, Deserialize, ToSchema)]
 pub struct UserParam {
     /// The user's uid.
     pub uid: Required,

@@ -1,9 +1,28 @@
 //! The recent processing steps of a message or a user (docs/operations/monitoring.md).
 
 use crate::input::{MessageIdParam, Positive, Required};
+use crate::operation::operations;
 use serde::{Deserialize, Serialize};
 
-#[derive(Deserialize, utoipa::ToSchema)]
+operations! {
+    /// Returns the recent processing steps of a message or user from all nodes.
+    ///
+    /// Specify `message_id`, `client_msg_no` or `uid`.
+    GetTimeline: Get "/timeline" (StepsQuery) -> TimelineResponse {
+        access: BackendOnly,
+        example: "client_msg_no=n1&uid=ann&limit=50",
+    }
+
+    /// Exports the timeline of a recent message as trace spans.
+    ///
+    /// The spans go to `trace.endpoint` if it is set, otherwise to this node's log.
+    ExportTrace: Post "/trace" (TraceRequest) -> TraceResponse {
+        access: BackendOnly,
+        example: r#"{"client_msg_no":"n1"}"#,
+    }
+}
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct StepsQuery {
     #[serde(rename = "..id")]
     pub id: MessageIdParam,
@@ -16,14 +35,14 @@ pub struct StepsQuery {
     pub limit: Positive,
 }
 
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct TraceRequest {
     /// The `client_msg_no` of the message.
     pub client_msg_no: Required,
 }
 
 /// The completeness of the result of a timeline query.
-#[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct TimelineCoverage {
     /// `true` if older matching steps were omitted because of the limit.
     pub more: bool,
@@ -35,7 +54,7 @@ pub struct TimelineCoverage {
 }
 
 /// The completeness of the timelines of one node.
-#[derive(Clone, Debug, Serialize, utoipa::ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct NodeCoverage {
     /// The ID of the node.
     pub node_id: u64,
@@ -46,7 +65,7 @@ pub struct NodeCoverage {
 }
 
 /// The processing steps of a message or a user on all nodes.
-#[derive(Debug, Serialize, utoipa::ToSchema)]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct TimelineResponse {
     /// The matching steps, oldest first.
     pub steps: Vec<TimelineRow>,
@@ -55,7 +74,7 @@ pub struct TimelineResponse {
 }
 
 /// The result of exporting the processing steps of a message as trace spans.
-#[derive(Debug, Serialize, utoipa::ToSchema)]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct TraceResponse {
     /// The trace ID, as 32 hexadecimal digits.
     pub trace_id: String,

@@ -19,6 +19,8 @@ use wukong_client::blocking::Api;
 use wukong_net::rpc::Base64Bytes;
 use wukong_storage::StoppedStore;
 use wukong_types::backup::{DataInfo, SnapshotInfo};
+use wukong_types::op;
+use wukong_types::operation::Operation;
 
 /// The connection to the node that serves a backup.
 pub struct ServerClient<'a> {
@@ -58,7 +60,7 @@ impl ServerSnapshot<'_> {
         let node_id = store.node;
         let ranges = postcard::to_allocvec(ranges)?;
         let request = ReadRequest { snapshot: self.name.clone(), node_id, ranges: Base64Bytes::encode(&ranges) };
-        let page = self.server.post("/backup/read", &request, |page| rows::strip_page_checksum(&ranges, page))?;
+        let page = self.server.post(op::ReadBackup::PATH, &request, |page| rows::strip_page_checksum(&ranges, page))?;
         match page.strip_prefix(&[UNREADABLE]) {
             Some(reason) => Err(unreadable_error(store, &String::from_utf8_lossy(reason))),
             None => Ok(page),
@@ -69,7 +71,7 @@ impl ServerSnapshot<'_> {
 impl Drop for ServerSnapshot<'_> {
     fn drop(&mut self) {
         // If this request fails, the snapshots are closed after the idle timeout.
-        let _ = self.server.api.post("/backup/end", &json!({"snapshot": self.name}));
+        let _ = self.server.api.post(op::EndBackup::PATH, &json!({"snapshot": self.name}));
     }
 }
 
@@ -100,7 +102,7 @@ impl<'a> Source<'a> {
         let decode = |response: Bytes| {
             serde_json::from_slice(&response).ok().filter(|info: &SnapshotInfo| info.checksum == compute_checksum(info))
         };
-        let info: SnapshotInfo = server.post("/backup/begin", &json!({}), decode)?;
+        let info: SnapshotInfo = server.post(op::BeginBackup::PATH, &json!({}), decode)?;
         let version = snapshot_version();
         let layout = decode_layout(&info).filter(|_| info.version == version);
         let access = StoreAccess::Running(ServerSnapshot { server, name: info.snapshot });

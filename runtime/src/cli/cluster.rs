@@ -12,16 +12,16 @@ use std::time::Duration;
 use wait::{Goal, WaitArgs, wait_for};
 use wukong_client::ApiError;
 use wukong_client::blocking::Api;
-use wukong_types::clock::ClockConfirmation;
 use wukong_types::cluster::TransferSlotRequest;
 use wukong_types::cluster::changes::{
     AcceptedChange, MoveReplicaRequest, PlannerRequest, RemoveNodesRequest, RepairNodeRequest, ReplaceNodeRequest,
     SetReplicasRequest,
 };
-use wukong_types::cluster::compat::UpstreamSlotList;
 use wukong_types::cluster::status::ClusterStatus;
-use wukong_types::cluster::upgrade::{UpgradeRequest, UpgradeResult};
+use wukong_types::cluster::upgrade::UpgradeRequest;
 use wukong_types::input::List;
+use wukong_types::op;
+use wukong_types::operation::Operation;
 use wukong_util::limits::SLOTS;
 use wukong_util::time_format::format_duration;
 
@@ -184,7 +184,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
 }
 
 fn fetch_status(api: &Api) -> Result<ClusterStatus, ApiError> {
-    api.get_json("/cluster/status")
+    api.call::<op::GetClusterStatus>(&())
 }
 
 /// Performs `action` and returns the text to print and the exit code.
@@ -195,56 +195,60 @@ fn execute(api: &Api, action: Action) -> CommandResult {
         Action::CanStop { node } => Ok(format_can_stop(&fetch_status(api)?, node)),
         Action::Nodes => Ok((format_addresses(&fetch_status(api)?), 0)),
         Action::Slots => {
-            let slots: UpstreamSlotList = api.get_json("/cluster/allslot")?;
+            let slots = api.call::<op::ListAllSlots>(&())?;
             let rows = slots.data.iter().map(|slot| json!([slot.id, slot.leader_id, slot.replicas]));
             Ok((format_table(rows, "id leader_id replicas").unwrap_or_default(), 0))
         }
         Action::Remove { nodes, cancel, options } => {
             let node_ids = List::new(&nodes);
-            submit(api, "remove", options, |dry_run| RemoveNodesRequest { node_ids, cancel, dry_run })
+            submit::<op::RemoveNodes>(api, options, |dry_run| RemoveNodesRequest { node_ids, cancel, dry_run })
         }
         Action::Replace { node, store, options } => {
             let node_id = node.into();
             let store_id = store.unwrap_or_default();
-            submit(api, "replace", options, |dry_run| ReplaceNodeRequest { node_id, store_id, dry_run })
+            submit::<op::ReplaceNode>(api, options, |dry_run| ReplaceNodeRequest { node_id, store_id, dry_run })
         }
         Action::Repair { node, store, cancel, options } => {
             let node_id = node.into();
             let store_id = store.unwrap_or_default();
-            submit(api, "repair", options, |dry_run| RepairNodeRequest { node_id, store_id, cancel, dry_run })
+            submit::<op::RepairNode>(api, options, |dry_run| RepairNodeRequest { node_id, store_id, cancel, dry_run })
         }
         Action::Replicas { count, confirm, options } => {
-            submit(api, "replicas", options, |dry_run| SetReplicasRequest { replicas: count, confirm, dry_run })
+            submit::<op::SetReplicas>(api, options, |dry_run| SetReplicasRequest { replicas: count, confirm, dry_run })
         }
         Action::Move { slot, from, to, options } => {
             let slot = Some(slot.into());
             let from_node_id = from.into();
             let to_node_id = to.into();
-            submit(api, "move", options, |dry_run| MoveReplicaRequest { slot, from_node_id, to_node_id, dry_run })
+            submit::<op::MoveReplica>(api, options, |dry_run| MoveReplicaRequest {
+                slot,
+                from_node_id,
+                to_node_id,
+                dry_run,
+            })
         }
-        Action::Pause(options) => submit(api, "pause", options, |dry_run| PlannerRequest { dry_run }),
-        Action::Resume(options) => submit(api, "resume", options, |dry_run| PlannerRequest { dry_run }),
+        Action::Pause(options) => submit::<op::PausePlanner>(api, options, |dry_run| PlannerRequest { dry_run }),
+        Action::Resume(options) => submit::<op::ResumePlanner>(api, options, |dry_run| PlannerRequest { dry_run }),
         Action::ConfirmClock => confirm_clock(api),
         Action::Upgrade { dry_run } => upgrade(api, dry_run),
         Action::Transfer { slot, to } => {
             let request = TransferSlotRequest { slot: Some(slot.into()), node_id: to.into() };
-            api.post_json::<wukong_types::Status>("/cluster/transfer", &request)?;
+            api.call::<op::TransferSlot>(&request)?;
             Ok((format!("Transferred slot {slot} to node {to}."), 0))
         }
     }
 }
 
-/// Posts a change to `/cluster/{route}`. `build` creates the request from the value of `--dry-run`.
-fn submit<R: serde::Serialize>(
+/// Requests the change `O`. `build` creates the request from the value of `--dry-run`.
+fn submit<O: Operation<Subject = (), Response = AcceptedChange>>(
     api: &Api,
-    route: &str,
     options: ChangeArgs,
-    build: impl FnOnce(bool) -> R,
+    build: impl FnOnce(bool) -> O::Request,
 ) -> CommandResult {
     let body = build(options.dry_run);
     // The version only selects the message, so a failed status request must not prevent the change.
     let version_before = fetch_status(api).ok().map(|state| state.topology_version);
-    let AcceptedChange { topology_version: version, moves } = api.post_json(&format!("/cluster/{route}"), &body)?;
+    let AcceptedChange { topology_version: version, moves } = api.call::<O>(&body)?;
     if options.dry_run {
         let summary = format!("The change is possible, and would take {} moves.", moves.len());
         let rows = moves.iter().map(|planned| json!([planned.slot, planned.from, planned.to]));
@@ -253,7 +257,7 @@ fn submit<R: serde::Serialize>(
     }
     let outcome = if version_before != Some(version) {
         "The change is recorded."
-    } else if route == "replace" {
+    } else if O::PATH == op::ReplaceNode::PATH {
         "Nothing has changed, because this replacement is already in progress or finished. If the new data directory \
          is lost too, repeat the command with --store and the ID from `wukongim cluster nodes`."
     } else {
@@ -263,12 +267,12 @@ fn submit<R: serde::Serialize>(
         return Ok((format!("{outcome} `wukongim cluster status` shows the progress."), 0));
     }
     super::print_line(outcome);
-    let goal = if route == "pause" { Goal::NoMoves(version) } else { Goal::Finished(version) };
+    let goal = if O::PATH == op::PausePlanner::PATH { Goal::NoMoves(version) } else { Goal::Finished(version) };
     wait_for(api, goal, options.waiting.timeout)
 }
 
 fn confirm_clock(api: &Api) -> CommandResult {
-    let response: ClockConfirmation = api.post_json("/cluster/confirm_clock", &json!({}))?;
+    let response = api.call::<op::ConfirmClock>(&())?;
     let text = match response.confirmed_jump_ms {
         0 => "The clock has not jumped. There is nothing to confirm.".to_owned(),
         ms => format!("Confirmed a jump of {}.", format_duration(Duration::from_millis(ms))),
@@ -277,7 +281,7 @@ fn confirm_clock(api: &Api) -> CommandResult {
 }
 
 fn upgrade(api: &Api, dry_run: bool) -> CommandResult {
-    let response: UpgradeResult = api.post_json("/cluster/upgrade", &UpgradeRequest { dry_run })?;
+    let response = api.call::<op::UpgradeCluster>(&UpgradeRequest { dry_run })?;
     let from = response.previous_level;
     let to = response.feature_level;
     let text = if from == to {

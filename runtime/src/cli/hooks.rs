@@ -9,11 +9,12 @@ use std::process::ExitCode;
 use wukong_api::ids::DeadLetterId;
 use wukong_client::ApiError;
 use wukong_client::blocking::Api;
-use wukong_types::Paged;
 use wukong_types::hooks::HookStatus;
 use wukong_types::hooks::dead_letters::{
-    DeadLetterCount, DeadLetterDetails, DeadLetterSelection, DeadLetterSubject, DeadLetterSummary,
+    DeadLetterCount, DeadLetterQuery, DeadLetterSelection, DeadLetterSubject, DeadLettersQuery,
 };
+use wukong_types::op;
+use wukong_types::operation::Operation;
 
 /// Show the delivery status of webhooks and other receivers, and manage dead letters
 ///
@@ -78,14 +79,14 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         None | Some(Action::Status) => status(api),
         Some(Action::List { limit, after }) => list(api, *limit, *after),
         Some(Action::Show { id }) => {
-            let details: DeadLetterDetails = api.get_json(&format!("/hooks/dead_letter?id={id}"))?;
+            let details = api.call::<op::GetDeadLetter>(&DeadLetterQuery { id: id.to_string().as_str().into() })?;
             Ok(format!("{:#}", json!(details)))
         }
         Some(Action::Retry(selector)) => {
-            update_dead_letters(api, "/hooks/retry", selector).map(|n| format!("{n} will be retried"))
+            update_dead_letters::<op::RetryDeadLetters>(api, selector).map(|n| format!("{n} will be retried"))
         }
         Some(Action::Drop(selector)) => {
-            update_dead_letters(api, "/hooks/drop", selector).map(|n| format!("{n} dropped"))
+            update_dead_letters::<op::DropDeadLetters>(api, selector).map(|n| format!("{n} dropped"))
         }
     })?;
     super::print_line(text.trim());
@@ -95,7 +96,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
 /// Formats the state of all hook receivers as two tables. The first lists the feeds, each of which is one kind of event
 /// for one receiver. The second lists the interceptors, which are receivers that can reject a message.
 fn status(api: &Api) -> Result<String, ApiError> {
-    let HookStatus { feeds, interceptors, warnings } = api.get_json("/hooks")?;
+    let HookStatus { feeds, interceptors, warnings } = api.call::<op::GetHookStatus>(&())?;
     let feeds = feeds.iter().map(|f| {
         // If `more` is set, `waiting` is only a lower bound.
         let waiting = format!("{}{}", f.waiting, if f.more { "+" } else { "" });
@@ -114,7 +115,7 @@ fn status(api: &Api) -> Result<String, ApiError> {
     parts.extend(warnings.iter().map(|text| format!("Warning: {}.", printable(text))));
     // The `dead` counters in the table reset on restart, but dead letters persist. The counters therefore cannot tell
     // whether dead letters exist, so ask the server.
-    if !api.get_json::<Paged<DeadLetterSummary>>("/hooks/dead_letters?limit=1")?.items.is_empty() {
+    if !api.call::<op::ListDeadLetters>(&DeadLettersQuery { limit: 1, after: String::new() })?.items.is_empty() {
         parts.push("There are dead letters. Run `wukongim hooks list` to see them.".into());
     }
     Ok(parts.join("\n\n"))
@@ -122,7 +123,7 @@ fn status(api: &Api) -> Result<String, ApiError> {
 
 fn list(api: &Api, limit: u16, after: Option<DeadLetterId>) -> Result<String, ApiError> {
     let after = after.map(|id| id.to_string()).unwrap_or_default();
-    let page: Paged<DeadLetterSummary> = api.get_json(&format!("/hooks/dead_letters?limit={limit}&after={after}"))?;
+    let page = api.call::<op::ListDeadLetters>(&DeadLettersQuery { limit: limit.into(), after })?;
     let rows = page.items.iter().map(|item| {
         let subject = match &item.subject {
             DeadLetterSubject::Log { channel_id, .. }
@@ -139,14 +140,17 @@ fn list(api: &Api, limit: u16, after: Option<DeadLetterId>) -> Result<String, Ap
     })
 }
 
-/// Applies the route `path` (retry or drop) to the selected dead letters, with one request per page. Returns the number
-/// of processed dead letters.
-fn update_dead_letters(api: &Api, path: &str, selector: &DeadLetterSelector) -> Result<usize, ApiError> {
+/// Applies `O` (retry or drop) to the selected dead letters, with one request per page. Returns the number of processed
+/// dead letters.
+fn update_dead_letters<O>(api: &Api, selector: &DeadLetterSelector) -> Result<usize, ApiError>
+where
+    O: Operation<Subject = (), Request = DeadLetterSelection, Response = DeadLetterCount>,
+{
     let mut count = 0;
     let mut after = String::new();
     loop {
         let id = selector.id.map(|id| id.to_string()).unwrap_or_default();
-        let response: DeadLetterCount = api.post_json(path, &DeadLetterSelection { id, all: selector.all, after })?;
+        let response = api.call::<O>(&DeadLetterSelection { id, all: selector.all, after })?;
         count += response.count;
         after = response.next;
         if after.is_empty() {

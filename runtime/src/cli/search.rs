@@ -7,6 +7,7 @@ use std::time::Duration;
 use wukong_client::ApiError;
 use wukong_client::blocking::Api;
 use wukong_search::Status;
+use wukong_types::op;
 
 /// Interval at which the progress of a rebuild is polled.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
@@ -41,12 +42,12 @@ pub fn run(args: &Args) -> Result<ExitCode> {
 }
 
 fn fetch_status(api: &Api) -> Result<Status, ApiError> {
-    api.get_json("/search/status")
+    api.call::<op::GetSearchStatus>(&())
 }
 
 /// Starts a rebuild and prints its progress until it is finished.
 fn rebuild(api: &Api) -> Result<(), ApiError> {
-    api.post("/search/rebuild", &())?;
+    api.call::<op::RebuildSearchIndex>(&())?;
     let mut last_printed = None;
     loop {
         let current = fetch_status(api)?;

@@ -97,6 +97,8 @@ fn features_are_off_unless_listed_and_names_can_come_from_the_jwt() {
     for authorization in [bearer(&jwt::sign(&claims, jwt::SECRET)), basic("ann", "stored")] {
         let change = json!({"NAME": "Boss", "avatar": "forged", "extra": "busy"});
         assert_eq!(outcome(&call(&server, &authorization, "/profile/set", &change)), OK);
+        // The values are ignored, so their types are not checked.
+        assert_eq!(outcome(&call(&server, &authorization, "/profile/set", &json!({"name": 1, "avatar": []}))), OK);
     }
     let read =
         call_as(&server, "bob", "/profile/get", &json!({"channels": [{"channel_id": "ann", "channel_type": 1}]}));

@@ -1,10 +1,62 @@
 //! Changes of the nodes of a cluster and of the placement of its slots (docs/operations/runbook.md).
 
 use crate::input::List;
+use crate::operation::operations;
 use serde::{Deserialize, Serialize};
 
 /// The maximum number of nodes that one request removes.
 pub const REMOVED_NODES_MAX: usize = 7;
+
+operations! {
+    /// Moves all replicas off some nodes, and then removes the nodes from the cluster.
+    RemoveNodes: Post "/cluster/remove" (RemoveNodesRequest) -> AcceptedChange {
+        access: BackendOnly,
+        format: StrictJson,
+        example: r#"{"node_ids":[1004,1005],"dry_run":true}"#,
+    }
+
+    /// Retires the data directory of a stopped node permanently, so that the node can return with an empty one.
+    ReplaceNode: Post "/cluster/replace" (ReplaceNodeRequest) -> AcceptedChange {
+        access: BackendOnly,
+        format: StrictJson,
+        example: r#"{"node_id":1002,"dry_run":true}"#,
+    }
+
+    /// Gives a running node a new copy of its data, as soon as the other replicas of its slots are in sync.
+    RepairNode: Post "/cluster/repair" (RepairNodeRequest) -> AcceptedChange {
+        access: BackendOnly,
+        format: StrictJson,
+        example: r#"{"node_id":1002,"dry_run":true}"#,
+    }
+
+    /// Sets the number of replicas of each slot.
+    SetReplicas: Post "/cluster/replicas" (SetReplicasRequest) -> AcceptedChange {
+        access: BackendOnly,
+        format: StrictJson,
+        example: r#"{"replicas":5,"dry_run":true}"#,
+    }
+
+    /// Moves one replica of a slot to another node. The planner then no longer moves that slot for balance.
+    MoveReplica: Post "/cluster/move" (MoveReplicaRequest) -> AcceptedChange {
+        access: BackendOnly,
+        format: StrictJson,
+        example: r#"{"slot":17,"from_node_id":1002,"to_node_id":1005}"#,
+    }
+
+    /// Stops the planner from starting moves. The moves in progress finish.
+    PausePlanner: Post "/cluster/pause" (PlannerRequest) -> AcceptedChange {
+        access: BackendOnly,
+        format: StrictJson,
+        example: "{}",
+    }
+
+    /// Lets the planner start moves again.
+    ResumePlanner: Post "/cluster/resume" (PlannerRequest) -> AcceptedChange {
+        access: BackendOnly,
+        format: StrictJson,
+        example: "{}",
+    }
+}
 
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct RemoveNodesRequest {

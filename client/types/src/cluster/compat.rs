@@ -1,9 +1,40 @@
 //! Nodes and slots in the format of upstream WuKongIM (http-api 16.1, 16.3).
 
+use crate::Status;
+use crate::operation::operations;
 use serde::{Deserialize, Serialize};
 
+operations! {
+    /// Lists the nodes in the format of upstream WuKongIM. `/cluster/status` has more details.
+    ListNodes: Get "/cluster/nodes" (()) -> UpstreamNodeList {
+        access: BackendOnly,
+    }
+
+    /// Returns the same list as `/cluster/nodes`.
+    ListSimpleNodes: Get "/cluster/simpleNodes" (()) -> UpstreamNodeList {
+        access: BackendOnly,
+    }
+
+    /// Returns this node's entry of `/cluster/nodes`.
+    GetLocalNode: Get "/cluster/node" (()) -> UpstreamNode {
+        access: BackendOnly,
+    }
+
+    /// Lists the slots in the format of upstream WuKongIM. `/cluster/slots` has more details.
+    ListAllSlots: Get "/cluster/allslot" (()) -> UpstreamSlotList {
+        access: BackendOnly,
+    }
+
+    /// Transfers the leadership of a slot if `migrate_to` has a replica, and otherwise moves a replica to that node.
+    MigrateSlot: Post "/cluster/slots/{id}/migrate" (MigrateSlotRequest) -> Status {
+        access: BackendOnly,
+        path_parameter: u16,
+        example: r#"{"migrate_from":1001,"migrate_to":1004}"#,
+    }
+}
+
 /// A node, in the format of upstream WuKongIM.
-#[derive(Serialize, utoipa::ToSchema)]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub struct UpstreamNode {
     pub id: u16,
     /// Always 0, which means that the node can have replicas.
@@ -37,13 +68,13 @@ pub struct UpstreamNode {
     pub status_format: String,
 }
 
-#[derive(Serialize, utoipa::ToSchema)]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub struct UpstreamNodeList {
     pub total: usize,
     pub data: Vec<UpstreamNode>,
 }
 
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct MigrateSlotRequest {
     /// The ID of a node that has a replica of the slot.
     #[schema(minimum = 1, maximum = 1023)]

@@ -5,7 +5,30 @@ pub mod compat;
 pub mod status;
 pub mod upgrade;
 
+use crate::input::Uids;
+use crate::operation::operations;
+use crate::{Array, Status};
 use serde::{Deserialize, Serialize};
+
+operations! {
+    /// Returns the addresses that a client should connect to.
+    GetRoute: Get "/route" (UserRouteQuery) -> ClientAddresses {
+        access: BackendOnly,
+    }
+
+    /// Groups a list of uids by the addresses that they should connect to.
+    GetRoutes: Post "/route/batch" (Uids) -> Array<RouteGroup> {
+        access: BackendOnly,
+        query: RouteQuery,
+        example: r#"["ann"]"#,
+    }
+
+    /// Transfers the leadership of a slot to another node.
+    TransferSlot: Post "/cluster/transfer" (TransferSlotRequest) -> Status {
+        access: BackendOnly,
+        example: r#"{"slot":17,"node_id":1001}"#,
+    }
+}
 
 /// The addresses at which clients connect to a node.
 #[derive(Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
@@ -36,7 +59,7 @@ pub struct RouteGroup {
     pub uids: Vec<String>,
 }
 
-#[derive(Default, Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct RouteQuery {
     /// 1: return the TCP address for the internal network.
     pub intranet: u8,
@@ -51,7 +74,7 @@ pub struct RouteQuery {
     pub node_id_upper: Option<u64>,
 }
 
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct UserRouteQuery {
     /// In a cluster, return the addresses of the best node for this user.
     pub uid: String,

@@ -2,8 +2,18 @@
 
 use super::ClientAddresses;
 use crate::clock::ClockReport;
+use crate::operation::operations;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+
+operations! {
+    /// Returns this node's view of the cluster: the nodes, the slot leaders, the replicas and the unfinished changes.
+    ///
+    /// The route works without a quorum, because operators need it most when quorum is lost.
+    GetClusterStatus: Get "/cluster/status" (()) -> ClusterStatus {
+        access: BackendOnly,
+    }
+}
 
 #[derive(Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ClusterStatus {

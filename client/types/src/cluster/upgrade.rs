@@ -1,6 +1,18 @@
 //! The activation of a new version (docs/operations/upgrading.md).
 
+use crate::operation::operations;
 use serde::{Deserialize, Serialize};
+
+operations! {
+    /// Activates the features of a new version, once all nodes run it. The previous version cannot be used afterward.
+    ///
+    /// Responds when all reachable nodes accept the new features. Also works on a standalone node. Safe to repeat.
+    UpgradeCluster: Post "/cluster/upgrade" (UpgradeRequest) -> UpgradeResult {
+        access: BackendOnly,
+        format: StrictJson,
+        example: r#"{"dry_run":true}"#,
+    }
+}
 
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct UpgradeRequest {

@@ -7,7 +7,7 @@ use crate::input::{Base64, LargeInteger, List, Required};
 use crate::messages::Message;
 use crate::operation::{PAGE_SIZE_MAX, operations};
 use crate::subject::{Subject, UserParam};
-use crate::{Array, ChannelParam, Status};
+use crate::{Array, ChannelParam, ChannelRef, Status};
 use serde::{Deserialize, Serialize};
 use settings::ConversationSettings;
 use std::borrow::Cow;
@@ -49,6 +49,20 @@ operations! {
         access: Users(Fixed),
         subject: UserParam,
         example: r#"{"channel_id":"group1","channel_type":2,"uid":"bob"}"#,
+    }
+
+    /// Returns a user's conversations for the given channels.
+    SyncConversationsByChannels: Post "/conversation/syncByChannels" (SyncByChannelsRequest)
+        -> Array<ConversationItem<'static>>
+    {
+        access: BackendOnly,
+        example: r#"{"uid":"ann","channels":[{"channel_id":"group1","channel_type":2}]}"#,
+    }
+
+    /// Lists the channels of a user's conversations, with IDs in stored form.
+    ListConversationChannels: Post "/conversation/channels" (UserParam) -> Array<ChannelRef> {
+        access: BackendOnly,
+        example: r#"{"uid":"ann"}"#,
     }
 }
 
@@ -151,7 +165,7 @@ impl Subject for SyncViewerParam {
 
 pub type ChannelList = List<ChannelParam, CONVERSATIONS_MAX>;
 
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SyncByChannelsRequest {
     /// The user's uid.
     pub uid: Required,

@@ -1,7 +1,37 @@
 //! Hook events that the server has stopped retrying (docs/guide/hooks.md).
 
+use crate::Paged;
 use crate::input::Required;
+use crate::operation::operations;
 use serde::{Deserialize, Serialize};
+
+operations! {
+    /// Lists dead letters in pages. A dead letter holds hook events that could not be delivered.
+    ListDeadLetters: Get "/hooks/dead_letters" (DeadLettersQuery) -> Paged<DeadLetterSummary> {
+        access: BackendOnly,
+        example: "limit=20",
+    }
+
+    /// Returns one dead letter with its undelivered request bodies.
+    GetDeadLetter: Get "/hooks/dead_letter" (DeadLetterQuery) -> DeadLetterDetails {
+        access: BackendOnly,
+        example: "id=12-3456-0",
+    }
+
+    /// Retries dead letters. Their maximum retry age starts again.
+    RetryDeadLetters: Post "/hooks/retry" (DeadLetterSelection) -> DeadLetterCount {
+        access: BackendOnly,
+        format: StrictJson,
+        example: r#"{"all":true}"#,
+    }
+
+    /// Deletes dead letters. The messages themselves are not deleted.
+    DropDeadLetters: Post "/hooks/drop" (DeadLetterSelection) -> DeadLetterCount {
+        access: BackendOnly,
+        format: StrictJson,
+        example: r#"{"all":true}"#,
+    }
+}
 
 /// Hook events that could not be delivered.
 #[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
@@ -66,7 +96,7 @@ pub struct DeadLetterDetails {
     pub bodies: Vec<serde_json::Value>,
 }
 
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct DeadLettersQuery {
     /// The page size. Default: 100, maximum: 1,000.
     pub limit: usize,
@@ -74,7 +104,7 @@ pub struct DeadLettersQuery {
     pub after: String,
 }
 
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct DeadLetterQuery {
     /// The ID of the dead letter, from `/hooks/dead_letters`.
     pub id: Required,

@@ -4,7 +4,17 @@ pub mod calls;
 pub mod dead_letters;
 pub mod plugins;
 
+use crate::operation::operations;
 use serde::{Deserialize, Serialize};
+
+operations! {
+    /// Returns the status of event delivery and of interceptors, summed over all nodes.
+    ///
+    /// A node's counters reset when it restarts.
+    GetHookStatus: Get "/hooks" (()) -> HookStatus {
+        access: BackendOnly,
+    }
+}
 
 #[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct HookStatus {

@@ -1,11 +1,80 @@
 //! Plugins and their bots (http-api 13).
 
 use crate::input::{AnyJson, Required};
-use crate::is_zero;
+use crate::node::NodeParam;
+use crate::operation::operations;
+use crate::response::{OtherResponse, Untyped};
+use crate::{Array, Status, is_zero};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-#[derive(Deserialize, utoipa::ToSchema)]
+operations! {
+    /// Lists the plugins of a node that have started and have not been uninstalled.
+    ListPlugins: Get "/plugins" (PluginsQuery) -> Array<Plugin> {
+        access: BackendOnly,
+        example: "type=ai",
+    }
+
+    /// Lists the files that a node tried to run as plugins, with the last 100 lines of output of each.
+    ListPluginFiles: Get "/plugin/files" (NodeParam) -> Array<PluginFile> {
+        access: BackendOnly,
+    }
+
+    /// Forwards a request with any HTTP method to a plugin, and returns the plugin's response.
+    ///
+    /// `path` is the plugin number followed by the plugin's own path, such as `wk.plugin.example/hello`. HTTP 400 with
+    /// `status` 404 in the body: the plugin is not running. HTTP 500: the plugin did not respond within 5 seconds.
+    CallPlugin: Any "/plugins/{path}" (()) -> Untyped {
+        access: BackendOnly,
+        format: Unparsed,
+        path_parameter: String,
+        other_responses: &[OtherResponse {
+            status: None,
+            description: Some("The plugin's response"),
+            media_type: Some("*/*"),
+            schema: None,
+        }],
+    }
+
+    /// Replaces the configuration of the plugin with the number `plugin`.
+    ConfigurePlugin: Post "/pluginconfig/{plugin}" (ConfigurePluginRequest) -> Status {
+        access: BackendOnly,
+        path_parameter: String,
+        example: r#"{"node_id":1001,"config":{"word":"darn"}}"#,
+    }
+
+    /// Lists the bots (users who are bound to a plugin), newest first.
+    ListPluginBindings: Get "/plugin/bind" (BindingsQuery) -> Array<PluginBinding> {
+        access: BackendOnly,
+        example: "plugin_no=wk.plugin.example&uid=helper",
+    }
+
+    /// Binds a user to a plugin. The user becomes a bot, and the plugin receives the messages sent to the user.
+    BindPlugin: Post "/plugin/bind" (BindRequest) -> Status {
+        access: BackendOnly,
+        example: r#"{"plugin_no":"wk.plugin.example","uid":"helper"}"#,
+    }
+
+    /// Binds a user to a plugin. An alias of `POST /plugin/bind`.
+    UpdatePluginNo: Post "/user/update_plugin_no" (BindRequest) -> Status {
+        access: BackendOnly,
+        example: r#"{"plugin_no":"wk.plugin.example","uid":"helper"}"#,
+    }
+
+    /// Unbinds a user from a plugin. The plugin no longer receives the messages sent to the user.
+    UnbindPlugin: Post "/plugin/unbind" (BindRequest) -> Status {
+        access: BackendOnly,
+        example: r#"{"plugin_no":"wk.plugin.example","uid":"helper"}"#,
+    }
+
+    /// Stops a plugin, and deletes its file and configuration.
+    UninstallPlugin: Post "/plugin/uninstall" (UninstallRequest) -> Status {
+        access: BackendOnly,
+        example: r#"{"plugin_no":"wk.plugin.example"}"#,
+    }
+}
+
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct PluginsQuery {
     /// The ID of the node. By default, the node that receives the request.
     pub node_id: u64,
@@ -49,7 +118,7 @@ pub struct Plugin {
     pub last_error: String,
 }
 
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ConfigurePluginRequest {
     /// The ID of any node. It is only validated, because the configuration applies to all nodes.
     #[schema(minimum = 1)]
@@ -59,7 +128,7 @@ pub struct ConfigurePluginRequest {
     pub config: AnyJson,
 }
 
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct BindingsQuery {
     /// Return only the bots of this plugin.
     pub plugin_no: String,
@@ -70,7 +139,7 @@ pub struct BindingsQuery {
 }
 
 /// The binding of a bot to a plugin. Both times are that of its creation, in Unix nanoseconds.
-#[derive(Serialize, utoipa::ToSchema)]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub struct PluginBinding {
     pub plugin_no: String,
     pub uid: String,
@@ -80,7 +149,7 @@ pub struct PluginBinding {
     pub updated_at_str: String,
 }
 
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct BindRequest {
     /// The plugin number (the plugin's ID), such as `wk.plugin.example`.
     pub plugin_no: Required,
@@ -88,7 +157,7 @@ pub struct BindRequest {
     pub uid: Required,
 }
 
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct UninstallRequest {
     /// The plugin number (the plugin's ID), such as `wk.plugin.example`.
     pub plugin_no: Required,

@@ -7,7 +7,7 @@
 use super::json::JsonText;
 use super::{FIND_MESSAGES_MAX, InvalidRequest, LargeInteger, Lazy, List};
 use serde::de::Error;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use utoipa::ToSchema;
 
 const EXPECTED: &str = "a 64-bit integer without a fraction or an exponent, or a string with its digits; in \
@@ -55,6 +55,12 @@ impl<'de> Deserialize<'de> for MessageId {
     }
 }
 
+impl Serialize for MessageId {
+    fn serialize<W: Serializer>(&self, serializer: W) -> Result<W::Ok, W::Error> {
+        serializer.collect_str(&self.0.id)
+    }
+}
+
 /// The fields that identify one message.
 #[derive(Default, Serialize, Deserialize, ToSchema)]
 pub struct MessageIdParam {
@@ -97,7 +103,7 @@ type Ids = Lazy<List<MessageId, FIND_MESSAGES_MAX, LargeInteger>>;
 type IdStrings = List<MessageId, FIND_MESSAGES_MAX>;
 
 /// The fields that identify several messages.
-#[derive(Deserialize, ToSchema)]
+#[derive(Default, Serialize, Deserialize, ToSchema)]
 pub struct MessageIdsParam {
     /// The IDs of the messages.
     message_ids: Ids,
@@ -106,6 +112,12 @@ pub struct MessageIdsParam {
 }
 
 impl MessageIdsParam {
+    /// Selects the messages `ids`.
+    pub fn new(ids: &[i64]) -> Self {
+        let ids = ids.iter().map(|&id| MessageId(ParsedId { id, may_be_rounded: false }));
+        Self { message_ids: Lazy::default(), message_idstrs: ids.collect() }
+    }
+
     /// Returns the ids. Fails if there are too many, or if one of them is not exactly an integer.
     pub fn get(self) -> Result<Vec<i64>, InvalidRequest> {
         Ok(self.parse()?.iter().map(|parsed| parsed.id).collect())

@@ -31,6 +31,9 @@ pub const LIST_CHANGE_MAX: usize = 100_000;
 /// The maximum number of messages that a request selects.
 pub const FIND_MESSAGES_MAX: usize = 1_000;
 
+/// The only key of an object that [`to_json`] replaces with its value, which it does not convert.
+const VERBATIM_KEY: &str = "\0verbatim";
+
 /// The complete error message for an invalid request.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
@@ -48,7 +51,10 @@ fn to_wire_format(value: Value) -> Value {
     match value {
         Value::Bool(flag) => u8::from(flag).into(),
         Value::Array(elements) => elements.into_iter().map(to_wire_format).collect(),
-        Value::Object(fields) => {
+        Value::Object(mut fields) => {
+            if let Some(value) = fields.remove(VERBATIM_KEY) {
+                return value;
+            }
             let mut object = Map::new();
             for (name, value) in fields {
                 match to_wire_format(value) {

@@ -2,7 +2,7 @@
 
 use super::deserializer::{Input, Source, type_error};
 use super::json::JsonText;
-use super::{InvalidRequest, LIST_CHANGE_MAX};
+use super::{InvalidRequest, LIST_CHANGE_MAX, VERBATIM_KEY};
 use crate::{SchemaRef, Schemas, collect_schemas, schema_ref};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -83,6 +83,7 @@ impl PartialSchema for LargeInteger {
 impl ToSchema for LargeInteger {}
 
 /// A query parameter that is a positive integer. `None` if it is missing or empty.
+#[derive(Default, Serialize)]
 pub struct Positive(pub Option<u64>);
 
 impl<'de> Deserialize<'de> for Positive {
@@ -98,7 +99,7 @@ impl<'de> Deserialize<'de> for Positive {
 }
 
 /// A value of any type, as compact JSON text. Empty if the value is missing or `null`.
-#[derive(ToSchema)]
+#[derive(Default, ToSchema)]
 #[schema(value_type = serde_json::Value)]
 pub struct AnyJson(pub String);
 
@@ -106,6 +107,14 @@ impl<'de> Deserialize<'de> for AnyJson {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let value = JsonText::deserialize(deserializer)?;
         Ok(Self(if value.is_null() { String::new() } else { value.compact() }))
+    }
+}
+
+impl Serialize for AnyJson {
+    fn serialize<W: Serializer>(&self, serializer: W) -> Result<W::Ok, W::Error> {
+        let text = if self.0.is_empty() { "null" } else { &self.0 };
+        let value: serde_json::Value = serde_json::from_str(text).map_err(<W::Error as ser::Error>::custom)?;
+        serializer.collect_map([(VERBATIM_KEY, value)])
     }
 }
 
@@ -136,14 +145,26 @@ fn parse_array<T: DeserializeOwned, E: Error>(array: JsonText<'_>, limit: usize)
 }
 
 /// An array of at most `MAX` elements. The OpenAPI document uses the schema of `S` for the elements.
-#[derive(Default, Serialize)]
+#[derive(Serialize)]
 #[serde(transparent)]
 pub struct List<T, const MAX: usize, S = T>(pub Vec<T>, #[serde(skip)] PhantomData<fn() -> S>);
 
 impl<T, const MAX: usize, S> List<T, MAX, S> {
     /// Creates a list. Only the server checks its length.
     pub fn new<U: Clone + Into<T>>(elements: &[U]) -> Self {
-        Self(elements.iter().cloned().map(U::into).collect(), PhantomData)
+        elements.iter().cloned().map(U::into).collect()
+    }
+}
+
+impl<T, const MAX: usize, S> FromIterator<T> for List<T, MAX, S> {
+    fn from_iter<I: IntoIterator<Item = T>>(elements: I) -> Self {
+        Self(Vec::from_iter(elements), PhantomData)
+    }
+}
+
+impl<T, const MAX: usize, S> Default for List<T, MAX, S> {
+    fn default() -> Self {
+        Self(Vec::new(), PhantomData)
     }
 }
 
@@ -226,6 +247,18 @@ impl<T: DeserializeOwned> Lazy<T> {
     pub fn parse_as<U: DeserializeOwned>(&self, name: &str) -> Result<U, InvalidRequest> {
         let result = U::deserialize(Input::new(JsonText(&self.0), Source::Field));
         result.map_err(|error| InvalidRequest(error.within(name).to_string().trim_start_matches('.').to_owned()))
+    }
+}
+
+impl<T: Serialize> From<T> for Lazy<T> {
+    fn from(value: T) -> Self {
+        Self(super::to_json(&value).to_string(), PhantomData)
+    }
+}
+
+impl<T> Default for Lazy<T> {
+    fn default() -> Self {
+        Self(JsonText::NULL.as_text().to_owned(), PhantomData)
     }
 }
 

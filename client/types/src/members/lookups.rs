@@ -1,11 +1,47 @@
 //! A channel's flags and lists, and a user's channels (http-api 6.9, 21.1 to 21.3).
 
-use crate::ChannelParam;
 use crate::input::Required;
+use crate::operation::operations;
+use crate::response::Either;
+use crate::{Array, ChannelParam, ChannelRef, Paged};
 use serde::{Deserialize, Serialize};
 
+operations! {
+    /// Returns a channel's flags and the sizes of its member, deny and allow lists.
+    GetChannel: Get "/channel/info" (ChannelParam) -> ChannelInfo {
+        access: BackendOnly,
+        example: "channel_id=group1&channel_type=2",
+    }
+
+    /// Lists the members of a group in pages.
+    ListSubscribers: Get "/channel/subscribers" (ListEntriesQuery) -> Paged<ListEntry> {
+        access: BackendOnly,
+        example: "channel_id=group1&channel_type=2&limit=10",
+    }
+
+    /// Lists a deny list in pages. Users on the deny list of a channel or user cannot send to that channel or user.
+    ListBlacklist: Get "/channel/blacklist" (ListEntriesQuery) -> Paged<ListEntry> {
+        access: BackendOnly,
+        example: "channel_id=group1&channel_type=2&limit=10",
+    }
+
+    /// Lists an allow list, which restricts sending to a channel or user to the listed users.
+    ///
+    /// With `limit`, returns one page. Without it, returns the whole list as an array.
+    ListWhitelist: Get "/channel/whitelist" (ListEntriesQuery) -> Either<Paged<ListEntry>, Array<ListEntry>> {
+        access: BackendOnly,
+        example: "channel_id=group1&channel_type=2&limit=10",
+    }
+
+    /// Lists the channels that a user belongs to, in pages. The ID of a person channel is the other user's uid.
+    ListUserChannels: Get "/user/channels" (UserChannelsQuery) -> Paged<ChannelRef> {
+        access: BackendOnly,
+        example: "uid=ann",
+    }
+}
+
 /// A channel's flags, each 0 or 1 and named as in `POST /channel`, and the sizes of its lists.
-#[derive(Serialize, utoipa::ToSchema)]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ChannelInfo {
     pub channel_id: String,
     pub channel_type: u8,
@@ -33,7 +69,7 @@ pub struct ChannelInfo {
     pub updated_at: String,
 }
 
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct PageQuery {
     /// The page size. Default: 100, maximum: 10,000.
     pub limit: Option<usize>,
@@ -41,7 +77,7 @@ pub struct PageQuery {
     pub after: String,
 }
 
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ListEntriesQuery {
     #[serde(rename = "..channel")]
     pub channel: ChannelParam,
@@ -50,7 +86,7 @@ pub struct ListEntriesQuery {
 }
 
 /// An entry of a member, deny or allow list.
-#[derive(Serialize, utoipa::ToSchema)]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ListEntry {
     /// The FNV-1a hash of the uid, which upstream uses as the row id. It can exceed `int64`, so use `id_str`.
     #[schema(value_type = f64)]
@@ -64,7 +100,7 @@ pub struct ListEntry {
     pub updated_at: String,
 }
 
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct UserChannelsQuery {
     /// The user's uid.
     pub uid: Required,

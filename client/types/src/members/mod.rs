@@ -14,105 +14,90 @@ operations! {
     /// Creates or updates a channel, and optionally adds or replaces its members.
     CreateChannel: Post "/channel" (CreateChannelRequest) -> Status {
         access: BackendOnly,
-        subject: (),
         example: r#"{"channel_id":"group1","channel_type":2,"subscribers":["ann","bob"]}"#,
     }
 
     /// Replaces all flags of a channel.
     UpdateChannel: Post "/channel/info" (ChannelSettings) -> Status {
         access: BackendOnly,
-        subject: (),
         example: r#"{"channel_id":"group9","channel_type":2}"#,
     }
 
     /// Disbands a group. Further messages to it are rejected.
     DisbandChannel: Post "/channel/delete" (ChannelParam) -> Status {
         access: BackendOnly,
-        subject: (),
         example: r#"{"channel_id":"group9","channel_type":2}"#,
     }
 
     /// Adds members to a channel, or replaces all members.
     AddSubscribers: Post "/channel/subscriber_add" (AddSubscribersRequest) -> Status {
         access: BackendOnly,
-        subject: (),
         example: r#"{"channel_id":"group1","channel_type":2,"subscribers":["carl"]}"#,
     }
 
     /// Removes members from a channel.
     RemoveSubscribers: Post "/channel/subscriber_remove" (SubscribersRequest) -> Status {
         access: BackendOnly,
-        subject: (),
         example: r#"{"channel_id":"group1","channel_type":2,"subscribers":["carl"]}"#,
     }
 
     /// Removes all members from a channel.
     ClearSubscribers: Post "/channel/subscriber_remove_all" (ChannelParam) -> Status {
         access: BackendOnly,
-        subject: (),
         example: r#"{"channel_id":"group9","channel_type":2}"#,
     }
 
     /// Adds users to the deny list of a channel or user.
     AddToBlacklist: Post "/channel/blacklist_add" (ChangeListRequest) -> Status {
         access: BackendOnly,
-        subject: (),
         example: r#"{"channel_id":"group8","channel_type":2,"uids":["eve"]}"#,
     }
 
     /// Removes users from the deny list of a channel or user.
     RemoveFromBlacklist: Post "/channel/blacklist_remove" (ChangeListRequest) -> Status {
         access: BackendOnly,
-        subject: (),
         example: r#"{"channel_id":"group8","channel_type":2,"uids":["eve"]}"#,
     }
 
     /// Replaces the deny list of a channel or user.
     SetBlacklist: Post "/channel/blacklist_set" (SetListRequest) -> Status {
         access: BackendOnly,
-        subject: (),
         example: r#"{"channel_id":"group8","channel_type":2,"uids":["eve"]}"#,
     }
 
     /// Clears the deny list of a channel or user.
     ClearBlacklist: Post "/channel/blacklist_remove_all" (ChannelParam) -> Status {
         access: BackendOnly,
-        subject: (),
         example: r#"{"channel_id":"group9","channel_type":2}"#,
     }
 
     /// Adds users to the allow list of a channel or user.
     AddToWhitelist: Post "/channel/whitelist_add" (ChangeListRequest) -> Status {
         access: BackendOnly,
-        subject: (),
         example: r#"{"channel_id":"group8","channel_type":2,"uids":["eve"]}"#,
     }
 
     /// Removes users from the allow list of a channel or user.
     RemoveFromWhitelist: Post "/channel/whitelist_remove" (ChangeListRequest) -> Status {
         access: BackendOnly,
-        subject: (),
         example: r#"{"channel_id":"group8","channel_type":2,"uids":["eve"]}"#,
     }
 
     /// Replaces the allow list of a channel or user.
     SetWhitelist: Post "/channel/whitelist_set" (SetListRequest) -> Status {
         access: BackendOnly,
-        subject: (),
         example: r#"{"channel_id":"group8","channel_type":2,"uids":["eve"]}"#,
     }
 
     /// Clears the allow list of a channel or user.
     ClearWhitelist: Post "/channel/whitelist_remove_all" (ChannelParam) -> Status {
         access: BackendOnly,
-        subject: (),
         example: r#"{"channel_id":"group9","channel_type":2}"#,
     }
 
     /// Replaces the members of a temporary channel.
     SetTempSubscribers: Post "/tmpchannel/subscriber_set" (TempSubscribersRequest) -> Status {
         access: BackendOnly,
-        subject: (),
         example: r#"{"channel_id":"t1","uids":["ann"]}"#,
     }
 }

@@ -1,11 +1,40 @@
 //! The send ban of a user or a channel (http-api 6.11).
 
+use crate::operation::operations;
 use crate::subject::UserParam;
 use crate::{ChannelParam, ChannelRef};
 use serde::{Deserialize, Serialize};
 
+operations! {
+    /// Returns whether a user is banned from sending.
+    GetUserSendBan: Get "/user/send_ban" (UserParam) -> SendBanResponse {
+        access: BackendOnly,
+        example: "uid=eve",
+    }
+
+    /// Bans a user from sending, or lifts the ban. The user can still log in and receive messages.
+    SetUserSendBan: Post "/user/send_ban" (UserSendBanRequest) -> SendBanResponse {
+        access: BackendOnly,
+        format: StrictJson,
+        example: r#"{"uid":"eve","send_ban":1}"#,
+    }
+
+    /// Returns whether a channel is muted.
+    GetChannelSendBan: Get "/channel/send_ban" (ChannelParam) -> SendBanResponse {
+        access: BackendOnly,
+        example: "channel_id=group1&channel_type=2",
+    }
+
+    /// Mutes or unmutes a channel. Its other flags do not change.
+    SetChannelSendBan: Post "/channel/send_ban" (ChannelSendBanRequest) -> SendBanResponse {
+        access: BackendOnly,
+        format: StrictJson,
+        example: r#"{"channel_id":"group1","channel_type":2,"send_ban":0}"#,
+    }
+}
+
 /// The send ban of a user or a channel.
-#[derive(Serialize, utoipa::ToSchema)]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SendBan {
     /// The user's uid. Absent for a channel.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -19,7 +48,7 @@ pub struct SendBan {
     pub send_ban_version: String,
 }
 
-#[derive(Serialize, utoipa::ToSchema)]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SendBanResponse {
     /// Always 200.
     pub status: u16,
@@ -27,7 +56,7 @@ pub struct SendBanResponse {
 }
 
 /// A change of a send ban.
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SendBanChange {
     /// 1 bans sending, and 0 lifts the ban.
     #[schema(required, maximum = 1)]
@@ -36,7 +65,7 @@ pub struct SendBanChange {
     pub expected_version: Option<String>,
 }
 
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct UserSendBanRequest {
     #[serde(rename = "..user")]
     pub user: UserParam,
@@ -44,7 +73,7 @@ pub struct UserSendBanRequest {
     pub change: SendBanChange,
 }
 
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ChannelSendBanRequest {
     #[serde(rename = "..channel")]
     pub channel: ChannelParam,

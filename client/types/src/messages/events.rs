@@ -1,10 +1,29 @@
 //! The events of streamed messages (http-api 5.3, 5.4).
 
 use crate::input::{AnyJson, MessageIdParam};
+use crate::operation::operations;
 use crate::{ChannelParam, is_zero};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use std::borrow::Cow;
+
+operations! {
+    /// Appends an event to a message, such as streamed text, the end of a stream or an edit.
+    ///
+    /// The message must be stored, and must not be deleted or expired. `from_uid` or `message_id` selects it if several
+    /// senders used the `client_msg_no`.
+    AppendEvent: Post "/message/event" (AppendEventRequest) -> AppendEventResponse {
+        access: BackendOnly,
+        example: r#"{"channel_id":"group1","channel_type":2,"client_msg_no":"n1","from_uid":"ann","event_id":"e1",
+            "event_type":"stream.delta","payload":{"kind":"text","delta":"he"}}"#,
+    }
+
+    /// Returns the current state of a message's event lanes.
+    SyncEvents: Post "/message/eventsync" (SyncEventsRequest) -> SyncEventsResponse<'static> {
+        access: BackendOnly,
+        example: r#"{"channel_id":"group1","channel_type":2,"client_msg_no":"n1","from_uid":"ann"}"#,
+    }
+}
 
 #[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SyncHint<'a> {
@@ -46,7 +65,7 @@ pub struct LaneSummary<'a> {
 }
 
 /// One row in the response of `/message/eventsync`: the last stored event of a lane.
-#[derive(Debug, Serialize, utoipa::ToSchema)]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct EventRow<'a> {
     pub msg_event_seq: u64,
     pub event_id: Cow<'a, str>,
@@ -62,7 +81,7 @@ pub struct EventRow<'a> {
 }
 
 /// The message that events belong to.
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct EventTarget {
     #[serde(rename = "..channel")]
     pub channel: ChannelParam,
@@ -75,7 +94,7 @@ pub struct EventTarget {
     pub id: MessageIdParam,
 }
 
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct AppendEventRequest {
     #[serde(rename = "..target")]
     pub target: EventTarget,
@@ -95,14 +114,14 @@ pub struct AppendEventRequest {
     pub payload: AnyJson,
 }
 
-#[derive(Serialize, utoipa::ToSchema)]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub struct AppendEventResponse {
     /// Always 200.
     pub status: u16,
     pub data: AppendedEvent,
 }
 
-#[derive(Serialize, utoipa::ToSchema)]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub struct AppendedEvent {
     pub client_msg_no: String,
     pub event_key: String,
@@ -119,7 +138,7 @@ pub struct AppendedEvent {
     pub incomplete: bool,
 }
 
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SyncEventsRequest {
     #[serde(rename = "..target")]
     pub target: EventTarget,
@@ -136,14 +155,14 @@ pub struct SyncEventsRequest {
     pub include_private: u8,
 }
 
-#[derive(Serialize, utoipa::ToSchema)]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SyncEventsResponse<'a> {
     /// Always 200.
     pub status: u16,
     pub data: EventPage<'a>,
 }
 
-#[derive(Serialize, utoipa::ToSchema)]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub struct EventPage<'a> {
     pub client_msg_no: String,
     pub from_msg_event_seq: u64,

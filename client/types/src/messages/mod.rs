@@ -5,12 +5,13 @@ pub mod search;
 pub mod send;
 pub mod updates;
 
-use crate::ChannelParam;
 use crate::input::{FIND_MESSAGES_MAX, Lazy, List, MessageIdParam, MessageIdsParam, Required, StartSeq, Texts};
 use crate::is_zero;
 use crate::operation::{PAGED, operations};
 use crate::reactions::ReactionCount;
+use crate::response::Either;
 use crate::subject::Subject;
+use crate::{ChannelParam, Status};
 use events::{EventMeta, SyncHint};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -27,6 +28,42 @@ operations! {
         subject: HistoryViewerParam,
         maxima: PAGED,
         example: r#"{"channel_id":"group1","channel_type":2,"login_uid":"ann"}"#,
+    }
+
+    /// Looks up at most 1000 messages of a channel by seq, ID or `client_msg_no`.
+    FindMessages: Post "/messages" (FindMessagesRequest) -> Page<'static> {
+        access: BackendOnly,
+        example: r#"{"channel_id":"group1","channel_type":2,"message_seqs":[1]}"#,
+    }
+
+    /// Looks up one message by its ID or `client_msg_no`. Returns `{"status":404}` if there is none.
+    FindMessage: Post "/message" (FindMessageRequest) -> Either<Message<'static>, Status> {
+        access: BackendOnly,
+        example: r#"{"channel_id":"group1","channel_type":2,"client_msg_no":"n1"}"#,
+    }
+
+    /// Looks up one message by its `client_msg_no`. Returns `{"status":404}` if there is none.
+    FindMessageByClientMsgNo: Get "/message/byclientmsgno" (ClientMsgNoQuery) -> Either<Message<'static>, Status> {
+        access: BackendOnly,
+        example: "channel_id=group1&channel_type=2&client_msg_no=n1",
+    }
+
+    /// Returns a page of messages from each of several channels. Each item succeeds or fails independently.
+    SyncMessagesBatch: Post "/channel/messagesyncbatch" (SyncMessagesBatchRequest) -> SyncMessagesBatchResponse {
+        access: BackendOnly,
+        example: r#"{"login_uid":"ann","items":[{"channel_id":"group1","channel_type":2}]}"#,
+    }
+
+    /// Returns the seq of a channel's newest message.
+    GetMaxMessageSeq: Get "/channel/max_message_seq" (ReaderParam) -> MaxMessageSeq {
+        access: BackendOnly,
+        example: "channel_id=group1&channel_type=2",
+    }
+
+    /// Returns a channel's newest message, or `{"status":404}` if there is none.
+    GetLastMessage: Get "/channel/last_message" (ReaderParam) -> Either<Message<'static>, Status> {
+        access: BackendOnly,
+        example: "channel_id=group1&channel_type=2",
     }
 }
 
@@ -177,7 +214,7 @@ pub type ClientMsgNos = Texts<FIND_MESSAGES_MAX>;
 pub type MessageRanges = List<Lazy<MessageRange>, BATCH_CHANNELS_MAX>;
 
 /// A channel, and the user who reads it.
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ReaderParam {
     #[serde(rename = "..channel")]
     pub channel: ChannelParam,
@@ -186,7 +223,7 @@ pub struct ReaderParam {
 }
 
 /// The channel in which messages are looked up, and an optional sender.
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct LookupParam {
     #[serde(rename = "..reader")]
     pub reader: ReaderParam,
@@ -196,7 +233,7 @@ pub struct LookupParam {
 }
 
 /// Lists that select at most 1000 messages in total.
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct MessageLists {
     /// The seqs of the messages.
     pub message_seqs: Seqs,
@@ -206,7 +243,7 @@ pub struct MessageLists {
     pub client_msg_nos: ClientMsgNos,
 }
 
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct FindMessagesRequest {
     #[serde(rename = "..lookup")]
     pub lookup: LookupParam,
@@ -214,7 +251,7 @@ pub struct FindMessagesRequest {
     pub lists: MessageLists,
 }
 
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct FindMessageRequest {
     #[serde(rename = "..lookup")]
     pub lookup: LookupParam,
@@ -224,7 +261,7 @@ pub struct FindMessageRequest {
     pub client_msg_no: String,
 }
 
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ClientMsgNoQuery {
     #[serde(rename = "..lookup")]
     pub lookup: LookupParam,
@@ -232,7 +269,7 @@ pub struct ClientMsgNoQuery {
     pub client_msg_no: Required,
 }
 
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SyncMessagesBatchRequest {
     /// The user for whom messages are read, as in `/channel/messagesync`.
     pub login_uid: Required,
@@ -241,7 +278,7 @@ pub struct SyncMessagesBatchRequest {
 }
 
 /// The messages of one channel of a batch.
-#[derive(Serialize, utoipa::ToSchema)]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub struct BatchPage<'a> {
     #[serde(flatten)]
     pub page: Page<'a>,
@@ -252,13 +289,13 @@ pub struct BatchPage<'a> {
     pub error: Cow<'a, str>,
 }
 
-#[derive(Serialize, utoipa::ToSchema)]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SyncMessagesBatchResponse {
     /// One page for each item of the request.
     pub items: Vec<BatchPage<'static>>,
 }
 
-#[derive(Serialize, utoipa::ToSchema)]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub struct MaxMessageSeq {
     /// The seq of the newest message, or 0 if the channel has none.
     pub message_seq: u64,

@@ -40,6 +40,17 @@ operations! {
         maxima: &[("limit", USER_PAGE_SIZE_MAX)],
         example: r#"{"uid":"bob","keyword":"hello"}"#,
     }
+
+    /// Returns the status of the search index.
+    GetSearchStatus: Get "/search/status" (()) -> Status {
+        access: BackendOnly,
+    }
+
+    /// Clears the search index and starts to rebuild it from the stored messages.
+    RebuildSearchIndex: Post "/search/rebuild" (()) -> crate::Status {
+        access: BackendOnly,
+        format: NoFields,
+    }
 }
 
 /// The state of the search index, as returned by `GET /search/status`.

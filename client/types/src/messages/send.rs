@@ -12,7 +12,7 @@ operations! {
     /// Sends a message. Returns its ID and seq, or the reason why it was rejected.
     SendMessage: Post "/message/send" (SendMessageRequest) -> SendResponse {
         access: BackendOnly,
-        subject: (),
+        query: SendQuery,
         example: r#"{"channel_id":"group1","channel_type":2,"from_uid":"ann","payload":"aGVsbG8=",
             "client_msg_no":"n1"}"#,
     }
@@ -30,6 +30,12 @@ operations! {
         access: Users(Fixed),
         subject: UserParam,
         example: r#"{"uid":"bob","last_message_seq":1}"#,
+    }
+
+    /// Sends the same message to each of several users, and returns the users for whom it failed.
+    SendBatch: Post "/message/sendbatch" (SendBatchRequest) -> SendBatchResponse {
+        access: BackendOnly,
+        example: r#"{"from_uid":"ann","subscribers":["bob"],"payload":"aGVsbG8="}"#,
     }
 }
 
@@ -153,13 +159,13 @@ pub struct AckCommandsRequest {
     pub device_id: String,
 }
 
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SendQuery {
     /// `0` or `false`: do not wait for the outcome. Takes precedence over `wait` in the body.
     pub wait: Option<String>,
 }
 
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SendBatchRequest {
     /// The sender's uid.
     pub from_uid: Required,
@@ -175,7 +181,7 @@ pub struct SendBatchRequest {
     pub check: bool,
 }
 
-#[derive(Serialize, utoipa::ToSchema)]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SendBatchResponse {
     /// The recipients for whom the send failed.
     pub fail_uids: Vec<String>,

@@ -1,7 +1,29 @@
 //! The client connections of a node (http-api 9, 11.3).
 
+use crate::Status;
 use crate::input::LargeInteger;
+use crate::operation::operations;
 use serde::{Deserialize, Serialize};
+
+operations! {
+    /// Lists the client connections of a node.
+    ListConnections: Get "/connz" (ConnzQuery) -> ConnectionPage {
+        access: BackendOnly,
+        example: "limit=5",
+    }
+
+    /// Notifies a client that it was kicked, and closes its connection.
+    KickConnection: Post "/conn/kick" (CloseConnectionRequest) -> Status {
+        access: BackendOnly,
+        example: r#"{"uid":"ann","conn_id":1}"#,
+    }
+
+    /// Closes a connection immediately.
+    RemoveConnection: Post "/conn/remove" (CloseConnectionRequest) -> Status {
+        access: BackendOnly,
+        example: r#"{"uid":"ann","conn_id":1}"#,
+    }
+}
 
 /// A client connection. The counters named `in_*` and `out_*` count the traffic from and to the client.
 #[derive(Serialize, Deserialize, utoipa::ToSchema)]
@@ -68,7 +90,7 @@ pub struct ConnectionPage {
 }
 
 /// A connection. If it does not exist or belongs to another user, the request does nothing and still succeeds.
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct CloseConnectionRequest {
     /// The user's uid.
     pub uid: String,

@@ -5,6 +5,7 @@ pub mod connections;
 use crate::cluster::ClientAddresses;
 use crate::input::{Required, Texts};
 use crate::operation::operations;
+use crate::response::Either;
 use crate::subject::UserParam;
 use crate::{Array, Status};
 use serde::{Deserialize, Serialize};
@@ -20,7 +21,6 @@ operations! {
     /// If the user has the flag `ban` or `disband`, the response has HTTP status 200 and the reason code in `status`.
     SetToken: Post "/user/token" (SetTokenRequest) -> Status {
         access: BackendOnly,
-        subject: (),
         example: r#"{"uid":"ann","token":"secret","device_flag":0,"device_level":0}"#,
     }
 
@@ -30,16 +30,14 @@ operations! {
     /// after it is valid.
     QuitDevices: Post "/user/device_quit" (QuitDevicesRequest) -> Status {
         access: BackendOnly,
-        subject: (),
         example: r#"{"uid":"carl","device_flag":-1}"#,
     }
 
     /// Returns one entry for each connection of the given users.
     ///
     /// For an empty list of uids, returns `{"status":200}` instead of an empty array, as upstream WuKongIM does.
-    GetOnlineStatus: Post "/user/onlinestatus" (Texts<ONLINE_UIDS_MAX>) -> Array<OnlineDevice> {
+    GetOnlineStatus: Post "/user/onlinestatus" (Texts<ONLINE_UIDS_MAX>) -> Either<Array<OnlineDevice>, Status> {
         access: BackendOnly,
-        subject: (),
         example: r#"["ann"]"#,
     }
 
@@ -55,6 +53,35 @@ operations! {
         access: UsersOnly(Fixed),
         subject: UserParam,
         example: "{}",
+    }
+
+    /// Lists the uids of the system accounts.
+    ListSystemUids: Get "/user/systemuids" (()) -> Array<String> {
+        access: BackendOnly,
+    }
+
+    /// Adds system accounts, which are exempt from permission checks.
+    AddSystemUids: Post "/user/systemuids_add" (SystemUidsRequest) -> Status {
+        access: BackendOnly,
+        example: r#"{"uids":["robot"]}"#,
+    }
+
+    /// Turns system accounts back into ordinary users.
+    RemoveSystemUids: Post "/user/systemuids_remove" (SystemUidsRequest) -> Status {
+        access: BackendOnly,
+        example: r#"{"uids":["robot"]}"#,
+    }
+
+    /// Has no effect, because every shard learns of a change to the system accounts before the change is acknowledged.
+    AddSystemUidsToCache: Post "/user/systemuids_add_to_cache" (SystemUidsRequest) -> Status {
+        access: BackendOnly,
+        example: r#"{"uids":["robot"]}"#,
+    }
+
+    /// Has no effect. Exists for compatibility.
+    RemoveSystemUidsFromCache: Post "/user/systemuids_remove_from_cache" (SystemUidsRequest) -> Status {
+        access: BackendOnly,
+        example: r#"{"uids":["robot"]}"#,
     }
 }
 
@@ -110,7 +137,7 @@ pub struct OwnRouteRequest {}
 
 pub type SystemUidList = Texts<SYSTEM_UIDS_MAX>;
 
-#[derive(Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SystemUidsRequest {
     /// The uids of the accounts.
     pub uids: SystemUidList,

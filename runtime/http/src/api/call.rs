@@ -1,12 +1,14 @@
-//! Extracts the request of a declared operation, in the same form for the backend and for a user.
+//! Extracts the request of an operation as its declaration prescribes, in the same form for the backend and for a user.
 
-use super::input::{JsonBody, JsonText, body_bytes, parse_without_blocking, reject_dry_run};
-use super::openapi::{self, Describe};
+use super::input::{JsonText, RequestFields, Source, body_bytes, parse_without_blocking, query_as_json};
 use super::response::HttpError;
-use axum::extract::{FromRequest, Request};
+use axum::extract::{FromRequest, FromRequestParts, Request};
 use axum::http::StatusCode;
+use axum::http::request::Parts;
+use bytes::Bytes;
+use std::marker::PhantomData;
 use wukong_proto::Actor;
-use wukong_types::operation::Operation;
+use wukong_types::operation::{Declaration, Operation, RequestFormat};
 use wukong_types::subject::Subject;
 
 /// A request for the operation `O`. It must be the last argument of a handler.
@@ -15,46 +17,103 @@ pub struct Call<O: Operation> {
     pub caller: Actor,
     /// The user for whom the request is made. Only the backend can choose it.
     pub subject: O::Subject,
-    /// The fields that every caller may set.
+    /// The fields that every caller may set. A `GET` request has them in its query string.
     pub body: O::Request,
 }
 
-impl<O: Operation> Call<O> {
-    fn parse(caller: Actor, body: &[u8]) -> Result<Self, HttpError> {
-        let maxima = match caller {
-            Actor::Backend => &[],
-            Actor::User(_) => O::DECLARATION.maxima,
+/// A request for an operation whose handler needs the bytes of the body. Only the middleware's size limit applies.
+pub struct UnparsedCall<O> {
+    pub body: Bytes,
+    operation: PhantomData<O>,
+}
+
+/// The query parameters of an operation that also has a body.
+pub struct Query<O: Operation>(pub O::Query);
+
+/// A request extension with the fields in which the client API replaces a user's value, each with its JSON text. The
+/// user's value is not parsed, so it need not fit the type of its field.
+#[derive(Clone, Default)]
+pub struct ReplacedFields(pub Vec<(&'static str, String)>);
+
+/// The part of a [`Call`] that does not depend on the types of its operation, so that its code is compiled only once.
+struct CallContext {
+    operation: &'static Declaration,
+    caller: Actor,
+    replaced: ReplacedFields,
+}
+
+impl CallContext {
+    /// Returns the context of `request`, and the JSON text that has its fields.
+    async fn extract(operation: &'static Declaration, mut request: Request) -> Result<(Self, Bytes), HttpError> {
+        let Some(caller) = request.extensions_mut().remove::<Actor>() else {
+            return Err(HttpError::with_code(StatusCode::UNAUTHORIZED, "the request is not authenticated"));
         };
-        let texts = Vec::from_iter(maxima.iter().map(|(_, max)| max.to_string()));
-        let mut body = JsonBody::new(body, reject_dry_run)?;
-        // A user's value is reduced before it is parsed, because it need not fit the type of its field.
-        for (&(name, max), text) in maxima.iter().zip(&texts) {
-            if body.field(name).as_text().parse().is_ok_and(|count: u64| count > max) {
-                body.replace(name, JsonText::parse(text.as_bytes()).map_err(HttpError::new)?);
+        let replaced = request.extensions_mut().remove().unwrap_or_default();
+        let empty_object = Bytes::from_static(b"{}");
+        let json = match operation.format {
+            RequestFormat::Query => query_as_json(request.uri())?,
+            RequestFormat::Unparsed => empty_object,
+            format => match body_bytes(request).await? {
+                body if format == RequestFormat::StrictJson && body.is_empty() => empty_object,
+                body if format == RequestFormat::NoFields && !body.trim_ascii_start().starts_with(b"{") => empty_object,
+                body => body,
+            },
+        };
+        Ok((Self { operation, caller, replaced }, json))
+    }
+
+    fn locate_fields<'a>(&'a self, json: &'a [u8]) -> Result<RequestFields<'a>, HttpError> {
+        if let Actor::User(_) = self.caller {
+            let mut fields = RequestFields::of_user(json)?;
+            for (name, text) in &self.replaced.0 {
+                fields.replace(name, JsonText::parse(text.as_bytes()).map_err(HttpError::new)?);
             }
+            return Ok(fields);
         }
-        let subject = match &caller {
-            Actor::Backend => body.read()?,
+        if self.operation.format == RequestFormat::Query {
+            return RequestFields::new(json, Source::Query);
+        }
+        let fields = RequestFields::new(json, Source::Field)?;
+        match self.operation.format {
+            RequestFormat::StrictJson => fields.reject_unknown_or_null(self.operation.request)?,
+            _ => fields.reject_dry_run()?,
+        }
+        Ok(fields)
+    }
+
+    fn parse<O: Operation>(self, json: &[u8]) -> Result<Call<O>, HttpError> {
+        let fields = self.locate_fields(json)?;
+        let subject = match &self.caller {
+            Actor::Backend => fields.read()?,
             Actor::User(uid) => O::Subject::of_user(uid.clone()),
         };
-        Ok(Self { caller, subject, body: body.read()? })
+        let body = fields.read()?;
+        Ok(Call { caller: self.caller, subject, body })
     }
 }
 
 impl<S: Sync, O: Operation> FromRequest<S> for Call<O> {
     type Rejection = HttpError;
 
-    async fn from_request(mut request: Request, _: &S) -> Result<Self, HttpError> {
-        let Some(caller) = request.extensions_mut().remove::<Actor>() else {
-            return Err(HttpError::with_code(StatusCode::UNAUTHORIZED, "the request is not authenticated"));
-        };
-        parse_without_blocking(body_bytes(request).await?, |body| Self::parse(caller, body)).await
+    async fn from_request(request: Request, _: &S) -> Result<Self, HttpError> {
+        let (context, json) = CallContext::extract(O::DECLARATION, request).await?;
+        parse_without_blocking(json, |json| context.parse(json)).await
     }
 }
 
-impl<O: Operation> Describe for Call<O> {
-    fn describe(operation: &mut openapi::Operation) {
-        operation.set_declared_body(O::DECLARATION);
+impl<S: Sync, O: Operation> FromRequest<S> for UnparsedCall<O> {
+    type Rejection = HttpError;
+
+    async fn from_request(request: Request, _: &S) -> Result<Self, HttpError> {
+        Ok(Self { body: body_bytes(request).await?, operation: PhantomData })
+    }
+}
+
+impl<S: Sync, O: Operation> FromRequestParts<S> for Query<O> {
+    type Rejection = HttpError;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, HttpError> {
+        RequestFields::new(&query_as_json(&parts.uri)?, Source::Query)?.read().map(Self)
     }
 }
 
@@ -67,25 +126,45 @@ mod tests {
         Actor::from_login_uid(uid)
     }
 
-    #[test]
-    fn only_the_backend_chooses_the_subject() {
-        let actor =
-            |caller, body: &str| Call::<op::ListOnlineUsers>::parse(caller, body.as_bytes()).unwrap().subject.actor;
-        assert_eq!(actor(Actor::Backend, "{}"), Actor::Backend);
-        assert_eq!(actor(Actor::Backend, r#"{"login_uid":"bob"}"#), user("bob"));
+    async fn call<O: Operation>(caller: Actor, body: &'static str) -> Result<Call<O>, HttpError> {
+        let mut request = Request::new(body.into());
+        request.extensions_mut().insert(caller);
+        Call::from_request(request, &()).await
+    }
+
+    #[tokio::test]
+    async fn only_the_backend_chooses_the_subject() {
+        let actor = async |caller, body| call::<op::ListOnlineUsers>(caller, body).await.unwrap().subject.actor;
+        assert_eq!(actor(Actor::Backend, "{}").await, Actor::Backend);
+        assert_eq!(actor(Actor::Backend, r#"{"login_uid":"bob"}"#).await, user("bob"));
         for body in ["{}", r#"{"login_uid":""}"#, r#"{"login_uid":"bob"}"#] {
-            assert_eq!(actor(user("ann"), body), user("ann"), "{body}");
+            assert_eq!(actor(user("ann"), body).await, user("ann"), "{body}");
         }
     }
 
-    #[test]
-    fn maxima_apply_only_to_users() {
-        let limit = |caller, limit: u64| {
-            let body = format!(r#"{{"uid":"ann","LIMIT":{limit}}}"#);
-            Call::<op::ListConversations>::parse(caller, body.as_bytes()).unwrap().body.limit
-        };
-        assert_eq!([7, 201, u64::MAX].map(|value| limit(user("ann"), value)), [7, 200, 200]);
-        assert_eq!(limit(Actor::Backend, 201), 201);
+    #[tokio::test]
+    async fn last_spelling_of_a_users_field_that_is_not_null_applies() {
+        let cursor = async |body| call::<op::ListConversations>(user("ann"), body).await.unwrap().body.cursor;
+        assert_eq!(cursor(r#"{"cursor":"a","CURSOR":"b"}"#).await, "a");
+        assert_eq!(cursor(r#"{"cursor":null,"CURSOR":"b"}"#).await, "b");
+        assert_eq!(cursor(r#"{"Cursor":"a","CURSOR":"b"}"#).await, "a");
+    }
+
+    #[tokio::test]
+    async fn format_decides_which_bodies_are_rejected() {
+        let backend = || Actor::Backend;
+        for (body, json, strict, no_fields) in [
+            ("", false, true, true),
+            ("text", false, false, true),
+            (r#"{"other":1}"#, true, false, true),
+            (r#"{"dryrun":true}"#, false, false, false),
+        ] {
+            assert_eq!(call::<op::AddSystemUids>(backend(), body).await.is_ok(), json, "{body}");
+            assert_eq!(call::<op::PausePlanner>(backend(), body).await.is_ok(), strict, "{body}");
+            assert_eq!(call::<op::ConfirmClock>(backend(), body).await.is_ok(), no_fields, "{body}");
+            assert!(call::<op::RemoveTag>(backend(), body).await.is_ok(), "{body}");
+            assert!(call::<op::ListTags>(backend(), body).await.is_ok(), "{body}");
+        }
     }
 
     #[tokio::test]

@@ -7,7 +7,7 @@
 use super::conn_limiter::ConnPermit;
 use super::input::is_dry_run;
 use super::response::{self, HttpError, Json};
-use super::route::Route;
+use super::route::http_method;
 use super::{Api, routes};
 use crate::auth::{self, AuthError, Token};
 use axum::Router;
@@ -18,22 +18,24 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, he
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, LazyLock};
 use std::time::Instant;
 use tower::Service as _;
 use tracing::{Instrument as _, Span};
 use utoipa::ToSchema;
 use wukong_proto::Actor;
+use wukong_types::op;
+use wukong_types::operation::{Access, Declaration, Operation};
 use wukong_util::access::{CrossOriginError, INVALID_HEADER, OriginHeaders};
 
 /// The path at which chat clients look up the address to connect to. A chat client may be a web page, so this path is
 /// exempt from the cross-origin check.
-const ROUTE_PATH: &str = "/route";
+const ROUTE_PATH: &str = op::GetRoute::PATH;
 /// The prefix of the routes for load generators, which can have their own token.
 pub(super) const BENCH_PREFIX: &str = "/bench/v1/";
 /// The only path that the metrics token allows.
-pub(crate) const METRICS_PATH: &str = "/metrics";
+pub(crate) const METRICS_PATH: &str = op::GetMetrics::PATH;
 /// The maximum length of an `X-Request-Id` header that is written to the log, in bytes.
 const REQUEST_ID_MAX: usize = 128;
 
@@ -64,10 +66,11 @@ pub(super) struct BenchAuthError {
     error: &'static str,
 }
 
-/// Returns `true` if `path` needs no token. These are the health probes and the API documentation, which contains no
-/// data of the server.
-pub(super) fn is_public(path: &str) -> bool {
-    matches!(path, "/health" | "/healthz" | "/readyz" | "/docs" | "/openapi.json") || path.starts_with("/docs/")
+/// Returns `true` if `path` needs no token.
+fn is_public(path: &str) -> bool {
+    static PUBLIC: LazyLock<Vec<&Declaration>> =
+        LazyLock::new(|| op::all().filter(|operation| operation.access == Access::Public).collect());
+    PUBLIC.iter().any(|operation| operation.matches_path(path))
 }
 
 /// The request handler of an HTTP port: a router and, for the HTTP API, the middleware in front of it.
@@ -106,7 +109,7 @@ pub(super) async fn run_handler(router: &mut Router, request: Request) -> Respon
 /// Builds the service of the HTTP API, with all routes and middleware.
 pub fn router(api: Arc<Api>) -> HttpService {
     let routes = routes::all(&api);
-    let endpoints: Arc<[(Method, String)]> = routes.iter().map(Route::endpoint).collect();
+    let endpoints: Arc<[_]> = routes.iter().map(|route| (http_method(route.operation), route.operation.path)).collect();
     let router = routes
         .into_iter()
         .fold(Router::new(), |router, route| route.with_audit_log(&api).add_to(router))
@@ -120,7 +123,7 @@ pub fn router(api: Arc<Api>) -> HttpService {
 }
 
 /// Handles an unknown path. Redirects if the route exists without the trailing slash, and returns 404 otherwise.
-fn redirect_or_not_found(endpoints: &[(Method, String)], request: &Request) -> Response {
+fn redirect_or_not_found(endpoints: &[(Method, &str)], request: &Request) -> Response {
     let uri = request.uri();
     let is_served = |path: &&str| endpoints.iter().any(|(m, p)| m == request.method() && p == path);
     let Some(path) = uri.path().strip_suffix('/').filter(is_served) else {
@@ -142,8 +145,8 @@ fn redirect_or_not_found(endpoints: &[(Method, String)], request: &Request) -> R
 
 /// Handles a known path with the wrong method. Returns 404 like upstream, with the supported methods in the `Allow`
 /// header.
-fn method_not_allowed(endpoints: &[(Method, String)], request: &Request) -> Response {
-    let methods = endpoints.iter().filter(|(_, path)| path == request.uri().path()).map(|(method, _)| method.as_str());
+fn method_not_allowed(endpoints: &[(Method, &str)], request: &Request) -> Response {
+    let methods = endpoints.iter().filter(|(_, path)| *path == request.uri().path()).map(|(method, _)| method.as_str());
     let mut response = response::not_found();
     if let Ok(allow) = HeaderValue::try_from(methods.collect::<Vec<_>>().join(", ")) {
         response.headers_mut().insert(header::ALLOW, allow);

@@ -1,6 +1,5 @@
 //! Builds HTTP responses, including the JSON envelopes (standard response shapes) that http-api 2.1 defines and names.
 
-use super::openapi::{Describe, Operation, TypeSchema};
 use crate::auth::AuthError;
 use axum::body::Body;
 use axum::http::{HeaderValue, StatusCode, header};
@@ -9,10 +8,10 @@ use serde::Serialize;
 use std::any::type_name;
 use std::borrow::Cow;
 use std::marker::PhantomData;
-use utoipa::ToSchema;
 use wukong_api::error::Refusal;
 use wukong_net::rpc::RpcError;
 use wukong_net::shards::refusal_text;
+use wukong_types::response::Either;
 pub use wukong_types::{Array, ErrorBody, Paged, Status};
 
 const CONTENT_TYPE_JSON: HeaderValue = HeaderValue::from_static("application/json; charset=utf-8");
@@ -112,9 +111,6 @@ impl IntoResponse for HttpError {
     }
 }
 
-/// The document lists the common error response for every route, so handlers do not describe it.
-impl Describe for HttpError {}
-
 /// A response with the HTTP status `CODE` whose body is the JSON of a `T`.
 pub struct Json<T, const CODE: u16 = 200>(Response, PhantomData<fn() -> T>);
 
@@ -142,30 +138,15 @@ impl<T, const CODE: u16> IntoResponse for Json<T, CODE> {
     }
 }
 
-impl<T: ToSchema, const CODE: u16> Describe for Json<T, CODE> {
-    fn describe(operation: &mut Operation) {
-        operation.add_response(TypeSchema::of::<T>(), CODE);
+impl<T> Json<T> {
+    /// Makes this the usual form of a response that has two.
+    pub fn left<B>(self) -> Json<Either<T, B>> {
+        Json(self.0, PhantomData)
     }
-}
 
-/// The response of a route that has two shapes.
-pub enum Either<A, B> {
-    /// The usual shape.
-    Left(Json<A>),
-    /// The other shape.
-    Right(Json<B>),
-}
-
-impl<A, B> IntoResponse for Either<A, B> {
-    fn into_response(self) -> Response {
-        let (Self::Left(Json(response, _)) | Self::Right(Json(response, _))) = self;
-        response
-    }
-}
-
-impl<A: ToSchema, B: ToSchema> Describe for Either<A, B> {
-    fn describe(operation: &mut Operation) {
-        Result::<Json<A>, Json<B>>::describe(operation);
+    /// Makes this the other form of a response that has two.
+    pub fn right<A>(self) -> Json<Either<A, T>> {
+        Json(self.0, PhantomData)
     }
 }
 

@@ -9,6 +9,8 @@ use std::io;
 use std::sync::Arc;
 use tokio::sync::watch;
 use wukong_net::io_threads::IoThreads;
+use wukong_types::op;
+use wukong_types::operation::Operation;
 
 /// Serves a minimal API for a node that has no shards yet, until the returned future is dropped. A connection that
 /// is being served by then stays open until its response or its timeout.
@@ -31,9 +33,9 @@ pub async fn serve_during_startup(
         let _shutdown_tx = &shutdown_tx;
         let reason = reason.borrow().lines().next().unwrap_or_default().to_owned();
         let mut response = match uri.path() {
-            "/healthz" => probes::healthy().into_response(),
-            "/health" => probes::unhealthy(reason).into_response(),
-            "/readyz" => probes::not_ready(reason).into_response(),
+            op::GetLiveness::PATH => probes::healthy().into_response(),
+            op::GetHealth::PATH => probes::unhealthy(reason).into_response(),
+            op::GetReadiness::PATH => probes::not_ready(reason).into_response(),
             _ => HttpError::with_code(StatusCode::SERVICE_UNAVAILABLE, reason).into_response(),
         };
         // Close the connection, so that the client's next request can reach the full API once it is running.

@@ -1,6 +1,6 @@
 //! Derives the OpenAPI document of the client API from the declarations of the operations.
 
-use crate::api::openapi::{self, Audience};
+use crate::api::openapi::{self, Audience, DocumentEntry};
 use crate::api::routes::for_users;
 use serde_json::json;
 use wukong_types::op::DownloadFile;
@@ -24,14 +24,14 @@ const BASIC: &str = "The uid and the token, as in a login. Write a colon in the 
 #[must_use]
 pub fn openapi_document() -> String {
     let routes = for_users();
-    let mut document = openapi::document(&routes, Audience::Users);
+    let download = DocumentEntry { operation: DownloadFile::DECLARATION, id: "download_file", tag: "Messages" };
+    let mut document = openapi::document(routes.iter().map(DocumentEntry::from).chain([download]), Audience::Users);
     for route in &routes {
-        document["paths"][&route.path]["post"]["parameters"] = json!([{
+        document["paths"][route.operation.path]["post"]["parameters"] = json!([{
             "name": "X-WK-Device-Flag", "in": "header", "description": "The device type: 0 app, 1 web, 2 PC.",
             "schema": {"type": "integer", "minimum": 0, "maximum": 255, "default": 1},
         }]);
     }
-    document["paths"][DownloadFile::PATH] = super::downloads::describe();
     document["info"]["title"] = "WuKongIM client API".into();
     document["info"]["description"] = DESCRIPTION.into();
     document["security"] = json!([{"jwt": []}, {"token": []}]);

@@ -9,7 +9,6 @@ use crate::api::routes::call_shard;
 use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use serde_json::{Value, json};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,8 +18,6 @@ use wukong_api::api::{CheckFile, FileState};
 use wukong_api::error::{ErrorCode, Refusal};
 use wukong_api::network::Network;
 use wukong_types::files::LINK_PREFIX;
-use wukong_types::op::DownloadFile;
-use wukong_types::operation::{Operation, doc_text};
 
 /// Limits the shard calls for links, separately from those of authenticated users.
 pub(super) struct DownloadLimiter {
@@ -71,19 +68,4 @@ impl ClientApi {
         }
         Err(Refusal::Busy.into())
     }
-}
-
-/// Returns the OpenAPI description of the route.
-pub(super) fn describe() -> Value {
-    json!({"get": {
-        "operationId": "download_file",
-        "tags": ["Messages"],
-        "summary": doc_text(DownloadFile::DECLARATION.description),
-        "security": [],
-        "parameters": [{"name": "file_id", "in": "path", "required": true, "schema": {"type": "string"}}],
-        "responses": {
-            "302": {"description": "`Location` is valid for five minutes."},
-            "default": {"$ref": "#/components/responses/Error"},
-        },
-    }})
 }

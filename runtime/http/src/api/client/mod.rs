@@ -255,15 +255,17 @@ impl ClientApi {
         if has_waited || needs_login_scope {
             self.authenticate_again(head).await?;
         }
-        if self.jwt_profiles && route.token_data == Some(TokenData::ProfileClaims) {
+        let has_claims = self.jwt_profiles && route.token_data == Some(TokenData::ProfileClaims);
+        if has_claims {
             request.extensions_mut().insert(ProfileClaims(self.jwt_claims(head, &uid).await.unwrap_or_default()));
         }
         let client = Arc::clone(self);
         let shard_call = self.acquire_shard_call().await?;
         run_to_completion(async move {
             let _permits = (shard_call, turn);
-            let item_count = route.authorize(&client.api, &uid, body).await?;
-            let response = client.run_and_charge(route.cost, item_count, request, &in_flight).await;
+            let checked = route.authorize(&client.api, &uid, body, has_claims).await?;
+            request.extensions_mut().insert(checked.replaced);
+            let response = client.run_and_charge(route.cost, checked.item_count, request, &in_flight).await;
             // The body holds the permits, so a user who reads slowly cannot occupy the memory of all users.
             let hold_permit = move |error: axum::Error| {
                 let _permits = (&in_flight, &running);

@@ -3,7 +3,8 @@
 
 use super::error;
 use super::limits::REACTIONS_IN_ERROR_MAX;
-use crate::api::input::{Empty, JsonBody, JsonText, parse_without_blocking, reject_dry_run};
+use crate::api::call::ReplacedFields;
+use crate::api::input::{JsonText, RequestFields, parse_without_blocking};
 use crate::api::route::{Route, TokenData};
 use crate::api::routes::call_shard;
 use crate::api::{Api, HttpError};
@@ -16,6 +17,7 @@ use wukong_api::error::{ErrorCode, IdError, Refusal};
 use wukong_api::ids::channel::CMD_SUFFIX;
 use wukong_api::ids::{access, channel_type, kind};
 use wukong_proto::Uid;
+use wukong_types::Empty;
 use wukong_types::operation::{Access, Cost, Declaration};
 use wukong_types::subject::USER_FIELDS;
 
@@ -28,27 +30,38 @@ pub(super) struct ClientRoute {
     fields: Vec<String>,
 }
 
-/// The users and channels that a request names.
-struct Targets {
+/// The fields of a user's own profile that the claims of a JWT provide.
+const CLAIMED_FIELDS: [&str; 2] = ["name", "avatar"];
+
+/// The result of the checks of a user's body.
+pub(super) struct CheckedBody {
     /// The ID and the type of the request's channel, if it has one.
     channel: Option<(String, u8)>,
     /// The length of the list of a [`Cost::PerItem`], or else 0.
-    item_count: usize,
+    pub item_count: usize,
+    pub replaced: ReplacedFields,
 }
 
 impl ClientRoute {
     /// Returns `None` if users may not call `route`.
     pub fn new(route: &Route) -> Option<Self> {
-        let operation = route.declaration()?;
+        let operation = route.operation;
         let cost = operation.access.user_cost()?;
         Some(Self { operation, cost, token_data: route.token_data, fields: operation.request.field_names() })
     }
 
-    /// Checks the `body` that the user `uid` has sent, and returns the number of items for which the user is charged.
+    /// Checks the `body` that the user `uid` has sent. `has_claims` is `true` if the handler gets the
+    /// [`ProfileClaims`](super::ProfileClaims).
     ///
     /// # Errors
     /// Fails if the body is invalid, or if it names another user or a channel that is closed to users.
-    pub async fn authorize(self: &Arc<Self>, api: &Arc<Api>, uid: &Uid, body: Bytes) -> Result<usize, HttpError> {
+    pub async fn authorize(
+        self: &Arc<Self>,
+        api: &Arc<Api>,
+        uid: &Uid,
+        body: Bytes,
+        has_claims: bool,
+    ) -> Result<CheckedBody, HttpError> {
         if let Access::UsersWith(feature, _) = self.operation.access
             && !api.client_features.contains(&feature)
         {
@@ -62,15 +75,17 @@ impl ClientRoute {
             let uid = uid.clone();
             move |body: &[u8]| route.check_body(&api, &uid, body)
         };
-        let targets = parse_without_blocking(body, check).await?;
-        if let Some((id, kind)) = targets.channel {
-            check_channel(api, uid, &id, kind).await?;
+        let mut checked = parse_without_blocking(body, check).await?;
+        match &checked.channel {
+            Some((id, kind)) => check_channel(api, uid, id, *kind).await?,
+            None if has_claims => checked.replaced.0.extend(CLAIMED_FIELDS.map(|name| (name, "null".to_owned()))),
+            None => {}
         }
-        Ok(targets.item_count)
+        Ok(checked)
     }
 
-    fn check_body(&self, api: &Api, uid: &str, body: &[u8]) -> Result<Targets, HttpError> {
-        let body = JsonBody::new(body, reject_dry_run)?;
+    fn check_body(&self, api: &Api, uid: &str, body: &[u8]) -> Result<CheckedBody, HttpError> {
+        let body = RequestFields::of_user(body)?;
         body.read::<Empty>()?;
         // No handler reads these fields, but the request would act as another user than the app intends.
         for name in USER_FIELDS {
@@ -84,22 +99,28 @@ impl ClientRoute {
         if !emoji.is_empty() && !api.allowed_reactions.contains(&emoji) {
             return Err(reaction_not_allowed(&emoji, &api.allowed_reactions));
         }
-        for (name, _) in self.operation.maxima {
-            self.read::<u64>(&body, name, "a non-negative integer")?;
+        let mut checked = CheckedBody { channel: None, item_count: 0, replaced: ReplacedFields::default() };
+        for &(name, max) in self.operation.maxima {
+            let count: u64 = self.read(&body, name, "a non-negative integer")?;
+            checked.replaced.0.push((name, count.min(max).to_string()));
         }
         let channel_id: String = self.read(&body, "channel_id", "a string")?;
-        let mut targets = Targets { channel: None, item_count: 0 };
         if !channel_id.is_empty() {
-            targets.channel = Some((channel_id, self.read(&body, "channel_type", "an integer from 1 to 255")?));
+            checked.channel = Some((channel_id, self.read(&body, "channel_type", "an integer from 1 to 255")?));
         }
         if let Cost::PerItem(name) = self.cost {
-            body.field(name).for_each_element(|_| targets.item_count += 1);
+            body.field(name).for_each_element(|_| checked.item_count += 1);
         }
-        Ok(targets)
+        Ok(checked)
     }
 
     /// Returns the value that the handler will read from the field `name`, or the zero value if it reads no such field.
-    fn read<T: DeserializeOwned + Default>(&self, body: &JsonBody, name: &str, expected: &str) -> Result<T, HttpError> {
+    fn read<T: DeserializeOwned + Default>(
+        &self,
+        body: &RequestFields,
+        name: &str,
+        expected: &str,
+    ) -> Result<T, HttpError> {
         let is_read = self.fields.iter().any(|field| field == name);
         if is_read { parse_field(body.field(name), name, expected) } else { Ok(T::default()) }
     }

@@ -27,7 +27,8 @@ fn id_is_accepted_as_number_or_string_and_string_field_wins() {
     assert_eq!(id_of(r#"{"message_id":null}"#), Ok(0));
     assert_eq!(ids_of(r#"{"message_ids":[ 5 ,"1783445566778899457"],"message_idstrs":[]}"#), Ok(vec![5, ID]));
     assert_eq!(ids_of(r#"{"message_ids":[5],"message_idstrs":["1783445566778899457"]}"#), Ok(vec![ID]));
-    let params = parse_query::<MessageIdParam>(&"/x?message_id=5&message_idstr=1783445566778899457".parse().unwrap());
+    let query = query_as_json(&"/x?message_id=5&message_idstr=1783445566778899457".parse().unwrap()).unwrap();
+    let params = RequestFields::new(&query, Source::Query).unwrap().read::<MessageIdParam>();
     assert_eq!(params.unwrap().get(), Ok(ID));
 }
 

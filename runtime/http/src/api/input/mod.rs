@@ -1,4 +1,4 @@
-//! Extracts typed requests from JSON bodies and query strings, with the rules of [`wukong_types::input`].
+//! Parses JSON bodies and query strings, with the rules of [`wukong_types::input`].
 
 #[cfg(test)]
 mod json_tests;
@@ -9,19 +9,16 @@ mod tests;
 
 pub(super) use wukong_types::input::*;
 
-use super::openapi::{Describe, Operation, TypeSchema};
 use super::response::HttpError;
-use axum::extract::{FromRequest, FromRequestParts, Request};
+use axum::extract::Request;
 use axum::http::Uri;
-use axum::http::request::Parts;
 use bytes::Bytes;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::any::Any;
 use std::collections::BTreeMap;
 use tokio::sync::Semaphore;
-use utoipa::ToSchema;
 use wukong_api::limits;
+use wukong_types::schema::TypeSchema;
 
 // `wukong_types` repeats these limits, because it does not depend on the core.
 const _: () = {
@@ -45,28 +42,6 @@ const INLINE_PARSE_BYTES_MAX: usize = 128 * 1024;
 /// Limits the threads that parse larger bodies, because they compete with the shards for CPUs.
 static PARSER_THREADS: Semaphore = Semaphore::const_new(2);
 
-/// Extracts a JSON body and ignores unknown fields. Rejects a request for a dry run, because a route that ignored that
-/// field would make a change that the caller does not expect.
-pub struct Body<T>(pub T);
-
-/// Extracts the JSON body of a request that cannot be undone. Rejects unknown and `null` fields. An empty body is read
-/// as an empty object.
-pub struct StrictBody<T>(pub T);
-
-/// Ignores the body of a route that has no fields, but rejects a request for a dry run.
-pub struct NoBody;
-
-/// Extracts the body without parsing it. Only the middleware's size limit applies. axum's `Bytes` extractor would
-/// add a lower one.
-pub struct RawBody(pub Bytes);
-
-/// Extracts the query parameters.
-pub struct Query<T>(pub T);
-
-/// A request without fields.
-#[derive(Deserialize, ToSchema)]
-pub struct Empty {}
-
 /// Returns `true` if `name` is a spelling of the field or query parameter `dry_run`.
 pub fn is_dry_run(name: &str) -> bool {
     ["dry_run", "dryrun", "dry-run"].iter().any(|spelling| spelling.eq_ignore_ascii_case(name))
@@ -81,10 +56,12 @@ pub fn query_params(uri: &Uri) -> BTreeMap<String, String> {
     params
 }
 
-fn parse_query<T: DeserializeOwned>(uri: &Uri) -> Result<T, HttpError> {
-    let text = uri.query().map(|_| serde_json::to_vec(&query_params(uri))).transpose().map_err(HttpError::new)?;
-    let value = text.as_deref().map_or(Ok(JsonText::NULL), parse_json)?;
-    Ok(T::deserialize(Input::new(value, Source::Query))?)
+/// Returns the query parameters as a JSON object of strings, or `null` if `uri` has no query.
+pub(super) fn query_as_json(uri: &Uri) -> Result<Bytes, HttpError> {
+    if uri.query().is_none() {
+        return Ok(Bytes::from_static(b"null"));
+    }
+    serde_json::to_vec(&query_params(uri)).map(Bytes::from).map_err(HttpError::new)
 }
 
 fn parse_json(body: &[u8]) -> Result<JsonText<'_>, HttpError> {
@@ -97,24 +74,37 @@ fn parse_json(body: &[u8]) -> Result<JsonText<'_>, HttpError> {
     JsonText::parse(body).map_err(|e| HttpError::new(format!("the body is not valid JSON: {e}")))
 }
 
-/// A valid JSON body whose fields are located, but not parsed yet.
-pub struct JsonBody<'a> {
+/// A valid JSON body or query string whose fields are located, but not parsed yet.
+pub struct RequestFields<'a> {
     value: JsonText<'a>,
+    source: Source,
     /// `None` if the body is not an object.
     fields: Option<Vec<Field<'a>>>,
 }
 
-impl<'a> JsonBody<'a> {
-    /// Validates `body`. If it is an object, `check` validates its fields.
-    pub fn new(body: &'a [u8], check: fn(&[Field]) -> Result<(), HttpError>) -> Result<Self, HttpError> {
-        let value = parse_json(body)?;
+impl<'a> RequestFields<'a> {
+    /// Validates `json`, which is a body or, for [`Source::Query`], the result of [`query_as_json`].
+    pub fn new(json: &'a [u8], source: Source) -> Result<Self, HttpError> {
+        let value = parse_json(json)?;
         let fields = value.is_object().then(|| parse_object(value)).transpose()?;
-        check(fields.as_deref().unwrap_or_default())?;
-        Ok(Self { value, fields })
+        Ok(Self { value, source, fields })
+    }
+
+    /// Validates the body that a user has sent.
+    ///
+    /// If a name has several spellings, the last one in sort order that is not `null` provides the value.
+    pub fn of_user(body: &'a [u8]) -> Result<Self, HttpError> {
+        let mut body = Self::new(body, Source::Field)?;
+        body.reject_dry_run()?;
+        if let Some(fields) = &mut body.fields {
+            let present = BTreeMap::from_iter(fields.drain(..)).into_iter().filter(|(_, value)| !value.is_null());
+            fields.extend(BTreeMap::from_iter(present.map(|(name, value)| (name.to_ascii_lowercase().into(), value))));
+        }
+        Ok(body)
     }
 
     fn input(&self) -> Input<'_, 'a> {
-        Input { value: self.value, source: Source::Field, fields: self.fields.as_deref() }
+        Input { value: self.value, source: self.source, fields: self.fields.as_deref() }
     }
 
     /// Parses the fields of `T`.
@@ -134,11 +124,29 @@ impl<'a> JsonBody<'a> {
             fields.push((name.into(), value));
         }
     }
-}
 
-/// Parses `body`. If it is an object, `check` validates its fields first.
-fn parse_body<T: DeserializeOwned>(body: &[u8], check: fn(&[Field]) -> Result<(), HttpError>) -> Result<T, HttpError> {
-    JsonBody::new(body, check)?.read()
+    /// Fails if the fields ask for a dry run.
+    pub fn reject_dry_run(&self) -> Result<(), HttpError> {
+        let mut fields = self.fields.iter().flatten();
+        if fields.any(|(name, value)| is_dry_run(name) && !value.is_null() && value.boolean() != Some(false)) {
+            return Err(HttpError::new("this route does not support dry_run; omit the field to make the change"));
+        }
+        Ok(())
+    }
+
+    /// Fails if a field is `null`, or is not a field of the type `request`.
+    pub fn reject_unknown_or_null(&self, request: TypeSchema) -> Result<(), HttpError> {
+        let allowed = request.field_names();
+        let fields = || self.fields.iter().flatten();
+        if let Some((name, _)) = fields().find(|(name, _)| !allowed.iter().any(|k| k.eq_ignore_ascii_case(name))) {
+            let allowed = if allowed.is_empty() { "no fields".to_owned() } else { allowed.join(", ") };
+            return Err(HttpError::new(format!("unknown field {name:.64}; this route accepts {allowed}")));
+        }
+        match fields().find(|(_, value)| value.is_null()) {
+            Some((name, _)) => Err(HttpError::new(format!("{name} must not be null; set a value or omit the field"))),
+            None => Ok(()),
+        }
+    }
 }
 
 /// Runs `parse`. A large body is parsed on another thread, so that it does not delay the other requests.
@@ -163,26 +171,6 @@ async fn run_on_parser_thread(
     tokio::task::spawn_blocking(move || (parse(), permit).0).await.map_err(HttpError::new)
 }
 
-/// Fails if the fields ask for a dry run.
-pub fn reject_dry_run(fields: &[Field]) -> Result<(), HttpError> {
-    if fields.iter().any(|(name, value)| is_dry_run(name) && !value.is_null() && value.boolean() != Some(false)) {
-        return Err(HttpError::new("this route does not support dry_run; omit the field to make the change"));
-    }
-    Ok(())
-}
-
-fn reject_unknown_or_null<T: ToSchema>(fields: &[Field]) -> Result<(), HttpError> {
-    let allowed = TypeSchema::of::<T>().field_names();
-    if let Some((name, _)) = fields.iter().find(|(name, _)| !allowed.iter().any(|k| k.eq_ignore_ascii_case(name))) {
-        let allowed = if allowed.is_empty() { "no fields".to_owned() } else { allowed.join(", ") };
-        return Err(HttpError::new(format!("unknown field {name:.64}; this route accepts {allowed}")));
-    }
-    match fields.iter().find(|(_, value)| value.is_null()) {
-        Some((name, _)) => Err(HttpError::new(format!("{name} must not be null; set a value or omit the field"))),
-        None => Ok(()),
-    }
-}
-
 /// Returns the body, which the middleware has already read into memory.
 pub(super) async fn body_bytes(request: Request) -> Result<Bytes, HttpError> {
     axum::body::to_bytes(request.into_body(), usize::MAX).await.map_err(HttpError::new)
@@ -200,71 +188,3 @@ impl From<InputError> for HttpError {
         Self::new(text.strip_prefix("the body.").unwrap_or(&text))
     }
 }
-
-impl<S: Sync, T: DeserializeOwned + Send + 'static> FromRequest<S> for Body<T> {
-    type Rejection = HttpError;
-
-    async fn from_request(request: Request, _: &S) -> Result<Self, HttpError> {
-        parse_without_blocking(body_bytes(request).await?, |body| parse_body(body, reject_dry_run)).await.map(Self)
-    }
-}
-
-impl<S: Sync, T: DeserializeOwned + ToSchema + Send + 'static> FromRequest<S> for StrictBody<T> {
-    type Rejection = HttpError;
-
-    async fn from_request(request: Request, _: &S) -> Result<Self, HttpError> {
-        let body = body_bytes(request).await?;
-        let body = if body.is_empty() { Bytes::from_static(b"{}") } else { body };
-        parse_without_blocking(body, |body| parse_body(body, reject_unknown_or_null::<T>)).await.map(Self)
-    }
-}
-
-impl<S: Sync> FromRequest<S> for NoBody {
-    type Rejection = HttpError;
-
-    async fn from_request(request: Request, _: &S) -> Result<Self, HttpError> {
-        let body = body_bytes(request).await?;
-        if body.trim_ascii_start().starts_with(b"{") {
-            parse_without_blocking(body, |body| parse_body::<Empty>(body, reject_dry_run)).await?;
-        }
-        Ok(Self)
-    }
-}
-
-impl<S: Sync> FromRequest<S> for RawBody {
-    type Rejection = HttpError;
-
-    async fn from_request(request: Request, _: &S) -> Result<Self, HttpError> {
-        body_bytes(request).await.map(Self)
-    }
-}
-
-impl<S: Sync, T: DeserializeOwned> FromRequestParts<S> for Query<T> {
-    type Rejection = HttpError;
-
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, HttpError> {
-        parse_query(&parts.uri).map(Self)
-    }
-}
-
-impl<T: ToSchema> Describe for Body<T> {
-    fn describe(operation: &mut Operation) {
-        operation.set_body(TypeSchema::of::<T>());
-    }
-}
-
-impl<T: ToSchema> Describe for StrictBody<T> {
-    fn describe(operation: &mut Operation) {
-        operation.set_body(TypeSchema::of::<T>());
-        operation.make_body_strict::<T>();
-    }
-}
-
-impl<T: ToSchema> Describe for Query<T> {
-    fn describe(operation: &mut Operation) {
-        operation.add_query(TypeSchema::of::<T>());
-    }
-}
-
-impl Describe for NoBody {}
-impl Describe for RawBody {}

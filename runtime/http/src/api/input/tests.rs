@@ -1,10 +1,13 @@
 //! Tests the parsing rules of bodies and query strings.
 
 use super::*;
+use serde::Deserialize;
+use utoipa::ToSchema;
 use wukong_proto::Text;
+use wukong_types::Empty;
 
 pub(super) fn parse<T: DeserializeOwned>(body: &str) -> Result<T, HttpError> {
-    parse_body(body.as_bytes(), reject_dry_run)
+    RequestFields::new(body.as_bytes(), Source::Field)?.read()
 }
 
 #[derive(Deserialize)]
@@ -88,7 +91,11 @@ fn strict_body_accepts_only_declared_fields() {
         id: MessageIdParam,
         dry_run: bool,
     }
-    let parse = |body: &str| parse_body::<Outer>(body.as_bytes(), reject_unknown_or_null::<Outer>);
+    let parse = |body: &str| {
+        let fields = RequestFields::new(body.as_bytes(), Source::Field)?;
+        fields.reject_unknown_or_null(TypeSchema::of::<Outer>())?;
+        fields.read::<Outer>()
+    };
     let outer = parse(r#"{"MESSAGE_ID":7,"dry_run":1}"#).unwrap();
     assert_eq!((outer.id.get(), outer.dry_run), (Ok(7), true));
     assert!([r#"{"dryrun":true}"#, r#"{"dry_run":null}"#, r#"{"..id":{}}"#].iter().all(|body| parse(body).is_err()));
@@ -110,7 +117,8 @@ fn written_request_is_read_back() {
 #[test]
 fn query_parsing_is_lenient() {
     fn uid<T: DeserializeOwned>(query: &str) -> T {
-        parse_query::<One<T>>(&format!("/x{query}").parse().unwrap()).unwrap().uid
+        let json = query_as_json(&format!("/x{query}").parse().unwrap()).unwrap();
+        RequestFields::new(&json, Source::Query).unwrap().read::<One<T>>().unwrap().uid
     }
     assert_eq!((uid::<String>("?uid=a%40b+c"), uid::<String>("?UID=a")), ("a@b c".to_owned(), String::new()));
     assert_eq!(["?uid=7&uid=8", "?uid=1x", "?uid=-1", "?uid=1&b=%ff", ""].map(uid::<u8>), [7, 0, 0, 1, 0]);
@@ -125,20 +133,11 @@ fn non_object_body_is_rejected() {
     }
 }
 
-/// The thread on which a body was deserialized.
-struct ParserThread(std::thread::ThreadId);
-
-impl<'de> Deserialize<'de> for ParserThread {
-    fn deserialize<D: serde::Deserializer<'de>>(_: D) -> Result<Self, D::Error> {
-        Ok(Self(std::thread::current().id()))
-    }
-}
-
 #[tokio::test]
 async fn only_large_body_is_parsed_on_another_thread() {
     for (padding, is_inline) in [(0, true), (INLINE_PARSE_BYTES_MAX, false)] {
-        let request = Request::new(format!("{{{}}}", " ".repeat(padding)).into());
-        let Ok(Body(ParserThread(thread))) = Body::from_request(request, &()).await else { panic!("invalid body") };
+        let body = format!("{{{}}}", " ".repeat(padding));
+        let thread = parse_without_blocking(body.into(), |_| Ok(std::thread::current().id())).await.unwrap();
         assert_eq!(thread == std::thread::current().id(), is_inline);
     }
 }

@@ -11,13 +11,13 @@ use std::sync::Arc;
 use wukong_api::ids::NodeId;
 use wukong_backup::{self as backup, BackupRpc, BackupSnapshots, ReadRequest, SnapshotRequest};
 use wukong_net::rpc::Base64Bytes;
-use wukong_types::backup::{EndBackupRequest, ReadBackupRequest, SnapshotInfo};
+use wukong_types::backup::SnapshotInfo;
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Backup":
         begin_backup,
-        read_backup.example(r#"{"snapshot":"5f0c1e9a7b3d4c2e","node_id":1001,"ranges":"AA=="}"#),
-        end_backup.example(r#"{"snapshot":"5f0c1e9a7b3d4c2e"}"#),
+        read_backup,
+        end_backup,
     }
 }
 
@@ -46,25 +46,17 @@ fn unavailable(reason: impl ToString) -> HttpError {
     HttpError::with_code(StatusCode::SERVICE_UNAVAILABLE, reason)
 }
 
-/// Opens a snapshot of the current data on all nodes. Used by `wukongim backup`.
-///
-/// Without a manager token, only local requests are accepted.
-#[utoipa::path(post, path = "/backup/begin")]
-async fn begin_backup(api: ApiState, request: Parts) -> HandlerResult<SnapshotInfo> {
+async fn begin_backup(api: ApiState, request: Parts, _: Call<op::BeginBackup>) -> HandlerResult<SnapshotInfo> {
     Ok(Json::new(&backup::begin_snapshot(authorize(&api, &request)?, api.cluster.as_ref()).await.map_err(unavailable)?))
 }
 
-/// Reads rows from an open snapshot. Used by `wukongim backup`.
-#[utoipa::path(post, path = "/backup/read", responses(
-    (status = 200, description = "OK", content_type = "application/octet-stream"),
-))]
 async fn read_backup(
     api: ApiState,
     request: Parts,
-    body: Result<Body<ReadBackupRequest>, HttpError>,
+    call: Result<Call<op::ReadBackup>, HttpError>,
 ) -> Result<Response, HttpError> {
     let snapshots = authorize(&api, &request)?;
-    let Body(body) = body?;
+    let body = call?.body;
     let (Ok(node_id @ 1..), false) = (u16::try_from(body.node_id), body.ranges.0.is_empty()) else {
         return Err(HttpError::new("ranges and a node_id from 1 to 65535 are required"));
     };
@@ -83,9 +75,7 @@ async fn read_backup(
     Ok(page.into_response())
 }
 
-/// Closes a snapshot. Used by `wukongim backup`.
-#[utoipa::path(post, path = "/backup/end")]
-async fn end_backup(api: ApiState, request: Parts, body: Result<Body<EndBackupRequest>, HttpError>) -> HandlerResult {
-    backup::end_snapshot(authorize(&api, &request)?, api.cluster.as_ref(), &body?.0.snapshot.0).await;
+async fn end_backup(api: ApiState, request: Parts, call: Result<Call<op::EndBackup>, HttpError>) -> HandlerResult {
+    backup::end_snapshot(authorize(&api, &request)?, api.cluster.as_ref(), &call?.body.snapshot.0).await;
     Ok(ok())
 }

@@ -11,8 +11,8 @@ use wukong_api::api::{ChangeList, ListChange, RequestSpec, SetChannel};
 use wukong_api::store::lists::ListKind;
 use wukong_net::concurrent;
 use wukong_types::bench::{
-    BENCH_BATCH_MAX, BatchId, BenchAccepted, BenchCapabilities, BenchChannelsRequest, BenchFeatures, BenchLimits,
-    BenchSnapshot, BenchSubscribersRequest, BenchTarget, BenchTokensRequest,
+    BENCH_BATCH_MAX, BatchId, BenchAccepted, BenchCapabilities, BenchFeatures, BenchLimits, BenchSnapshot,
+    BenchSubscribersRequest, BenchTarget,
 };
 
 const VERSION: &str = "bench/v1";
@@ -23,19 +23,18 @@ const SUBSCRIBERS_MAX: usize = 1_000_000;
 const IN_FLIGHT_MAX: usize = 256;
 
 pub(super) fn routes() -> Vec<Route> {
-    let members = r#"{"run_id":"r","batch_id":"b","items":[{"channel_id":"g","channel_type":2,"subscribers":["u"]}]}"#;
     routes! { "Benchmarks":
-        bench_capabilities, bench_capacity_target, bench_snapshot,
-        bench_set_tokens.example(r#"{"run_id":"r","batch_id":"b","users":[{"uid":"u","token":"t"}]}"#),
-        bench_create_channels
-            .example(r#"{"run_id":"r","batch_id":"b","channels":[{"channel_id":"g","channel_type":2}]}"#),
-        bench_add_subscribers.example(members), bench_remove_subscribers.example(members),
+        bench_capabilities,
+        bench_capacity_target,
+        bench_snapshot,
+        bench_set_tokens,
+        bench_create_channels,
+        bench_add_subscribers,
+        bench_remove_subscribers,
     }
 }
 
-/// Lists the supported features and limits.
-#[utoipa::path(get, path = "/bench/v1/capabilities")]
-async fn bench_capabilities() -> Json<BenchCapabilities> {
+async fn bench_capabilities(_: Call<op::GetBenchCapabilities>) -> Json<BenchCapabilities> {
     let channel_types = vec!["person".to_owned(), "group".to_owned()];
     let supports = BenchFeatures {
         users_tokens_batch: true,
@@ -50,15 +49,11 @@ async fn bench_capabilities() -> Json<BenchCapabilities> {
     Json::new(&BenchCapabilities { enabled: true, version: VERSION.into(), supports, channel_types, limits })
 }
 
-/// Returns the addresses that clients connect to.
-#[utoipa::path(get, path = "/bench/v1/capacity-target")]
-async fn bench_capacity_target(api: ApiState) -> Json<BenchTarget> {
+async fn bench_capacity_target(api: ApiState, _: Call<op::GetBenchCapacityTarget>) -> Json<BenchTarget> {
     Json::new(&BenchTarget { version: VERSION.into(), gateway: client_addresses(api.addresses.clone()) })
 }
 
-/// Returns this node's counters and gauges, summed over its shards.
-#[utoipa::path(get, path = "/bench/v1/snapshot")]
-async fn bench_snapshot(api: ApiState) -> Json<BenchSnapshot> {
+async fn bench_snapshot(api: ApiState, _: Call<op::GetBenchSnapshot>) -> Json<BenchSnapshot> {
     let counts = shard_totals(&api).await.by_name.into_iter().map(|(name, count)| (name.to_owned(), count));
     Json::new(&BenchSnapshot { version: VERSION.into(), counts: counts.collect() })
 }
@@ -79,17 +74,16 @@ async fn call_all(api: &Api, requests: Vec<impl RequestSpec<Response = ()>>) -> 
     Ok(())
 }
 
-/// Sets the tokens of a batch of users.
-#[utoipa::path(post, path = "/bench/v1/users/tokens")]
-async fn bench_set_tokens(api: ApiState, Body(body): Body<BenchTokensRequest>) -> HandlerResult<BenchAccepted> {
+async fn bench_set_tokens(api: ApiState, Call { body, .. }: Call<op::BenchSetTokens>) -> HandlerResult<BenchAccepted> {
     let users = if body.users.0.is_empty() { body.items.0 } else { body.users.0 };
     let response = accept_batch(body.id, users.len(), None)?;
     call_all(&api, users.into_iter().map(token_request).collect()).await.map(|()| response)
 }
 
-/// Creates or updates a batch of channels.
-#[utoipa::path(post, path = "/bench/v1/channels")]
-async fn bench_create_channels(api: ApiState, Body(body): Body<BenchChannelsRequest>) -> HandlerResult<BenchAccepted> {
+async fn bench_create_channels(
+    api: ApiState,
+    Call { body, .. }: Call<op::BenchCreateChannels>,
+) -> HandlerResult<BenchAccepted> {
     let channels = if body.channels.0.is_empty() { body.items.0 } else { body.channels.0 };
     let response = accept_batch(body.id, channels.len(), None)?;
     let mut requests = Vec::new();
@@ -100,16 +94,18 @@ async fn bench_create_channels(api: ApiState, Body(body): Body<BenchChannelsRequ
     call_all(&api, requests).await.map(|()| response)
 }
 
-/// Adds members to a batch of channels.
-#[utoipa::path(post, path = "/bench/v1/channels/subscribers")]
-async fn bench_add_subscribers(api: ApiState, body: Body<BenchSubscribersRequest>) -> HandlerResult<BenchAccepted> {
-    change_members(&api, body.0, ListChange::Add).await
+async fn bench_add_subscribers(
+    api: ApiState,
+    Call { body, .. }: Call<op::BenchAddSubscribers>,
+) -> HandlerResult<BenchAccepted> {
+    change_members(&api, body, ListChange::Add).await
 }
 
-/// Removes members from a batch of channels.
-#[utoipa::path(post, path = "/bench/v1/channels/subscribers/remove")]
-async fn bench_remove_subscribers(api: ApiState, body: Body<BenchSubscribersRequest>) -> HandlerResult<BenchAccepted> {
-    change_members(&api, body.0, ListChange::Remove).await
+async fn bench_remove_subscribers(
+    api: ApiState,
+    Call { body, .. }: Call<op::BenchRemoveSubscribers>,
+) -> HandlerResult<BenchAccepted> {
+    change_members(&api, body, ListChange::Remove).await
 }
 
 async fn change_members(

@@ -28,11 +28,7 @@ pub(super) fn report(status @ ClockStatus { state, offset_ms, jump_ms }: ClockSt
     ClockReport { state, offset_ms, jump_ms, problem: describe_problem(status).unwrap_or_default() }
 }
 
-/// Confirms that the date is right after a forward jump of the clock, so that deletion by age resumes.
-///
-/// Responds when the confirmation is durable. The other nodes of a cluster follow this node.
-#[utoipa::path(post, path = "/cluster/confirm_clock")]
-async fn confirm_clock(api: ApiState, _: NoBody) -> HandlerResult<ClockConfirmation> {
+async fn confirm_clock(api: ApiState, _: Call<op::ConfirmClock>) -> HandlerResult<ClockConfirmation> {
     let deadline = Instant::now() + CALL_TIMEOUT;
     let before = call_shard(&api, ReadClock { confirm: true }).await?;
     if matches!(before.state, ClockState::Starting | ClockState::Outlier | ClockState::Unconfirmed) {

@@ -7,7 +7,7 @@ use wukong_api::error::{ErrorCode, Refusal};
 use wukong_types::files::{LINK_PREFIX, UploadRequest, UploadResponse};
 
 pub(super) fn routes() -> Vec<Route> {
-    routes! { "Messages": operations { upload_file.coded_errors() } }
+    routes! { "Messages": upload_file.coded_errors() }
 }
 
 async fn upload_file(api: ApiState, Call { subject, body, .. }: Call<op::UploadFile>) -> HandlerResult<UploadResponse> {

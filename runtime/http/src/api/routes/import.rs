@@ -6,23 +6,13 @@ use wukong_api::ids::channel::stored_key_for_read;
 use wukong_api::store::Record;
 use wukong_api::store::record::Extras;
 use wukong_proto::Setting;
-use wukong_types::import::{ImportRequest, ImportedMessage};
+use wukong_types::import::ImportedMessage;
 
 pub(super) fn routes() -> Vec<Route> {
-    routes! { "Messages":
-        import_messages.example(
-            r#"{"channel_id":"old1","channel_type":2,"messages":
-                [{"message_seq":1,"message_id":4711,"timestamp":1700000000,"from_uid":"ann","payload":"aGVsbG8="}]}"#
-        ),
-    }
+    routes! { "Messages": import_messages }
 }
 
-/// Imports messages from another server, preserving their seqs, IDs and timestamps.
-///
-/// Does not check permissions or send notifications. The ID of a person channel must have both uids, as in `a@b`. After
-/// an error, call `/channel/max_message_seq` and continue after that seq.
-#[utoipa::path(post, path = "/message/import")]
-async fn import_messages(api: ApiState, Body(body): Body<ImportRequest>) -> HandlerResult {
+async fn import_messages(api: ApiState, Call { body, .. }: Call<op::ImportMessages>) -> HandlerResult {
     let key = body.channel.require_type()?.into_key();
     let channel = stored_key_for_read("", &key.id, key.kind).map_err(|_| {
         HttpError::new("invalid channel_id; the id of a person channel must contain both uids, as in a@b")

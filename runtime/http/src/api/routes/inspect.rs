@@ -3,9 +3,9 @@
 
 use super::cluster::{remote_node, wait_for_leaders};
 use super::members::lookups::{format_cursor, parse_cursor};
+use super::page_size;
 use super::prelude::*;
 use super::rpc::ApiRpc;
-use super::{UserParam, page_size};
 use axum::http::Uri;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
@@ -17,19 +17,16 @@ use wukong_api::status::SlotReport;
 use wukong_net::concurrent;
 use wukong_services::inspect::limits::{PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX, PARAM_BYTES_MAX};
 use wukong_services::inspect::{EntityKey, InspectRequest, Inspector, ListPage, ListQuery, MessageQuery};
-use wukong_types::inspect::{
-    ChannelSummary, Device, LocateQuery, LocateResult, Membership, MembershipQuery, PrefixQuery, SlotStatus,
-    UserSummary,
-};
+use wukong_types::inspect::{ChannelSummary, Device, LocateResult, Membership, PrefixQuery, SlotStatus, UserSummary};
 use wukong_util::limits::SLOTS;
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Inspection":
-        list_channels.example("prefix=group").console(&[Read(Channels)]),
-        list_users.example("prefix=a").console(&[Read(Users)]),
-        list_devices.example("uid=ann").console(&[Read(Users)]),
-        get_membership.example("uid=ann&channel_id=group1&channel_type=2").console(&[Read(Users)]),
-        locate_message.example("id=n1").console(&[Read(Messages)]),
+        list_channels.console(&[Read(Channels)]),
+        list_users.console(&[Read(Users)]),
+        list_devices.console(&[Read(Users)]),
+        get_membership.console(&[Read(Users)]),
+        locate_message.console(&[Read(Messages)]),
         list_slots.console(&[Read(Cluster)]),
     }
 }
@@ -99,32 +96,38 @@ async fn list<T: Serialize + DeserializeOwned>(
     Ok(Json::new(&Paged { items: entries.into_iter().map(|(_, entry)| entry).collect(), next }))
 }
 
-/// Lists all channels in pages, shorter IDs first. The result can be up to one second out of date.
-#[utoipa::path(get, path = "/channels")]
-async fn list_channels(api: ApiState, uri: Uri, query: Query<PrefixQuery>) -> HandlerResult<Paged<ChannelSummary>> {
+async fn list_channels(
+    api: ApiState,
+    uri: Uri,
+    Call { body: query, .. }: Call<op::ListChannels>,
+) -> HandlerResult<Paged<ChannelSummary>> {
     check_lengths(&uri)?;
-    list(&api, query.0, InspectRequest::Channels).await
+    list(&api, query, InspectRequest::Channels).await
 }
 
-/// Lists the users who have a device or a channel, shorter uids first. The result can be up to one second out of date.
-#[utoipa::path(get, path = "/users")]
-async fn list_users(api: ApiState, uri: Uri, query: Query<PrefixQuery>) -> HandlerResult<Paged<UserSummary>> {
+async fn list_users(
+    api: ApiState,
+    uri: Uri,
+    Call { body: query, .. }: Call<op::ListUsers>,
+) -> HandlerResult<Paged<UserSummary>> {
     check_lengths(&uri)?;
-    list(&api, query.0, InspectRequest::Users).await
+    list(&api, query, InspectRequest::Users).await
 }
 
-/// Lists a user's registered devices. The result can be up to one second out of date.
-#[utoipa::path(get, path = "/user/devices")]
-async fn list_devices(api: ApiState, uri: Uri, Query(query): Query<UserParam>) -> HandlerResult<Array<Device>> {
+async fn list_devices(
+    api: ApiState,
+    uri: Uri,
+    Call { body: query, .. }: Call<op::ListDevices>,
+) -> HandlerResult<Array<Device>> {
     check_lengths(&uri)?;
     Ok(Json::new(&Array(inspect_slot_of(&api, &query.uid.0, InspectRequest::Devices(query.uid.0.to_string())).await?)))
 }
 
-/// Returns the lists of a channel that contain a user, and the user's read position.
-///
-/// For a person channel, the lists are those of the other user. The result can be up to one second out of date.
-#[utoipa::path(get, path = "/user/membership")]
-async fn get_membership(api: ApiState, uri: Uri, Query(query): Query<MembershipQuery>) -> HandlerResult<Membership> {
+async fn get_membership(
+    api: ApiState,
+    uri: Uri,
+    Call { body: query, .. }: Call<op::GetMembership>,
+) -> HandlerResult<Membership> {
     check_lengths(&uri)?;
     let uid = query.uid.0.as_str();
     let channel = query.channel.require_type()?.into_key();
@@ -136,11 +139,11 @@ async fn get_membership(api: ApiState, uri: Uri, Query(query): Query<MembershipQ
     Ok(Json::new(&Membership { lists, position: inspect_slot_of(&api, uid, position).await? }))
 }
 
-/// Finds the channel that contains a message.
-///
-/// Intended for operators, because a lookup by `client_msg_no` searches every channel.
-#[utoipa::path(get, path = "/message/locate")]
-async fn locate_message(api: ApiState, uri: Uri, Query(query): Query<LocateQuery>) -> HandlerResult<LocateResult> {
+async fn locate_message(
+    api: ApiState,
+    uri: Uri,
+    Call { body: query, .. }: Call<op::LocateMessage>,
+) -> HandlerResult<LocateResult> {
     check_lengths(&uri)?;
     let id = query.id.0.as_str();
     let mut results: Vec<LocateResult> = match id.parse() {
@@ -170,9 +173,7 @@ pub(super) async fn collect_slot_reports(api: &Api) -> Vec<SlotReport> {
     reports
 }
 
-/// Returns the status of each slot as reported by its leader. A slot is omitted if its leader does not respond.
-#[utoipa::path(get, path = "/cluster/slots")]
-async fn list_slots(api: ApiState) -> HandlerResult<Array<SlotStatus>> {
+async fn list_slots(api: ApiState, _: Call<op::ListSlots>) -> HandlerResult<Array<SlotStatus>> {
     let slots = collect_slot_reports(&api).await.into_iter().map(|report| {
         let SlotReport { slot, leader, epoch, committed, voters, behind, moving_to, out_of_sync, .. } = report;
         let moving_to = moving_to.map_or(0, |node| node.0);

@@ -40,13 +40,14 @@ mod prelude {
     pub(super) use super::{ApiState, ChannelParamExt, HandlerResult, call_ok, call_shard};
     pub(super) use crate::api::Api;
     pub(super) use crate::api::audit::Audit;
-    pub(super) use crate::api::call::Call;
+    pub(super) use crate::api::call::{Call, Query};
     pub(super) use crate::api::input::*;
-    pub(super) use crate::api::response::{Array, Either, HttpError, Json, Paged, Status, ok};
+    pub(super) use crate::api::response::{Array, HttpError, Json, Paged, Status, ok};
     pub(super) use crate::api::route::{Route, routes};
     pub(super) use crate::auth::{Permission::*, Resource::*};
     pub(super) use serde::{Deserialize, Serialize};
     pub(super) use wukong_proto::{Actor, Text};
+    pub(super) use wukong_types::response::Either;
     pub(super) use wukong_types::{ChannelParam, op};
 }
 
@@ -77,16 +78,17 @@ pub(super) fn all(api: &Api) -> Vec<Route> {
 /// Returns the OpenAPI document as JSON. It includes the benchmark routes only if `with_bench` is set.
 #[must_use]
 pub fn openapi_document(with_bench: bool) -> String {
-    format!("{:#}", super::openapi::document(&for_backend(true, with_bench), Audience::Backend))
+    let routes = for_backend(true, with_bench);
+    format!("{:#}", super::openapi::document(routes.iter().map(Into::into), Audience::Backend))
 }
 
 fn for_backend(with_search: bool, with_bench: bool) -> Vec<Route> {
-    select(with_search, with_bench).into_iter().filter(|route| route.access().allows_backend()).collect()
+    select(with_search, with_bench).into_iter().filter(|route| route.operation.access.allows_backend()).collect()
 }
 
 /// Returns the routes that a user may call with a token.
 pub(super) fn for_users() -> Vec<Route> {
-    select(true, false).into_iter().filter(|route| route.access().user_cost().is_some()).collect()
+    select(true, false).into_iter().filter(|route| route.operation.access.user_cost().is_some()).collect()
 }
 
 /// Returns the routes of both APIs on a node with the given features.
@@ -199,10 +201,8 @@ mod tests {
         let routes = select(true, true);
         // The client API serves links before it looks for a route.
         for operation in op::all().filter(|operation| operation.access != Access::LinkHolders) {
-            let handlers = routes.iter().filter_map(Route::declaration).filter(|other| other.name == operation.name);
+            let handlers = routes.iter().filter(|route| route.operation.name == operation.name);
             assert_eq!(handlers.count(), 1, "{}", operation.name);
         }
-        let mut declared = routes.iter().filter_map(Route::declaration);
-        assert!(declared.all(|route| op::all().any(|listed| listed.name == route.name)), "`op` lacks a feature");
     }
 }

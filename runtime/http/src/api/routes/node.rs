@@ -14,7 +14,7 @@ use wukong_util::time_format::format_duration;
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Node":
         // `show=conn` lists connections.
-        get_varz.example("show=conn").console(&[Read(Cluster), Read(Users)]),
+        get_varz.console(&[Read(Cluster), Read(Users)]),
         get_settings.console(&[Read(Cluster)]),
     }
 }
@@ -30,9 +30,7 @@ fn cpu_percent(api: &Api, cpu_time: Option<Duration>) -> f64 {
     if elapsed_secs > 0.0 { 100.0 * cpu_time.saturating_sub(last_cpu_time).as_secs_f64() / elapsed_secs } else { 0.0 }
 }
 
-/// Returns the statistics of a node.
-#[utoipa::path(get, path = "/varz")]
-async fn get_varz(api: ApiState, Query(query): Query<VarzQuery>) -> HandlerResult<Varz> {
+async fn get_varz(api: ApiState, Call { body: query, .. }: Call<op::GetVarz>) -> HandlerResult<Varz> {
     Ok(Json::new(&match remote_node(&api, query.node_id)? {
         Some((cluster, node)) => cluster.call(node, &ApiRpc::Varz(query)).await?,
         None => local_varz(&api, query).await?,
@@ -72,8 +70,6 @@ pub(super) async fn local_varz(api: &Api, query: VarzQuery) -> Result<Varz, Http
     })
 }
 
-/// Returns the node's settings.
-#[utoipa::path(get, path = "/varz/setting")]
-async fn get_settings(api: ApiState) -> Json<NodeSettings> {
+async fn get_settings(api: ApiState, _: Call<op::GetSettings>) -> Json<NodeSettings> {
     Json::new(&NodeSettings { data_id: api.settings.data_id.clone(), ..NodeSettings::default() })
 }

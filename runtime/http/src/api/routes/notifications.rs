@@ -14,12 +14,10 @@ use wukong_types::notifications::{
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Notifications":
-        operations {
-            get_notification_config.coded_errors(),
-            register_device.needs(TokenData::LoginScope).coded_errors(),
-            unregister_device.coded_errors(),
-            list_mentions.coded_errors(),
-        }
+        get_notification_config.coded_errors(),
+        register_device.needs(TokenData::LoginScope).coded_errors(),
+        unregister_device.coded_errors(),
+        list_mentions.coded_errors(),
         get_notification_status.console(&[Read(Hooks)]),
     }
 }
@@ -100,9 +98,7 @@ pub(super) fn local_status(api: &Api) -> Vec<PushServiceStatus> {
     api.notifier.iter().flat_map(|notifier| notifier.status()).collect()
 }
 
-/// Returns the counts and the last error of each push service, summed over the nodes that respond.
-#[utoipa::path(get, path = "/notifications/status")]
-async fn get_notification_status(api: ApiState) -> Json<NotificationStatus> {
+async fn get_notification_status(api: ApiState, _: Call<op::GetNotificationStatus>) -> Json<NotificationStatus> {
     let mut services = local_status(&api);
     if let Some(cluster) = &api.cluster {
         let responses = cluster.call_linked_nodes::<Vec<PushServiceStatus>>(ApiRpc::Notifications).await;

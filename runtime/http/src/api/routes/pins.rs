@@ -9,10 +9,8 @@ use wukong_types::pins::{MessagePin, PinsResponse};
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Messages":
-        operations {
-            pin_message.coded_errors(),
-            read_pins.coded_errors(),
-        }
+        pin_message.coded_errors(),
+        read_pins.coded_errors(),
     }
 }
 

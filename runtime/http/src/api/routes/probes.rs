@@ -6,7 +6,11 @@ use wukong_types::probes::{Healthy, NotReady, Ready, Unhealthy};
 use wukong_util::limits::SLOTS;
 
 pub(super) fn routes() -> Vec<Route> {
-    routes! { "Node": get_health, get_liveness, get_readiness.console(&[Read(Cluster)]) }
+    routes! { "Node":
+        get_health,
+        get_liveness,
+        get_readiness.console(&[Read(Cluster)]),
+    }
 }
 
 /// Checks whether this node is ready to serve requests. If it is ready, returns `(name, message)` warnings about the
@@ -72,24 +76,15 @@ pub fn not_ready(reason: String) -> Json<NotReady, 503> {
     Json::new(&NotReady { ready: false, reason })
 }
 
-/// Health check: reports whether the server can serve requests.
-#[utoipa::path(get, path = "/health")]
-async fn get_health(api: ApiState) -> Result<Json<Healthy>, Json<Unhealthy, 500>> {
+async fn get_health(api: ApiState, _: Call<op::GetHealth>) -> Result<Json<Healthy>, Json<Unhealthy, 500>> {
     check_readiness(&api).await.map(|_| healthy()).map_err(unhealthy)
 }
 
-/// Liveness probe: reports whether the process is running.
-#[utoipa::path(get, path = "/healthz")]
-async fn get_liveness() -> Json<Healthy> {
+async fn get_liveness(_: Call<op::GetLiveness>) -> Json<Healthy> {
     healthy()
 }
 
-/// Readiness probe: reports whether clients should be sent to this node, and lists any problems.
-///
-/// An impaired node, such as one with a full disk, is not ready if the other nodes can take over. Otherwise it can
-/// still serve some requests, so it stays ready and reports a warning.
-#[utoipa::path(get, path = "/readyz")]
-async fn get_readiness(api: ApiState) -> Result<Json<Ready>, Json<NotReady, 503>> {
+async fn get_readiness(api: ApiState, _: Call<op::GetReadiness>) -> Result<Json<Ready>, Json<NotReady, 503>> {
     let mut warnings = check_readiness(&api).await.map_err(not_ready)?;
     warnings.extend(settings_warning(&api).await);
     let warnings = (api.health_warnings)().into_iter().chain(warnings).map(|(name, text)| (name.to_owned(), text));

@@ -12,10 +12,8 @@ use wukong_types::reactions::{MessageReactions, ReactionsResponse, UserReaction}
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Messages":
-        operations {
-            react.coded_errors(),
-            sync_reactions.coded_errors(),
-        }
+        react.coded_errors(),
+        sync_reactions.coded_errors(),
     }
 }
 

@@ -9,10 +9,8 @@ use wukong_types::receipts::{MessageReader, ReceiptsResponse};
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Conversations":
-        operations {
-            mark_read.coded_errors(),
-            list_receipts.coded_errors(),
-        }
+        mark_read.coded_errors(),
+        list_receipts.coded_errors(),
     }
 }
 

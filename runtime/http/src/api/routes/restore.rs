@@ -9,9 +9,7 @@ pub(super) fn routes() -> Vec<Route> {
     routes! { "Backup": get_restore_epoch }
 }
 
-/// Returns the restore epoch, which increases each time the data is restored from a backup.
-#[utoipa::path(get, path = "/restore")]
-async fn get_restore_epoch(api: ApiState) -> Json<RestoreEpoch> {
+async fn get_restore_epoch(api: ApiState, _: Call<op::GetRestoreEpoch>) -> Json<RestoreEpoch> {
     let history = api.settings.restore_history;
     Json::new(&RestoreEpoch { restore_epoch: history.epoch, skipped_seqs: history.skipped_seqs })
 }

@@ -12,22 +12,20 @@ use wukong_api::store::access::Action;
 use wukong_api::store::retention::RetentionRule;
 use wukong_search::Subject;
 use wukong_types::retention::{
-    CompactionReport, DeleteMessagesRequest, DeletedMessages, EraseChannelRequest, EraseReport, EraseUserRequest,
-    PassStats, RetentionQuery, RetentionStatus, Rule, RuleScope, RunRetentionRequest, SetRuleRequest, TargetParam,
+    CompactionReport, DeleteMessagesRequest, DeletedMessages, EraseReport, PassStats, RetentionStatus, Rule, RuleScope,
+    TargetParam,
 };
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Retention":
         get_retention,
-        set_retention_rule.audit(Audit::Always)
-            .example(r#"{"channel_id":"old","channel_type":9,"max_age_seconds":7776000}"#),
-        remove_retention_rule.audit(Audit::Always).example(r#"{"channel_id":"old","channel_type":9}"#),
-        run_retention.audit(Audit::Always).example(r#"{"dry_run":true}"#),
-        compact_storage.audit(Audit::Always).example("{}"),
-        delete_messages
-            .example(r#"{"channel_id":"old","channel_type":9,"to_seq":7,"dry_run":true}"#).console(&[Write(Messages)]),
-        erase_channel.audit(Audit::Erasure).example(r#"{"channel_id":"old","channel_type":9,"dry_run":true}"#),
-        erase_user.audit(Audit::Erasure).example(r#"{"uid":"eve","dry_run":true}"#),
+        set_retention_rule.audit(Audit::Always),
+        remove_retention_rule.audit(Audit::Always),
+        run_retention.audit(Audit::Always),
+        compact_storage.audit(Audit::Always),
+        delete_messages.console(&[Write(Messages)]),
+        erase_channel.audit(Audit::Erasure),
+        erase_user.audit(Audit::Erasure),
     }
 }
 
@@ -72,9 +70,10 @@ fn describe_rule(id: &str, (channel_type, rule): (u8, RetentionRule)) -> Rule {
     Rule { channel_id: id.to_owned(), channel_type, max_age_seconds: age_ms / 1000, max_count, max_bytes }
 }
 
-/// Returns the global and per-type retention rules, optionally the rule of one channel, and this node's progress.
-#[utoipa::path(get, path = "/retention")]
-async fn get_retention(api: ApiState, Query(query): Query<RetentionQuery>) -> HandlerResult<RetentionStatus> {
+async fn get_retention(
+    api: ApiState,
+    Call { body: query, .. }: Call<op::GetRetention>,
+) -> HandlerResult<RetentionStatus> {
     let retention = &api.retention;
     let mut rules =
         Vec::from_iter(retention.read_rules(Text::EMPTY).await?.into_iter().map(|rule| describe_rule("", rule)));
@@ -88,30 +87,25 @@ async fn get_retention(api: ApiState, Query(query): Query<RetentionQuery>) -> Ha
     Ok(Json::new(&RetentionStatus { rules, unpruned, last_pass: retention.last_pass(), clock }))
 }
 
-/// Sets the retention rule for one channel, one channel type or all channels. The most specific rule applies.
-#[utoipa::path(post, path = "/retention")]
-async fn set_retention_rule(api: ApiState, StrictBody(body): StrictBody<SetRuleRequest>) -> HandlerResult {
+async fn set_retention_rule(api: ApiState, Call { body, .. }: Call<op::SetRetentionRule>) -> HandlerResult {
     let age_ms = body.max_age_seconds.saturating_mul(1000);
     change_rule(&api, body.scope, Some(RetentionRule { age_ms, count: body.max_count, bytes: body.max_bytes })).await
 }
 
-/// Removes a retention rule.
-#[utoipa::path(post, path = "/retention/remove")]
-async fn remove_retention_rule(api: ApiState, StrictBody(scope): StrictBody<RuleScope>) -> HandlerResult {
+async fn remove_retention_rule(
+    api: ApiState,
+    Call { body: scope, .. }: Call<op::RemoveRetentionRule>,
+) -> HandlerResult {
     change_rule(&api, scope, None).await
 }
 
-/// Enforces all retention rules now, and responds when the pass has finished.
-#[utoipa::path(post, path = "/retention/run")]
-async fn run_retention(api: ApiState, StrictBody(body): StrictBody<RunRetentionRequest>) -> HandlerResult<PassStats> {
+async fn run_retention(api: ApiState, Call { body, .. }: Call<op::RunRetention>) -> HandlerResult<PassStats> {
     let retention = api.retention.clone();
     let work = async move { Ok(retention.run_pass(true, body.dry_run).await) };
     Ok(Json::new(&api.retention.run_to_completion(work).await?))
 }
 
-/// Compacts this node's storage to remove pruned data from its files.
-#[utoipa::path(post, path = "/retention/compact")]
-async fn compact_storage(api: ApiState, _: StrictBody<Empty>) -> HandlerResult<CompactionReport> {
+async fn compact_storage(api: ApiState, _: Call<op::CompactStorage>) -> HandlerResult<CompactionReport> {
     let retention = api.retention.clone();
     Ok(Json::new(&api.retention.run_to_completion(async move { retention.compact().await }).await?))
 }
@@ -139,12 +133,7 @@ fn parse_selection(body: DeleteMessagesRequest) -> Result<Selection, HttpError> 
     }
 }
 
-/// Deletes messages of a channel for all users. Select the messages by list, by seq range or by sender.
-#[utoipa::path(post, path = "/message/delete")]
-async fn delete_messages(
-    api: ApiState,
-    StrictBody(body): StrictBody<DeleteMessagesRequest>,
-) -> HandlerResult<DeletedMessages> {
+async fn delete_messages(api: ApiState, Call { body, .. }: Call<op::DeleteMessages>) -> HandlerResult<DeletedMessages> {
     let channel = authorize_target(&api, &body.target).await?;
     let retention = api.retention.clone();
     let actor = Actor::from_login_uid(body.target.login_uid.as_str());
@@ -160,9 +149,7 @@ async fn erase(api: &Api, subject: Subject, dry_run: bool) -> HandlerResult<Eras
     Ok(Json::new(&api.retention.run_to_completion(work).await?))
 }
 
-/// Erases the messages, commands, lists and retention rule of a channel, and then counts the remaining data.
-#[utoipa::path(post, path = "/channel/erase")]
-async fn erase_channel(api: ApiState, StrictBody(body): StrictBody<EraseChannelRequest>) -> HandlerResult<EraseReport> {
+async fn erase_channel(api: ApiState, Call { body, .. }: Call<op::EraseChannel>) -> HandlerResult<EraseReport> {
     let key = authorize_target(&api, &body.target).await?;
     if key != channel::base_key(&key) {
         return Err(HttpError::new(
@@ -172,8 +159,6 @@ async fn erase_channel(api: ApiState, StrictBody(body): StrictBody<EraseChannelR
     erase(&api, Subject::Channel(key), body.dry_run).await
 }
 
-/// Erases a user's messages, conversations, devices and list entries, and then counts the remaining data.
-#[utoipa::path(post, path = "/user/erase")]
-async fn erase_user(api: ApiState, StrictBody(body): StrictBody<EraseUserRequest>) -> HandlerResult<EraseReport> {
+async fn erase_user(api: ApiState, Call { body, .. }: Call<op::EraseUser>) -> HandlerResult<EraseReport> {
     erase(&api, Subject::User(body.uid.0), body.dry_run).await
 }

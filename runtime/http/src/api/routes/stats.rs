@@ -9,19 +9,17 @@ use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use wukong_services::monitor::{Monitor, Sample, StatsReport, TimeRange, combine_histories, combine_reports, limits};
-use wukong_types::stats::{HistoryQuery, HistoryResponse, StatsQuery, StatsResponse};
+use wukong_types::stats::{HistoryResponse, StatsResponse};
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Node":
         get_metrics.console(&[Read(Cluster)]),
         get_stats.console(&[Read(Cluster)]),
-        get_stats_history.example("seconds=600&points=60").console(&[Read(Cluster)]),
+        get_stats_history.console(&[Read(Cluster)]),
     }
 }
 
-/// Returns this node's metrics in the Prometheus text format.
-#[utoipa::path(method(get, post), path = "/metrics", responses((status = 200, description = "OK", body = String)))]
-async fn get_metrics(api: ApiState) -> Response {
+async fn get_metrics(api: ApiState, _: Call<op::GetMetrics>) -> Response {
     metrics::render(&api).await
 }
 
@@ -61,9 +59,7 @@ pub(super) async fn local_report(api: &Api) -> Result<StatsReport, HttpError> {
     Ok(monitor.report(&metrics::collect(api).await, not_ready_reason.as_deref()))
 }
 
-/// Returns a health summary, and the rates, latencies and rejections of the last 30 seconds.
-#[utoipa::path(get, path = "/stats")]
-async fn get_stats(api: ApiState, Query(query): Query<StatsQuery>) -> HandlerResult<StatsResponse> {
+async fn get_stats(api: ApiState, Call { body: query, .. }: Call<op::GetStats>) -> HandlerResult<StatsResponse> {
     let reports = query_nodes(&api, query.node_id, ApiRpc::Stats, local_report(&api)).await?;
     let topology = api.cluster.as_ref().map(|cluster| cluster.topology());
     Ok(Json::new(&combine_reports(&reports, topology.as_deref())))
@@ -74,9 +70,10 @@ pub(super) async fn local_history(api: &Api, range: TimeRange) -> Result<Vec<Opt
     monitor(api)?.read_history(range).await.map_err(HttpError::new)
 }
 
-/// Returns the metrics of `/stats` as time series for up to one day.
-#[utoipa::path(get, path = "/stats/history")]
-async fn get_stats_history(api: ApiState, Query(query): Query<HistoryQuery>) -> HandlerResult<HistoryResponse> {
+async fn get_stats_history(
+    api: ApiState,
+    Call { body: query, .. }: Call<op::GetStatsHistory>,
+) -> HandlerResult<HistoryResponse> {
     let seconds = query.seconds.0.unwrap_or(limits::RANGE_SECONDS_DEFAULT);
     let range = monitor(&api)?.history_range(seconds, query.points.0.unwrap_or(limits::RANGE_STEPS_DEFAULT));
     let responses = query_nodes(&api, query.node_id, ApiRpc::History(range), local_history(&api, range)).await?;

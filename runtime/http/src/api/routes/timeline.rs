@@ -9,12 +9,12 @@ use super::stats::{monitor, query_nodes};
 use wukong_api::limits::TIMELINE_TEXT_MAX;
 use wukong_services::monitor::limits::{TIMELINE_STEPS_DEFAULT, TIMELINE_STEPS_MAX};
 use wukong_services::monitor::{TimelineQuery, TimelineResult, combine_timelines, describe_trace};
-use wukong_types::timeline::{StepsQuery, TimelineResponse, TraceRequest, TraceResponse};
+use wukong_types::timeline::{TimelineResponse, TraceResponse};
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Node":
-        get_timeline.example("client_msg_no=n1&uid=ann&limit=50").console(&[Read(Messages)]),
-        export_trace.example(r#"{"client_msg_no":"n1"}"#),
+        get_timeline.console(&[Read(Messages)]),
+        export_trace,
     }
 }
 
@@ -34,11 +34,10 @@ async fn find_in_cluster(api: &Api, query: TimelineQuery) -> Result<TimelineResp
     Ok(combine_timelines(results.collect(), limit))
 }
 
-/// Returns the recent processing steps of a message or user from all nodes.
-///
-/// Specify `message_id`, `client_msg_no` or `uid`.
-#[utoipa::path(get, path = "/timeline")]
-async fn get_timeline(api: ApiState, Query(query): Query<StepsQuery>) -> HandlerResult<TimelineResponse> {
+async fn get_timeline(
+    api: ApiState,
+    Call { body: query, .. }: Call<op::GetTimeline>,
+) -> HandlerResult<TimelineResponse> {
     let query = TimelineQuery {
         message_id: Some(query.id.get()?).filter(|id| *id != 0),
         client_msg_no: query.client_msg_no,
@@ -51,11 +50,7 @@ async fn get_timeline(api: ApiState, Query(query): Query<StepsQuery>) -> Handler
     Ok(Json::new(&find_in_cluster(&api, query).await?))
 }
 
-/// Exports the timeline of a recent message as trace spans.
-///
-/// The spans go to `trace.endpoint` if it is set, otherwise to this node's log.
-#[utoipa::path(post, path = "/trace")]
-async fn export_trace(api: ApiState, Body(body): Body<TraceRequest>) -> HandlerResult<TraceResponse> {
+async fn export_trace(api: ApiState, Call { body, .. }: Call<op::ExportTrace>) -> HandlerResult<TraceResponse> {
     let client_msg_no = body.client_msg_no.0.to_string();
     let query = TimelineQuery { client_msg_no: client_msg_no.clone(), limit: TIMELINE_STEPS_MAX, ..Default::default() };
     let timeline = find_in_cluster(&api, query).await?;

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::api::BenchSettings;
+use crate::api::route::http_method;
 use crate::api::routes;
 use wukong_util::access::CrossOriginPolicy;
 
@@ -13,7 +14,8 @@ fn settings_with_bench() -> Settings {
 fn all_endpoints() -> Vec<(Method, String)> {
     let api =
         Api::new(server(ApiResponse::Done).shards, Default::default(), 1, Addresses::default(), Box::new(Vec::new));
-    routes::all(&api.with_settings(settings_with_bench())).iter().map(|route| route.endpoint()).collect()
+    let routes = routes::all(&api.with_settings(settings_with_bench()));
+    routes.iter().map(|route| (http_method(route.operation), route.operation.path.to_owned())).collect()
 }
 
 /// Sends `request` and returns the status code and whether the response has CORS headers.

@@ -4,8 +4,7 @@
 use super::*;
 use crate::api::BenchSettings;
 use crate::api::input::{self, AnyJson, Base64, LargeInteger, List, Required, Texts};
-use axum::extract::FromRequest;
-use futures_util::FutureExt;
+use crate::api::route::http_method;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use wukong_util::fuzz::{FuzzRng, run_rounds};
@@ -142,9 +141,8 @@ struct Probe<T> {
     uid: T,
 }
 
-fn parse<T: DeserializeOwned + Send + 'static>(body: &[u8]) -> Option<T> {
-    let result = input::Body::<T>::from_request(Request::new(body.to_vec().into()), &()).now_or_never();
-    result.expect("the body is in memory").ok().map(|body| body.0)
+fn parse<T: DeserializeOwned>(body: &[u8]) -> Option<T> {
+    input::RequestFields::new(body, input::Source::Field).ok()?.read().ok()
 }
 
 /// Parses a field as each type. Checks that the results agree with each other, and that lists respect their limit.
@@ -179,7 +177,12 @@ fn fuzz_http_routes() {
     let api = Api::new(servers[0].shards.clone(), Default::default(), 1, Addresses::default(), Box::new(Vec::new))
         .with_settings(settings());
     let all = crate::api::routes::all(&api);
-    let routes: Vec<&str> = all.iter().filter(|route| route.method == Method::POST).map(|r| &*r.path).collect();
+    let routes: Vec<&str> = all
+        .iter()
+        .map(|route| route.operation)
+        .filter(|operation| http_method(operation) == Method::POST)
+        .map(|operation| operation.path)
+        .collect();
     assert!(routes.len() > 40, "{routes:?}");
     run_rounds("http_routes", |g| {
         let response = servers[g.below(2)].post(g.one_of(&routes), random_body(g));

@@ -10,10 +10,7 @@ use tokio::time::timeout;
 use wukong_api::api::{ChangeCluster, ChangeError, ChangeResponse, ClusterChange, SlotMove};
 use wukong_api::ids::{NodeId, SlotId, StoreId};
 use wukong_api::store::limits::NODE_ID_MAX;
-use wukong_types::cluster::changes::{
-    AcceptedChange, MoveReplicaRequest, PlannedMove, PlannerRequest, RemoveNodesRequest, RepairNodeRequest,
-    ReplaceNodeRequest, SetReplicasRequest,
-};
+use wukong_types::cluster::changes::{AcceptedChange, PlannedMove};
 use wukong_util::limits::SLOTS;
 
 /// Maximum time that a response waits for this node to learn of the change.
@@ -22,13 +19,13 @@ const TOPOLOGY_WAIT: Duration = Duration::from_secs(2);
 pub fn routes() -> Vec<Route> {
     // The console forwards only the routes that neither retire a store nor reduce the number of replicas.
     routes! { "Cluster":
-        remove_nodes.audit(Audit::Always).example(r#"{"node_ids":[1004,1005],"dry_run":true}"#),
-        replace_node.audit(Audit::Always).example(r#"{"node_id":1002,"dry_run":true}"#),
-        repair_node.audit(Audit::Always).example(r#"{"node_id":1002,"dry_run":true}"#),
-        set_replicas.audit(Audit::Always).example(r#"{"replicas":5,"dry_run":true}"#),
-        move_replica.example(r#"{"slot":17,"from_node_id":1002,"to_node_id":1005}"#).console(&[Write(Cluster)]),
-        pause_planner.example("{}").console(&[Write(Cluster)]),
-        resume_planner.example("{}").console(&[Write(Cluster)]),
+        remove_nodes.audit(Audit::Always),
+        replace_node.audit(Audit::Always),
+        repair_node.audit(Audit::Always),
+        set_replicas.audit(Audit::Always),
+        move_replica.console(&[Write(Cluster)]),
+        pause_planner.console(&[Write(Cluster)]),
+        resume_planner.console(&[Write(Cluster)]),
     }
 }
 
@@ -69,12 +66,7 @@ fn parse_store_id(text: &str) -> Result<Option<StoreId>, HttpError> {
     (!text.is_empty()).then(|| u128::from_str_radix(text, 16).map(StoreId).map_err(invalid)).transpose()
 }
 
-/// Moves all replicas off some nodes, and then removes the nodes from the cluster.
-#[utoipa::path(post, path = "/cluster/remove")]
-async fn remove_nodes(
-    api: ApiState,
-    StrictBody(body): StrictBody<RemoveNodesRequest>,
-) -> HandlerResult<AcceptedChange> {
+async fn remove_nodes(api: ApiState, Call { body, .. }: Call<op::RemoveNodes>) -> HandlerResult<AcceptedChange> {
     let nodes = body.node_ids.0.iter().map(|id| parse_node_id("node_ids", *id)).collect::<Result<Vec<_>, _>>()?;
     if nodes.is_empty() {
         return Err(HttpError::new("node_ids must contain at least one node ID"));
@@ -83,32 +75,20 @@ async fn remove_nodes(
     submit(&api, change, body.dry_run).await
 }
 
-/// Retires the data directory of a stopped node permanently, so that the node can return with an empty one.
-#[utoipa::path(post, path = "/cluster/replace")]
-async fn replace_node(
-    api: ApiState,
-    StrictBody(body): StrictBody<ReplaceNodeRequest>,
-) -> HandlerResult<AcceptedChange> {
+async fn replace_node(api: ApiState, Call { body, .. }: Call<op::ReplaceNode>) -> HandlerResult<AcceptedChange> {
     let node = parse_node_id("node_id", body.node_id)?;
     let store = parse_store_id(&body.store_id)?;
     submit(&api, ClusterChange::Replace { node, store }, body.dry_run).await
 }
 
-/// Gives a running node a new copy of its data, as soon as the other replicas of its slots are in sync.
-#[utoipa::path(post, path = "/cluster/repair")]
-async fn repair_node(api: ApiState, StrictBody(body): StrictBody<RepairNodeRequest>) -> HandlerResult<AcceptedChange> {
+async fn repair_node(api: ApiState, Call { body, .. }: Call<op::RepairNode>) -> HandlerResult<AcceptedChange> {
     let node = parse_node_id("node_id", body.node_id)?;
     let store = parse_store_id(&body.store_id)?;
     let change = if body.cancel { ClusterChange::CancelRepair { node } } else { ClusterChange::Repair { node, store } };
     submit(&api, change, body.dry_run).await
 }
 
-/// Sets the number of replicas of each slot.
-#[utoipa::path(post, path = "/cluster/replicas")]
-async fn set_replicas(
-    api: ApiState,
-    StrictBody(body): StrictBody<SetReplicasRequest>,
-) -> HandlerResult<AcceptedChange> {
+async fn set_replicas(api: ApiState, Call { body, .. }: Call<op::SetReplicas>) -> HandlerResult<AcceptedChange> {
     if body.replicas == 0 {
         return Err(HttpError::new("replicas is required and must be 1, 3 or 5"));
     }
@@ -117,12 +97,7 @@ async fn set_replicas(
     submit(&api, ClusterChange::SetReplicationFactor { factor, is_confirmed }, body.dry_run).await
 }
 
-/// Moves one replica of a slot to another node. The planner then no longer moves that slot for balance.
-#[utoipa::path(post, path = "/cluster/move")]
-async fn move_replica(
-    api: ApiState,
-    StrictBody(body): StrictBody<MoveReplicaRequest>,
-) -> HandlerResult<AcceptedChange> {
+async fn move_replica(api: ApiState, Call { body, .. }: Call<op::MoveReplica>) -> HandlerResult<AcceptedChange> {
     let slot = body.slot.and_then(|slot| u16::try_from(slot).ok()).filter(|slot| *slot <= SLOTS).map(SlotId);
     let slot = slot.ok_or_else(|| HttpError::new(format!("slot is required and must be from 0 to {SLOTS}")))?;
     let from = parse_node_id("from_node_id", body.from_node_id)?;
@@ -130,14 +105,10 @@ async fn move_replica(
     submit(&api, ClusterChange::Move { slot, from, to }, body.dry_run).await
 }
 
-/// Stops the planner from starting moves. The moves in progress finish.
-#[utoipa::path(post, path = "/cluster/pause")]
-async fn pause_planner(api: ApiState, StrictBody(body): StrictBody<PlannerRequest>) -> HandlerResult<AcceptedChange> {
+async fn pause_planner(api: ApiState, Call { body, .. }: Call<op::PausePlanner>) -> HandlerResult<AcceptedChange> {
     submit(&api, ClusterChange::SetPaused(true), body.dry_run).await
 }
 
-/// Lets the planner start moves again.
-#[utoipa::path(post, path = "/cluster/resume")]
-async fn resume_planner(api: ApiState, StrictBody(body): StrictBody<PlannerRequest>) -> HandlerResult<AcceptedChange> {
+async fn resume_planner(api: ApiState, Call { body, .. }: Call<op::ResumePlanner>) -> HandlerResult<AcceptedChange> {
     submit(&api, ClusterChange::SetPaused(false), body.dry_run).await
 }

@@ -10,9 +10,7 @@ use wukong_api::api::{ChangeError, ClusterChange, TransferSlot};
 use wukong_api::ids::{NodeId, SlotId};
 use wukong_api::raft::config::Replica;
 use wukong_api::store::topology::{NodeState, Topology};
-use wukong_types::cluster::compat::{
-    MigrateSlotRequest, UpstreamNode, UpstreamNodeList, UpstreamSlot, UpstreamSlotList,
-};
+use wukong_types::cluster::compat::{UpstreamNode, UpstreamNodeList, UpstreamSlot, UpstreamSlotList};
 use wukong_util::limits::SLOTS;
 
 pub fn routes() -> Vec<Route> {
@@ -21,7 +19,7 @@ pub fn routes() -> Vec<Route> {
         list_simple_nodes,
         get_local_node,
         list_all_slots,
-        migrate_slot.audit(Audit::Always).example(r#"{"migrate_from":1001,"migrate_to":1004}"#),
+        migrate_slot.audit(Audit::Always),
     }
 }
 
@@ -74,23 +72,21 @@ fn upstream_node(snapshot: &ClusterSnapshot, node: &NodeSnapshot) -> UpstreamNod
     }
 }
 
-/// Lists the nodes in the format of upstream WuKongIM. `/cluster/status` has more details.
-#[utoipa::path(get, path = "/cluster/nodes")]
-async fn list_nodes(api: ApiState) -> HandlerResult<UpstreamNodeList> {
-    let snapshot = ClusterSnapshot::collect(&api).await?;
+async fn upstream_nodes(api: &Api) -> HandlerResult<UpstreamNodeList> {
+    let snapshot = ClusterSnapshot::collect(api).await?;
     let data = Vec::from_iter(snapshot.nodes.iter().map(|node| upstream_node(&snapshot, node)));
     Ok(Json::new(&UpstreamNodeList { total: data.len(), data }))
 }
 
-/// Returns the same list as `/cluster/nodes`.
-#[utoipa::path(get, path = "/cluster/simpleNodes")]
-async fn list_simple_nodes(api: ApiState) -> HandlerResult<UpstreamNodeList> {
-    list_nodes(api).await
+async fn list_nodes(api: ApiState, _: Call<op::ListNodes>) -> HandlerResult<UpstreamNodeList> {
+    upstream_nodes(&api).await
 }
 
-/// Returns this node's entry of `/cluster/nodes`.
-#[utoipa::path(get, path = "/cluster/node")]
-async fn get_local_node(api: ApiState) -> HandlerResult<UpstreamNode> {
+async fn list_simple_nodes(api: ApiState, _: Call<op::ListSimpleNodes>) -> HandlerResult<UpstreamNodeList> {
+    upstream_nodes(&api).await
+}
+
+async fn get_local_node(api: ApiState, _: Call<op::GetLocalNode>) -> HandlerResult<UpstreamNode> {
     let snapshot = ClusterSnapshot::collect(&api).await?;
     let node = snapshot.nodes.iter().find(|node| u64::from(node.id.0) == api.node_id);
     let node = node.ok_or_else(|| HttpError::new("this node was removed from the cluster; ask another node"))?;
@@ -118,17 +114,17 @@ fn upstream_slot(snapshot: &ClusterSnapshot, slot: SlotId) -> UpstreamSlot {
     }
 }
 
-/// Lists the slots in the format of upstream WuKongIM. `/cluster/slots` has more details.
-#[utoipa::path(get, path = "/cluster/allslot")]
-async fn list_all_slots(api: ApiState) -> HandlerResult<UpstreamSlotList> {
+async fn list_all_slots(api: ApiState, _: Call<op::ListAllSlots>) -> HandlerResult<UpstreamSlotList> {
     let snapshot = ClusterSnapshot::collect(&api).await?;
     let data = Vec::from_iter((0..SLOTS).map(|slot| upstream_slot(&snapshot, SlotId(slot))));
     Ok(Json::new(&UpstreamSlotList { total: data.len(), data }))
 }
 
-/// Transfers the leadership of a slot if `migrate_to` has a replica, and otherwise moves a replica to that node.
-#[utoipa::path(post, path = "/cluster/slots/{id}/migrate", params(("id" = u16, Path)))]
-async fn migrate_slot(api: ApiState, Path(id): Path<String>, Body(body): Body<MigrateSlotRequest>) -> HandlerResult {
+async fn migrate_slot(
+    api: ApiState,
+    Path(id): Path<String>,
+    Call { body, .. }: Call<op::MigrateSlot>,
+) -> HandlerResult {
     let from = parse_node_id("migrate_from", body.migrate_from)?;
     let to = parse_node_id("migrate_to", body.migrate_to)?;
     let slot = id.parse::<u16>().ok().filter(|slot| *slot < SLOTS).map(SlotId);

@@ -19,15 +19,16 @@ use wukong_api::error::Refusal;
 use wukong_api::ids::{NodeId, SlotId, slot_of};
 use wukong_api::status::MemberState;
 use wukong_net::cluster::{Addresses, Cluster, ProcessInfo};
-use wukong_types::cluster::{ClientAddresses, RouteGroup, RouteQuery, TransferSlotRequest, UserRouteQuery};
+use wukong_types::cluster::{ClientAddresses, RouteGroup, RouteQuery};
 use wukong_util::limits::SLOTS;
 use wukong_util::time_format::format_duration;
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Cluster":
-        operations { get_own_route }
-        get_route, get_routes.example(r#"["ann"]"#),
-        transfer_slot.example(r#"{"slot":17,"node_id":1001}"#).console(&[Write(Resource::Cluster)]),
+        get_own_route,
+        get_route,
+        get_routes,
+        transfer_slot.console(&[Write(Resource::Cluster)]),
     }
 }
 
@@ -171,9 +172,7 @@ fn choose_node(slot: usize, leaders: &[u64], serving_peers: &[u64], has_withdraw
     leader.or_else(substitute).copied()
 }
 
-/// Returns the addresses that a client should connect to.
-#[utoipa::path(get, path = "/route")]
-async fn get_route(api: ApiState, Query(query): Query<UserRouteQuery>) -> HandlerResult<ClientAddresses> {
+async fn get_route(api: ApiState, Call { body: query, .. }: Call<op::GetRoute>) -> HandlerResult<ClientAddresses> {
     let uids = Vec::from_iter(Some(query.uid.as_str()).filter(|uid| !uid.is_empty()));
     Ok(Json::new(&group_uids_by_node(&api, query.route, uids).await?[0].0))
 }
@@ -184,12 +183,10 @@ async fn get_own_route(api: ApiState, Call { subject, .. }: Call<op::GetOwnRoute
     Ok(Json::new(&groups.map_err(|_| Refusal::Busy)?[0].0))
 }
 
-/// Groups a list of uids by the addresses that they should connect to.
-#[utoipa::path(post, path = "/route/batch")]
 async fn get_routes(
     api: ApiState,
-    Query(query): Query<RouteQuery>,
-    Body(uids): Body<Uids>,
+    Query(query): Query<op::GetRoutes>,
+    Call { body: uids, .. }: Call<op::GetRoutes>,
 ) -> HandlerResult<Array<RouteGroup>> {
     let groups = group_uids_by_node(&api, query, uids.0.iter().map(Text::as_str).collect()).await?.into_iter();
     let groups =
@@ -214,9 +211,7 @@ pub(super) async fn process_info(api: &Api) -> ProcessInfo {
     }
 }
 
-/// Transfers the leadership of a slot to another node.
-#[utoipa::path(post, path = "/cluster/transfer")]
-async fn transfer_slot(api: ApiState, Body(body): Body<TransferSlotRequest>) -> HandlerResult {
+async fn transfer_slot(api: ApiState, Call { body, .. }: Call<op::TransferSlot>) -> HandlerResult {
     let slot = body.slot.and_then(|slot| u16::try_from(slot).ok()).filter(|slot| *slot < SLOTS);
     let slot = slot.ok_or_else(|| HttpError::new(format!("slot is required and must be from 0 to {}", SLOTS - 1)))?;
     let to = u16::try_from(body.node_id).ok().filter(|id| *id != 0);

@@ -186,11 +186,7 @@ fn missing_peers_warnings(nodes: &[NodeSnapshot]) -> impl Iterator<Item = String
     })
 }
 
-/// Returns this node's view of the cluster: the nodes, the slot leaders, the replicas and the unfinished changes.
-///
-/// The route works without a quorum, because operators need it most when quorum is lost.
-#[utoipa::path(get, path = "/cluster/status")]
-async fn get_cluster_status(api: ApiState) -> HandlerResult<ClusterStatus> {
+async fn get_cluster_status(api: ApiState, _: Call<op::GetClusterStatus>) -> HandlerResult<ClusterStatus> {
     let ClusterSnapshot { report, nodes, slots } = ClusterSnapshot::collect(&api).await?;
     let leaders = slot_leaders(&api).await.ok_or(Refusal::Busy)?;
     let topology = report.as_ref().map(|report| &report.topology);

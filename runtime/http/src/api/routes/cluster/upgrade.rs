@@ -5,17 +5,13 @@ use crate::api::routes::prelude::*;
 use std::sync::Arc;
 use wukong_api::api::{ChangeCluster, ChangeResponse, ClusterChange};
 use wukong_api::error::Refusal;
-use wukong_types::cluster::upgrade::{UpgradeRequest, UpgradeResult};
+use wukong_types::cluster::upgrade::UpgradeResult;
 
 pub fn routes() -> Vec<Route> {
-    routes! { "Cluster": upgrade_cluster.audit(Audit::Always).example(r#"{"dry_run":true}"#) }
+    routes! { "Cluster": upgrade_cluster.audit(Audit::Always) }
 }
 
-/// Activates the features of a new version, once all nodes run it. The previous version cannot be used afterward.
-///
-/// Responds when all reachable nodes accept the new features. Also works on a standalone node. Safe to repeat.
-#[utoipa::path(post, path = "/cluster/upgrade")]
-async fn upgrade_cluster(api: ApiState, StrictBody(body): StrictBody<UpgradeRequest>) -> HandlerResult<UpgradeResult> {
+async fn upgrade_cluster(api: ApiState, Call { body, .. }: Call<op::UpgradeCluster>) -> HandlerResult<UpgradeResult> {
     let warnings = check_kept_defaults(&api).await?;
     let request = ChangeCluster { change: ClusterChange::Upgrade, dry_run: body.dry_run };
     let response = match &api.cluster {

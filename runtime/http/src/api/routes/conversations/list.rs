@@ -26,14 +26,12 @@ const NANOS_PER_MS: u64 = 1_000_000;
 
 pub fn routes() -> Vec<Route> {
     routes! { "Conversations":
-        operations {
-            list_conversations.coded_errors(),
-            retry_conversations.coded_errors(),
-            count_unread.coded_errors(),
-            activate_conversation.coded_errors(),
-            bind_commands.coded_errors(),
-            unbind_commands.coded_errors(),
-        }
+        list_conversations.coded_errors(),
+        retry_conversations.coded_errors(),
+        count_unread.coded_errors(),
+        activate_conversation.coded_errors(),
+        bind_commands.coded_errors(),
+        unbind_commands.coded_errors(),
     }
 }
 

@@ -19,7 +19,7 @@ use wukong_api::ids::access;
 use wukong_api::ids::{ChannelKey, channel, channel_type};
 use wukong_api::limits;
 use wukong_hooks::message::encode_conversation;
-use wukong_types::conversations::{ConversationItem, SyncByChannelsRequest};
+use wukong_types::conversations::ConversationItem;
 
 /// The default number of messages per channel for `/conversation/syncByChannels`.
 const MSG_COUNT_DEFAULT: i64 = 15;
@@ -28,15 +28,12 @@ const EXCLUDED_TYPES_MAX: usize = 256;
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Conversations":
-        operations {
-            sync_conversations,
-            clear_unread,
-            set_unread,
-            delete_conversation,
-        }
-        sync_conversations_by_channels
-            .example(r#"{"uid":"ann","channels":[{"channel_id":"group1","channel_type":2}]}"#),
-        list_conversation_channels.example(r#"{"uid":"ann"}"#),
+        sync_conversations,
+        clear_unread,
+        set_unread,
+        delete_conversation,
+        sync_conversations_by_channels,
+        list_conversation_channels,
     }
 }
 
@@ -140,9 +137,10 @@ fn parse_last_seqs(text: &str) -> Vec<(Text, u8, u64)> {
     text.as_bytes().split(|byte| *byte == b'|').filter_map(parse_part).take(limits::LAST_SEQS_MAX + 1).collect()
 }
 
-/// Returns a user's conversations for the given channels.
-#[utoipa::path(post, path = "/conversation/syncByChannels")]
-async fn sync_conversations_by_channels(api: ApiState, Body(body): Body<SyncByChannelsRequest>) -> Conversations {
+async fn sync_conversations_by_channels(
+    api: ApiState,
+    Call { body, .. }: Call<op::SyncConversationsByChannels>,
+) -> Conversations {
     if body.channels.0.is_empty() {
         return Err(HttpError::new("channels is required"));
     }
@@ -152,9 +150,10 @@ async fn sync_conversations_by_channels(api: ApiState, Body(body): Body<SyncByCh
     fetch_conversations(&api, |is_small| SyncByChannels { is_small, ..request.clone() }, body.uid.0, false).await
 }
 
-/// Lists the channels of a user's conversations, with IDs in stored form.
-#[utoipa::path(post, path = "/conversation/channels")]
-async fn list_conversation_channels(api: ApiState, Body(body): Body<UserParam>) -> HandlerResult<Array<ChannelRef>> {
+async fn list_conversation_channels(
+    api: ApiState,
+    Call { body, .. }: Call<op::ListConversationChannels>,
+) -> HandlerResult<Array<ChannelRef>> {
     let keys = call_shard(&api, ConversationChannels { uid: body.uid.0 }).await?.into_iter();
     Ok(Json::new(&Array(
         keys.map(|key| ChannelRef { channel_id: key.id.to_string(), channel_type: key.kind }).collect(),

@@ -14,11 +14,9 @@ use wukong_types::conversations::settings::{
 
 pub fn routes() -> Vec<Route> {
     routes! { "Conversations":
-        operations {
-            set_conversation_settings.coded_errors(),
-            sync_conversation_settings.coded_errors(),
-            sync_read_state.coded_errors(),
-        }
+        set_conversation_settings.coded_errors(),
+        sync_conversation_settings.coded_errors(),
+        sync_read_state.coded_errors(),
     }
 }
 

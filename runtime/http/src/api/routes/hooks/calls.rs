@@ -7,7 +7,10 @@ use wukong_hooks::CallRecord;
 use wukong_types::hooks::calls::HookCall;
 
 pub fn routes() -> Vec<Route> {
-    routes! { "Hooks": list_hook_calls.console(&[Read(Hooks)]), test_webhooks.console(&[Write(Hooks)]) }
+    routes! { "Hooks":
+        list_hook_calls.console(&[Read(Hooks)]),
+        test_webhooks.console(&[Write(Hooks)]),
+    }
 }
 
 fn describe_call(api: &Api, call: CallRecord) -> HookCall {
@@ -28,11 +31,7 @@ pub fn local_calls(api: &Api) -> Vec<HookCall> {
     api.hooks.hub.iter().flat_map(|hub| hub.recent_calls()).map(|call| describe_call(api, call)).collect()
 }
 
-/// Returns the last 20 calls from each node to each receiver, newest first.
-///
-/// Nodes that do not respond are skipped. `GET /hooks` warns about such nodes.
-#[utoipa::path(get, path = "/hooks/calls")]
-async fn list_hook_calls(api: ApiState) -> Json<Array<HookCall>> {
+async fn list_hook_calls(api: ApiState, _: Call<op::ListHookCalls>) -> Json<Array<HookCall>> {
     let mut calls = local_calls(&api);
     if let Some(cluster) = &api.cluster {
         let responses = cluster.call_linked_nodes::<Vec<HookCall>>(ApiRpc::HookCalls).await;
@@ -42,9 +41,7 @@ async fn list_hook_calls(api: ApiState) -> Json<Array<HookCall>> {
     Json::new(&Array(calls))
 }
 
-/// Sends one `webhook.test` event with the body `[]` from this node to each webhook, and returns the results.
-#[utoipa::path(post, path = "/hooks/test")]
-async fn test_webhooks(api: ApiState, _: NoBody) -> Json<Array<HookCall>> {
+async fn test_webhooks(api: ApiState, _: Call<op::TestWebhooks>) -> Json<Array<HookCall>> {
     let calls = match &api.hooks.hub {
         Some(hub) => hub.test_webhooks().await,
         None => Vec::new(),

@@ -9,8 +9,7 @@ use wukong_api::ids::{DeadLetterId, SlotId};
 use wukong_api::store::hooks::{DeadLetter, DeadLetterCause, TaskSubject};
 use wukong_net::concurrent::{self, StreamExt};
 use wukong_types::hooks::dead_letters::{
-    DeadLetterCount, DeadLetterDetails, DeadLetterQuery, DeadLetterSelection, DeadLetterSubject, DeadLetterSummary,
-    DeadLettersQuery,
+    DeadLetterCount, DeadLetterDetails, DeadLetterSelection, DeadLetterSubject, DeadLetterSummary,
 };
 use wukong_util::time_format::rfc3339;
 
@@ -25,11 +24,11 @@ const CONCURRENT_SLOTS_MAX: usize = 16;
 
 pub fn routes() -> Vec<Route> {
     routes! { "Hooks":
-        list_dead_letters.example("limit=20").console(&[Read(Hooks)]),
+        list_dead_letters.console(&[Read(Hooks)]),
         // A single dead letter includes the messages that were not delivered.
-        get_dead_letter.example("id=12-3456-0").console(&[Read(Hooks), Read(Messages)]),
-        retry_dead_letters.example(r#"{"all":true}"#).console(&[Write(Hooks)]),
-        drop_dead_letters.example(r#"{"all":true}"#).console(&[Write(Hooks)]),
+        get_dead_letter.console(&[Read(Hooks), Read(Messages)]),
+        retry_dead_letters.console(&[Write(Hooks)]),
+        drop_dead_letters.console(&[Write(Hooks)]),
     }
 }
 
@@ -138,11 +137,9 @@ fn summarize(api: &Api, id: DeadLetterId, dead_letter: &DeadLetter) -> DeadLette
     }
 }
 
-/// Lists dead letters in pages. A dead letter holds hook events that could not be delivered.
-#[utoipa::path(get, path = "/hooks/dead_letters")]
 async fn list_dead_letters(
     api: ApiState,
-    Query(query): Query<DeadLettersQuery>,
+    Call { body: query, .. }: Call<op::ListDeadLetters>,
 ) -> HandlerResult<Paged<DeadLetterSummary>> {
     let limit = crate::api::routes::page_size(query.limit, PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX);
     let after = parse_optional_id(&api, &query.after)?;
@@ -150,25 +147,28 @@ async fn list_dead_letters(
     Ok(Json::new(&Paged { items: page.dead_letters, next: format_cursor(page.next) }))
 }
 
-/// Returns one dead letter with its undelivered request bodies.
-#[utoipa::path(get, path = "/hooks/dead_letter")]
-async fn get_dead_letter(api: ApiState, Query(query): Query<DeadLetterQuery>) -> HandlerResult<DeadLetterDetails> {
+async fn get_dead_letter(
+    api: ApiState,
+    Call { body: query, .. }: Call<op::GetDeadLetter>,
+) -> HandlerResult<DeadLetterDetails> {
     let id = parse_dead_letter_id(&api, &query.id.0)?;
     let DeadLetterItems { dead_letter, items } = call_shard(&api, ReadDeadLetter { id }).await?;
     let bodies = items.iter().filter_map(|item| serde_json::from_slice(&(api.hooks.encode_body)(item).ok()?).ok());
     Ok(Json::new(&DeadLetterDetails { summary: summarize(&api, id, &dead_letter), bodies: bodies.collect() }))
 }
 
-/// Retries dead letters. Their maximum retry age starts again.
-#[utoipa::path(post, path = "/hooks/retry")]
-async fn retry_dead_letters(api: ApiState, body: StrictBody<DeadLetterSelection>) -> HandlerResult<DeadLetterCount> {
-    retry_or_drop(&api, body.0, |id| RetryDeadLetter { id }).await
+async fn retry_dead_letters(
+    api: ApiState,
+    Call { body, .. }: Call<op::RetryDeadLetters>,
+) -> HandlerResult<DeadLetterCount> {
+    retry_or_drop(&api, body, |id| RetryDeadLetter { id }).await
 }
 
-/// Deletes dead letters. The messages themselves are not deleted.
-#[utoipa::path(post, path = "/hooks/drop")]
-async fn drop_dead_letters(api: ApiState, body: StrictBody<DeadLetterSelection>) -> HandlerResult<DeadLetterCount> {
-    retry_or_drop(&api, body.0, |id| DropDeadLetter { id }).await
+async fn drop_dead_letters(
+    api: ApiState,
+    Call { body, .. }: Call<op::DropDeadLetters>,
+) -> HandlerResult<DeadLetterCount> {
+    retry_or_drop(&api, body, |id| DropDeadLetter { id }).await
 }
 
 async fn retry_or_drop<R: RequestSpec>(

@@ -188,11 +188,7 @@ fn add_interceptor(sum: &mut InterceptorState, state: &InterceptorState) {
     }
 }
 
-/// Returns the status of event delivery and of interceptors, summed over all nodes.
-///
-/// A node's counters reset when it restarts.
-#[utoipa::path(get, path = "/hooks")]
-async fn get_hook_status(api: ApiState) -> HandlerResult<HookStatus> {
+async fn get_hook_status(api: ApiState, _: Call<op::GetHookStatus>) -> HandlerResult<HookStatus> {
     let (states, warnings) = ReceiverStates::collect_cluster(&api).await?;
     let feeds = states.feeds.into_iter().map(|(receiver, state)| FeedStatus {
         receiver,

@@ -3,7 +3,7 @@
 //! `plugin_no` is upstream's name for the id of a plugin. A *binding* makes a user a bot: the plugin receives the
 //! messages that are sent to that user.
 
-use crate::api::input::RawBody;
+use crate::api::call::UnparsedCall;
 use crate::api::response;
 use crate::api::routes::cluster::remote_node;
 use crate::api::routes::prelude::*;
@@ -16,11 +16,7 @@ use axum::response::Response;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use wukong_hooks::plugins::{Binding, CallError, HttpRequest, HttpResponse, PluginStatus, Plugins};
-use wukong_types::hooks::plugins::{
-    BindRequest, BindingsQuery, ConfigurePluginRequest, Plugin, PluginBinding, PluginFile, PluginsQuery,
-    UninstallRequest,
-};
-use wukong_types::node::NodeParam;
+use wukong_types::hooks::plugins::{BindRequest, Plugin, PluginBinding, PluginFile};
 use wukong_util::time_format::rfc3339;
 
 /// The `status` of a running plugin whose installation is not confirmed (upstream's "initial").
@@ -35,18 +31,18 @@ const HOP_BY_HOP_HEADERS: [&str; 6] =
     ["connection", "content-length", "keep-alive", "trailer", "transfer-encoding", "upgrade"];
 
 pub fn routes() -> Vec<Route> {
-    let binding = r#"{"plugin_no":"wk.plugin.example","uid":"helper"}"#;
     routes! { "Plugins":
-        list_plugins.example("type=ai").console(&[Read(Resource::Plugins)]),
+        list_plugins.console(&[Read(Resource::Plugins)]),
         list_plugin_files.console(&[Read(Resource::Plugins)]),
-        configure_plugin.audit(Audit::Confidential)
-            .example(r#"{"node_id":1001,"config":{"word":"darn"}}"#).console(&[Write(Resource::Plugins)]),
+        configure_plugin.audit(Audit::Confidential).console(&[Write(Resource::Plugins)]),
         // The console must not forward this route. A page from a plugin would run with the console's origin and could
         // act as the signed-in user.
         call_plugin,
-        list_plugin_bindings.example("plugin_no=wk.plugin.example&uid=helper"),
-        bind_plugin.example(binding), update_plugin_no.example(binding), unbind_plugin.example(binding),
-        uninstall_plugin.audit(Audit::Always).example(r#"{"plugin_no":"wk.plugin.example"}"#),
+        list_plugin_bindings,
+        bind_plugin,
+        update_plugin_no,
+        unbind_plugin,
+        uninstall_plugin.audit(Audit::Always),
     }
 }
 
@@ -58,18 +54,17 @@ pub fn plugins(api: &Api) -> Result<&Arc<Plugins>, HttpError> {
     api.plugins.as_ref().ok_or_else(not_found)
 }
 
-/// Lists the plugins of a node that have started and have not been uninstalled.
-#[utoipa::path(get, path = "/plugins")]
-async fn list_plugins(api: ApiState, Query(query): Query<PluginsQuery>) -> HandlerResult<Array<Plugin>> {
+async fn list_plugins(api: ApiState, Call { body: query, .. }: Call<op::ListPlugins>) -> HandlerResult<Array<Plugin>> {
     Ok(Json::new(&Array(match remote_node(&api, query.node_id)? {
         Some((cluster, node)) => cluster.call(node, &ApiRpc::Plugins(query.r#type)).await?,
         None => local_plugins(&api, &query.r#type),
     })))
 }
 
-/// Lists the files that a node tried to run as plugins, with the last 100 lines of output of each.
-#[utoipa::path(get, path = "/plugin/files")]
-async fn list_plugin_files(api: ApiState, Query(query): Query<NodeParam>) -> HandlerResult<Array<PluginFile>> {
+async fn list_plugin_files(
+    api: ApiState,
+    Call { body: query, .. }: Call<op::ListPluginFiles>,
+) -> HandlerResult<Array<PluginFile>> {
     Ok(Json::new(&Array(match remote_node(&api, query.node_id)? {
         Some((cluster, node)) => cluster.call(node, &ApiRpc::PluginFiles).await?,
         None => api.plugins.as_ref().map(|plugins| plugins.files()).unwrap_or_default(),
@@ -108,18 +103,11 @@ fn describe_plugin(node_id: u64, PluginStatus { plugin, running, is_confirmed, l
     }
 }
 
-/// Forwards a request with any HTTP method to a plugin, and returns the plugin's response.
-///
-/// `path` is the plugin number followed by the plugin's own path, such as `wk.plugin.example/hello`. HTTP 400 with
-/// `status` 404 in the body: the plugin is not running. HTTP 500: the plugin did not respond within 5 seconds.
-#[utoipa::path(method(get, post), path = "/plugins/{path}", params(("path" = String, Path)), responses(
-    (status = "default", description = "The plugin's response", content_type = "*/*"),
-))]
 async fn call_plugin(
     api: ApiState,
     Path(path): Path<String>,
     parts: Parts,
-    RawBody(body): RawBody,
+    UnparsedCall { body, .. }: UnparsedCall<op::CallPlugin>,
 ) -> Result<Response, HttpError> {
     if body.len() > Plugins::BODY_BYTES_MAX {
         let reason = format!("the body of a request to a plugin must be at most {} bytes", Plugins::BODY_BYTES_MAX);
@@ -203,12 +191,10 @@ fn convert_response(plugin_response: HttpResponse) -> Option<Response> {
     Some(response)
 }
 
-/// Replaces the configuration of the plugin with the number `plugin`.
-#[utoipa::path(post, path = "/pluginconfig/{plugin}", params(("plugin" = String, Path)))]
 async fn configure_plugin(
     api: ApiState,
     Path(no): Path<String>,
-    Body(body): Body<ConfigurePluginRequest>,
+    Call { body, .. }: Call<op::ConfigurePlugin>,
 ) -> HandlerResult {
     if body.node_id == 0 {
         return Err(HttpError::new(format!("node_id is required; this is node {}", api.node_id)));
@@ -217,11 +203,9 @@ async fn configure_plugin(
     plugins(&api)?.configure(no, &body.config.0).await.map(|()| ok()).map_err(HttpError::new)
 }
 
-/// Lists the bots (users who are bound to a plugin), newest first.
-#[utoipa::path(get, path = "/plugin/bind")]
 async fn list_plugin_bindings(
     api: ApiState,
-    Query(query): Query<BindingsQuery>,
+    Call { body: query, .. }: Call<op::ListPluginBindings>,
 ) -> HandlerResult<Array<PluginBinding>> {
     remote_node(&api, query.node_id)?;
     let matches = |filter: &str, value: &str| filter.is_empty() || filter == value;
@@ -236,27 +220,26 @@ async fn list_plugin_bindings(
     Ok(Json::new(&Array(bindings.collect())))
 }
 
-/// Binds a user to a plugin. The user becomes a bot, and the plugin receives the messages sent to the user.
-#[utoipa::path(post, path = "/plugin/bind")]
-async fn bind_plugin(api: ApiState, Body(BindRequest { plugin_no, uid }): Body<BindRequest>) -> HandlerResult {
-    plugins(&api)?.bind(plugin_no.0.to_string(), uid.0.to_string()).await.map(|()| ok()).map_err(HttpError::new)
+async fn bind(api: &Api, BindRequest { plugin_no, uid }: BindRequest) -> HandlerResult {
+    plugins(api)?.bind(plugin_no.0.to_string(), uid.0.to_string()).await.map(|()| ok()).map_err(HttpError::new)
 }
 
-/// Binds a user to a plugin. An alias of `POST /plugin/bind`.
-#[utoipa::path(post, path = "/user/update_plugin_no")]
-async fn update_plugin_no(api: ApiState, body: Body<BindRequest>) -> HandlerResult {
-    bind_plugin(api, body).await
+async fn bind_plugin(api: ApiState, Call { body, .. }: Call<op::BindPlugin>) -> HandlerResult {
+    bind(&api, body).await
 }
 
-/// Unbinds a user from a plugin. The plugin no longer receives the messages sent to the user.
-#[utoipa::path(post, path = "/plugin/unbind")]
-async fn unbind_plugin(api: ApiState, Body(BindRequest { plugin_no, uid }): Body<BindRequest>) -> HandlerResult {
+async fn update_plugin_no(api: ApiState, Call { body, .. }: Call<op::UpdatePluginNo>) -> HandlerResult {
+    bind(&api, body).await
+}
+
+async fn unbind_plugin(
+    api: ApiState,
+    Call { body: BindRequest { plugin_no, uid }, .. }: Call<op::UnbindPlugin>,
+) -> HandlerResult {
     plugins(&api)?.unbind(plugin_no.0.to_string(), uid.0.to_string()).await.map(|()| ok()).map_err(HttpError::new)
 }
 
-/// Stops a plugin, and deletes its file and configuration.
-#[utoipa::path(post, path = "/plugin/uninstall")]
-async fn uninstall_plugin(api: ApiState, Body(body): Body<UninstallRequest>) -> HandlerResult {
+async fn uninstall_plugin(api: ApiState, Call { body, .. }: Call<op::UninstallPlugin>) -> HandlerResult {
     let plugin_no = body.plugin_no.0.to_string();
     match remote_node(&api, body.node_id)? {
         Some((cluster, node)) => cluster.call(node, &ApiRpc::Uninstall(plugin_no)).await?,

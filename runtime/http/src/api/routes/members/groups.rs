@@ -13,16 +13,14 @@ const SCANNED_MAX: u32 = 1_000;
 
 pub fn routes() -> Vec<Route> {
     routes! { "Channels":
-        operations {
-            create_group.coded_errors(),
-            add_group_members.coded_errors(),
-            remove_group_members.audit(Audit::Always).coded_errors(),
-            leave_group.coded_errors(),
-            set_role.coded_errors(),
-            disband_group.audit(Audit::Always).coded_errors(),
-            list_group_members.coded_errors(),
-            list_groups.coded_errors(),
-        }
+        create_group.coded_errors(),
+        add_group_members.coded_errors(),
+        remove_group_members.audit(Audit::Always).coded_errors(),
+        leave_group.coded_errors(),
+        set_role.coded_errors(),
+        disband_group.audit(Audit::Always).coded_errors(),
+        list_group_members.coded_errors(),
+        list_groups.coded_errors(),
     }
 }
 

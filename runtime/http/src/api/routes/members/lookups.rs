@@ -13,7 +13,7 @@ use wukong_api::ids::channel::{split, temp_channel_id};
 use wukong_api::ids::{ChannelKey, channel_type};
 use wukong_api::limits;
 use wukong_api::store::lists::ListKind;
-use wukong_types::members::lookups::{ChannelInfo, ListEntriesQuery, ListEntry, PageQuery, UserChannelsQuery};
+use wukong_types::members::lookups::{ChannelInfo, ListEntriesQuery, ListEntry, PageQuery};
 use wukong_util::time_format::rfc3339;
 
 /// The default number of items per page.
@@ -27,13 +27,12 @@ const FULL_LIST_ATTEMPTS: usize = 5;
 const ENTRY_BYTES: usize = 200;
 
 pub fn routes() -> Vec<Route> {
-    let page = "channel_id=group1&channel_type=2&limit=10";
     routes! { "Channels":
-        get_channel.example("channel_id=group1&channel_type=2").console(&[Read(Channels)]),
-        list_subscribers.example(page).console(&[Read(Channels)]),
-        list_blacklist.example(page).console(&[Read(Channels)]),
-        list_whitelist.example(page).console(&[Read(Channels)]),
-        list_user_channels.example("uid=ann").console(&[Read(Users)]),
+        get_channel.console(&[Read(Channels)]),
+        list_subscribers.console(&[Read(Channels)]),
+        list_blacklist.console(&[Read(Channels)]),
+        list_whitelist.console(&[Read(Channels)]),
+        list_user_channels.console(&[Read(Users)]),
     }
 }
 
@@ -50,9 +49,7 @@ pub fn parse_cursor(after: &str) -> Result<Option<(&str, u8)>, HttpError> {
     }
 }
 
-/// Returns a channel's flags and the sizes of its member, deny and allow lists.
-#[utoipa::path(get, path = "/channel/info")]
-async fn get_channel(api: ApiState, Query(query): Query<ChannelParam>) -> HandlerResult<ChannelInfo> {
+async fn get_channel(api: ApiState, Call { body: query, .. }: Call<op::GetChannel>) -> HandlerResult<ChannelInfo> {
     let channel = query.require_type()?.into_key();
     let record = call_shard(&api, ReadChannel { channel: channel.clone() }).await?;
     let exists = record.is_some();
@@ -111,28 +108,26 @@ async fn list_page(api: &Api, query: ListEntriesQuery, list: ListKind) -> Handle
     Ok(page_response(entries.into_iter().map(describe_entry), next, reservation))
 }
 
-/// Lists the members of a group in pages.
-#[utoipa::path(get, path = "/channel/subscribers")]
-async fn list_subscribers(api: ApiState, Query(query): Query<ListEntriesQuery>) -> HandlerResult<Paged<ListEntry>> {
+async fn list_subscribers(
+    api: ApiState,
+    Call { body: query, .. }: Call<op::ListSubscribers>,
+) -> HandlerResult<Paged<ListEntry>> {
     list_page(&api, query, ListKind::Members).await
 }
 
-/// Lists a deny list in pages. Users on the deny list of a channel or user cannot send to that channel or user.
-#[utoipa::path(get, path = "/channel/blacklist")]
-async fn list_blacklist(api: ApiState, Query(query): Query<ListEntriesQuery>) -> HandlerResult<Paged<ListEntry>> {
+async fn list_blacklist(
+    api: ApiState,
+    Call { body: query, .. }: Call<op::ListBlacklist>,
+) -> HandlerResult<Paged<ListEntry>> {
     list_page(&api, query, ListKind::Denied).await
 }
 
-/// Lists an allow list, which restricts sending to a channel or user to the listed users.
-///
-/// With `limit`, returns one page. Without it, returns the whole list as an array.
-#[utoipa::path(get, path = "/channel/whitelist")]
 async fn list_whitelist(
     api: ApiState,
-    Query(query): Query<ListEntriesQuery>,
-) -> Result<Either<Paged<ListEntry>, Array<ListEntry>>, HttpError> {
+    Call { body: query, .. }: Call<op::ListWhitelist>,
+) -> HandlerResult<Either<Paged<ListEntry>, Array<ListEntry>>> {
     if query.page.limit.is_some() {
-        return list_page(&api, query, ListKind::Allowed).await.map(Either::Left);
+        return list_page(&api, query, ListKind::Allowed).await.map(Json::left);
     }
     let channel = query.channel.into_key();
     let limit = limits::LIST_PAGE_MAX;
@@ -146,7 +141,7 @@ async fn list_whitelist(
     }
     reservation.shrink_to(all.len() * ENTRY_BYTES);
     let entries = all.into_iter().map(|entry| streaming::encode(&describe_entry(entry)));
-    Ok(Either::Right(streaming::json_list(&Array(Vec::new()), entries, reservation)))
+    Ok(streaming::json_list(&Array(Vec::new()), entries, reservation).right())
 }
 
 /// The state of an allow list, as far as the channel's record shows it.
@@ -213,9 +208,10 @@ fn channel_for_viewer(uid: &str, channel: &ChannelKey) -> ChannelRef {
     ChannelRef { channel_id: id.to_owned(), channel_type: channel.kind }
 }
 
-/// Lists the channels that a user belongs to, in pages. The ID of a person channel is the other user's uid.
-#[utoipa::path(get, path = "/user/channels")]
-async fn list_user_channels(api: ApiState, Query(query): Query<UserChannelsQuery>) -> HandlerResult<Paged<ChannelRef>> {
+async fn list_user_channels(
+    api: ApiState,
+    Call { body: query, .. }: Call<op::ListUserChannels>,
+) -> HandlerResult<Paged<ChannelRef>> {
     let uid = query.uid.0;
     let limit = list_page_size(&query.page);
     let after = parse_cursor(&query.page.after)?.map(|(id, kind)| ChannelKey { id: id.into(), kind });

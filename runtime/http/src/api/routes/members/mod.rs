@@ -21,24 +21,22 @@ const UIDS_PER_CALL: usize = 10_000;
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Channels":
-        operations {
-            create_channel.audit(Audit::IfSet(&["ban", "disband", "reset", "send_ban"])),
-            // The flags of channel type 1 are those of a user.
-            update_channel.console(&[Write(Channels), Write(Users)]),
-            disband_channel.audit(Audit::Always),
-            add_subscribers.audit(Audit::IfSet(&["reset"])),
-            remove_subscribers.audit(Audit::Always),
-            clear_subscribers.audit(Audit::Always),
-            add_to_blacklist.audit(Audit::Always),
-            remove_from_blacklist,
-            set_blacklist.audit(Audit::Always),
-            clear_blacklist.audit(Audit::Always),
-            add_to_whitelist,
-            remove_from_whitelist.audit(Audit::Always),
-            set_whitelist.audit(Audit::Always),
-            clear_whitelist.audit(Audit::Always),
-            set_temp_subscribers,
-        }
+        create_channel.audit(Audit::IfSet(&["ban", "disband", "reset", "send_ban"])),
+        // The flags of channel type 1 are those of a user.
+        update_channel.console(&[Write(Channels), Write(Users)]),
+        disband_channel.audit(Audit::Always),
+        add_subscribers.audit(Audit::IfSet(&["reset"])),
+        remove_subscribers.audit(Audit::Always),
+        clear_subscribers.audit(Audit::Always),
+        add_to_blacklist.audit(Audit::Always),
+        remove_from_blacklist,
+        set_blacklist.audit(Audit::Always),
+        clear_blacklist.audit(Audit::Always),
+        add_to_whitelist,
+        remove_from_whitelist.audit(Audit::Always),
+        set_whitelist.audit(Audit::Always),
+        clear_whitelist.audit(Audit::Always),
+        set_temp_subscribers,
     }
 }
 

@@ -23,14 +23,12 @@ const READS_MAX: usize = 4;
 
 pub fn routes() -> Vec<Route> {
     routes! { "Users":
-        operations {
-            get_profiles.coded_errors(),
-            set_profile.needs(TokenData::ProfileClaims).coded_errors(),
-            block_users.coded_errors(),
-            unblock_users.coded_errors(),
-            list_blocked_users.coded_errors(),
-            list_online_users.coded_errors(),
-        }
+        get_profiles.coded_errors(),
+        set_profile.needs(TokenData::ProfileClaims).coded_errors(),
+        block_users.coded_errors(),
+        unblock_users.coded_errors(),
+        list_blocked_users.coded_errors(),
+        list_online_users.coded_errors(),
     }
 }
 

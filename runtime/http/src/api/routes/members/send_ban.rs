@@ -7,17 +7,14 @@ use wukong_api::api::{ReadChannel, SetSendBan};
 use wukong_api::error::{ErrorCode, Refusal};
 use wukong_api::ids::{ChannelKey, channel, channel_type};
 use wukong_types::ChannelRef;
-use wukong_types::members::send_ban::{
-    ChannelSendBanRequest, SendBan, SendBanChange, SendBanResponse, UserSendBanRequest,
-};
+use wukong_types::members::send_ban::{SendBan, SendBanChange, SendBanResponse};
 
 pub fn routes() -> Vec<Route> {
     routes! { "Channels":
-        get_user_send_ban.example("uid=eve").coded_errors(),
-        set_user_send_ban.example(r#"{"uid":"eve","send_ban":1}"#).coded_errors().console(&[Write(Users)]),
-        get_channel_send_ban.example("channel_id=group1&channel_type=2").coded_errors(),
-        set_channel_send_ban.audit(Audit::Always)
-            .example(r#"{"channel_id":"group1","channel_type":2,"send_ban":0}"#).coded_errors(),
+        get_user_send_ban.coded_errors(),
+        set_user_send_ban.coded_errors().console(&[Write(Users)]),
+        get_channel_send_ban.coded_errors(),
+        set_channel_send_ban.audit(Audit::Always).coded_errors(),
     }
 }
 
@@ -64,26 +61,18 @@ async fn change_send_ban(api: &Api, change: SendBanChange, channel: ChannelKey) 
     Ok(to_response(&channel, send_ban, version.0))
 }
 
-/// Returns whether a user is banned from sending.
-#[utoipa::path(get, path = "/user/send_ban")]
-async fn get_user_send_ban(api: ApiState, Query(query): Query<UserParam>) -> SendBanResult {
+async fn get_user_send_ban(api: ApiState, Call { body: query, .. }: Call<op::GetUserSendBan>) -> SendBanResult {
     read_send_ban(&api, user_key(&query)?).await
 }
 
-/// Bans a user from sending, or lifts the ban. The user can still log in and receive messages.
-#[utoipa::path(post, path = "/user/send_ban")]
-async fn set_user_send_ban(api: ApiState, StrictBody(body): StrictBody<UserSendBanRequest>) -> SendBanResult {
+async fn set_user_send_ban(api: ApiState, Call { body, .. }: Call<op::SetUserSendBan>) -> SendBanResult {
     change_send_ban(&api, body.change, user_key(&body.user)?).await
 }
 
-/// Returns whether a channel is muted.
-#[utoipa::path(get, path = "/channel/send_ban")]
-async fn get_channel_send_ban(api: ApiState, Query(query): Query<ChannelParam>) -> SendBanResult {
+async fn get_channel_send_ban(api: ApiState, Call { body: query, .. }: Call<op::GetChannelSendBan>) -> SendBanResult {
     read_send_ban(&api, channel_key(query)?).await
 }
 
-/// Mutes or unmutes a channel. Its other flags do not change.
-#[utoipa::path(post, path = "/channel/send_ban")]
-async fn set_channel_send_ban(api: ApiState, StrictBody(body): StrictBody<ChannelSendBanRequest>) -> SendBanResult {
+async fn set_channel_send_ban(api: ApiState, Call { body, .. }: Call<op::SetChannelSendBan>) -> SendBanResult {
     change_send_ban(&api, body.change, channel_key(body.channel)?).await
 }

@@ -5,27 +5,16 @@
 use crate::api::routes::prelude::*;
 use wukong_api::api::{EventRequest, EventSync, LanePage};
 use wukong_hooks::message::stream::event_row;
-use wukong_types::messages::events::{
-    AppendEventRequest, AppendEventResponse, AppendedEvent, EventPage, EventTarget, SyncEventsRequest,
-    SyncEventsResponse,
-};
+use wukong_types::messages::events::{AppendEventResponse, AppendedEvent, EventPage, EventTarget, SyncEventsResponse};
 
 pub fn routes() -> Vec<Route> {
     routes! { "Messages":
-        append_event.example(
-            r#"{"channel_id":"group1","channel_type":2,"client_msg_no":"n1","from_uid":"ann","event_id":"e1",
-                "event_type":"stream.delta","payload":{"kind":"text","delta":"he"}}"#
-        ),
-        sync_events.example(r#"{"channel_id":"group1","channel_type":2,"client_msg_no":"n1","from_uid":"ann"}"#),
+        append_event,
+        sync_events,
     }
 }
 
-/// Appends an event to a message, such as streamed text, the end of a stream or an edit.
-///
-/// The message must be stored, and must not be deleted or expired. `from_uid` or `message_id` selects it if several
-/// senders used the `client_msg_no`.
-#[utoipa::path(post, path = "/message/event")]
-async fn append_event(api: ApiState, Body(body): Body<AppendEventRequest>) -> HandlerResult<AppendEventResponse> {
+async fn append_event(api: ApiState, Call { body, .. }: Call<op::AppendEvent>) -> HandlerResult<AppendEventResponse> {
     let EventTarget { channel, client_msg_no, from_uid, id } = body.target;
     let request = EventRequest {
         channel_id: channel.channel_id.0.clone(),
@@ -55,9 +44,10 @@ async fn append_event(api: ApiState, Body(body): Body<AppendEventRequest>) -> Ha
     Ok(Json::new(&AppendEventResponse { status: 200, data }))
 }
 
-/// Returns the current state of a message's event lanes.
-#[utoipa::path(post, path = "/message/eventsync")]
-async fn sync_events(api: ApiState, Body(body): Body<SyncEventsRequest>) -> HandlerResult<SyncEventsResponse<'static>> {
+async fn sync_events(
+    api: ApiState,
+    Call { body, .. }: Call<op::SyncEvents>,
+) -> HandlerResult<SyncEventsResponse<'static>> {
     if body.limit < 0 {
         return Err(HttpError::new("limit must not be negative"));
     }

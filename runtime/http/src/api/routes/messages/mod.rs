@@ -17,8 +17,7 @@ use wukong_hooks::message::placeholder::{self, PageItem, placeholder_json};
 use wukong_hooks::message::reactions::with_reactions;
 use wukong_hooks::message::{message_json, message_with_events, page_json, page_without_messages};
 use wukong_types::messages::{
-    BatchPage, ClientMsgNoQuery, FindMessageRequest, FindMessagesRequest, LookupParam, MaxMessageSeq, Message,
-    MessageRange, Page, ReaderParam, SyncMessagesBatchRequest, SyncMessagesBatchResponse,
+    BatchPage, LookupParam, MaxMessageSeq, Message, MessageRange, Page, ReaderParam, SyncMessagesBatchResponse,
 };
 
 /// The soft limit on the size of a `/channel/messagesyncbatch` response. Once it is exceeded, each remaining channel
@@ -27,14 +26,13 @@ const BATCH_BYTES_MAX: usize = 48 * 1024 * 1024;
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Messages":
-        operations { sync_messages.console(&[Read(Messages)]) }
-        find_messages
-            .example(r#"{"channel_id":"group1","channel_type":2,"message_seqs":[1]}"#).console(&[Read(Messages)]),
-        find_message.example(r#"{"channel_id":"group1","channel_type":2,"client_msg_no":"n1"}"#),
-        find_message_by_client_msg_no.example("channel_id=group1&channel_type=2&client_msg_no=n1"),
-        sync_messages_batch.example(r#"{"login_uid":"ann","items":[{"channel_id":"group1","channel_type":2}]}"#),
-        get_max_message_seq.example("channel_id=group1&channel_type=2").console(&[Read(Channels)]),
-        get_last_message.example("channel_id=group1&channel_type=2"),
+        sync_messages.console(&[Read(Messages)]),
+        find_messages.console(&[Read(Messages)]),
+        find_message,
+        find_message_by_client_msg_no,
+        sync_messages_batch,
+        get_max_message_seq.console(&[Read(Channels)]),
+        get_last_message,
     }
 }
 
@@ -65,13 +63,13 @@ fn with_requested_id(mut page: MessagePage, requested_id: Text) -> MessagePage {
     page
 }
 
-type MessageResult = Result<Either<Message<'static>, Status>, HttpError>;
+type MessageResult = HandlerResult<Either<Message<'static>, Status>>;
 
 /// Responds with the first message of `page`, or with `{"status":404}` if the page is empty.
 fn single_message_response(page: &MessagePage) -> MessageResult {
     Ok(match page.messages.first() {
-        Some(record) => Either::Left(Json::borrowed(&message_json(record, &page.channel_id, page.channel_type))),
-        None => Either::Right(Json::new(&Status { status: 404 })),
+        Some(record) => Json::borrowed(&message_json(record, &page.channel_id, page.channel_type)).left(),
+        None => Json::new(&Status { status: 404 }).right(),
     })
 }
 
@@ -127,9 +125,7 @@ async fn find_unambiguous(api: &Api, request: FindMessages) -> Result<(MessagePa
     Ok((with_requested_id(page, locator.channel_id), reservation))
 }
 
-/// Looks up at most 1000 messages of a channel by seq, ID or `client_msg_no`.
-#[utoipa::path(post, path = "/messages")]
-async fn find_messages(api: ApiState, Body(body): Body<FindMessagesRequest>) -> HandlerResult<Page<'static>> {
+async fn find_messages(api: ApiState, Call { body, .. }: Call<op::FindMessages>) -> HandlerResult<Page<'static>> {
     let seqs: Result<Vec<_>, _> = body.lists.message_seqs.0.into_iter().map(u64::try_from).collect();
     let seqs = seqs.map_err(|_| HttpError::new("message_seqs must be non-negative integers"))?;
     let request = find_request(body.lookup, seqs, body.lists.ids.get()?, body.lists.client_msg_nos.0)?;
@@ -142,9 +138,7 @@ async fn find_messages(api: ApiState, Body(body): Body<FindMessagesRequest>) -> 
     Ok(page_response(MessagePage { start: 0, end: 0, ..page }, reservation, true))
 }
 
-/// Looks up one message by its ID or `client_msg_no`. Returns `{"status":404}` if there is none.
-#[utoipa::path(post, path = "/message")]
-async fn find_message(api: ApiState, Body(body): Body<FindMessageRequest>) -> MessageResult {
+async fn find_message(api: ApiState, Call { body, .. }: Call<op::FindMessage>) -> MessageResult {
     let request = match body.id.get()? {
         0 if body.client_msg_no.trim().is_empty() => Err(HttpError::new("message_id or client_msg_no is required")),
         0 => find_request(body.lookup, Vec::new(), Vec::new(), vec![body.client_msg_no.into()]),
@@ -153,9 +147,10 @@ async fn find_message(api: ApiState, Body(body): Body<FindMessageRequest>) -> Me
     single_message_response(&find_unambiguous(&api, request?).await?.0)
 }
 
-/// Looks up one message by its `client_msg_no`. Returns `{"status":404}` if there is none.
-#[utoipa::path(get, path = "/message/byclientmsgno")]
-async fn find_message_by_client_msg_no(api: ApiState, Query(query): Query<ClientMsgNoQuery>) -> MessageResult {
+async fn find_message_by_client_msg_no(
+    api: ApiState,
+    Call { body: query, .. }: Call<op::FindMessageByClientMsgNo>,
+) -> MessageResult {
     let LookupParam { reader, from_uid } = query.lookup;
     let locator = reader.channel.require_type()?.into_locator(Actor::from_login_uid(reader.login_uid));
     let from_uid = from_uid.into();
@@ -199,11 +194,9 @@ struct ItemChannel {
     channel_type: Lazy<u8>,
 }
 
-/// Returns a page of messages from each of several channels. Each item succeeds or fails independently.
-#[utoipa::path(post, path = "/channel/messagesyncbatch")]
 async fn sync_messages_batch(
     api: ApiState,
-    Body(body): Body<SyncMessagesBatchRequest>,
+    Call { body, .. }: Call<op::SyncMessagesBatch>,
 ) -> HandlerResult<SyncMessagesBatchResponse> {
     // Reserve memory for the whole batch up front, because waiting for more memory while holding a reservation could
     // deadlock. The size is checked before each item is read, so the batch exceeds `BATCH_BYTES_MAX` by at most one
@@ -241,9 +234,10 @@ async fn sync_messages_batch(
     Ok(streaming::json_list(&SyncMessagesBatchResponse { items: Vec::new() }, items.into_iter(), reservation))
 }
 
-/// Returns the seq of a channel's newest message.
-#[utoipa::path(get, path = "/channel/max_message_seq")]
-async fn get_max_message_seq(api: ApiState, Query(query): Query<ReaderParam>) -> HandlerResult<MaxMessageSeq> {
+async fn get_max_message_seq(
+    api: ApiState,
+    Call { body: query, .. }: Call<op::GetMaxMessageSeq>,
+) -> HandlerResult<MaxMessageSeq> {
     // An id of the form `a@b` already names both users of a person channel, so it needs no `login_uid`.
     let names_both_users = split(&query.channel.channel_id.0).is_some();
     let locator = if names_both_users { locate_unchecked(query) } else { locate(query)? };
@@ -251,9 +245,7 @@ async fn get_max_message_seq(api: ApiState, Query(query): Query<ReaderParam>) ->
     Ok(Json::new(&MaxMessageSeq { message_seq: page.end }))
 }
 
-/// Returns a channel's newest message, or `{"status":404}` if there is none.
-#[utoipa::path(get, path = "/channel/last_message")]
-async fn get_last_message(api: ApiState, Query(query): Query<ReaderParam>) -> MessageResult {
+async fn get_last_message(api: ApiState, Call { body: query, .. }: Call<op::GetLastMessage>) -> MessageResult {
     let requested_id = query.channel.channel_id.0.clone();
     let (page, _) = streaming::call_with_reservation(&api, LastMessage { locator: locate(query)? }).await?;
     single_message_response(&with_requested_id(page, requested_id))

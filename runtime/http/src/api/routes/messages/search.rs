@@ -16,12 +16,10 @@ pub const DISABLED_MESSAGE: &str =
 
 pub fn routes(is_enabled: bool) -> Vec<Route> {
     routes! { "Search":
-        operations {
-            // If built-in search is disabled, requests reach the generic route of plugins, so that upstream's search
-            // plugin can serve them.
-            search_messages.served_if(is_enabled),
-            search_messages_by_keyword,
-        }
+        // If built-in search is disabled, requests reach the generic route of plugins, so that upstream's search
+        // plugin can serve them.
+        search_messages.served_if(is_enabled),
+        search_messages_by_keyword,
         get_search_status,
         rebuild_search_index.audit(Audit::Always),
     }
@@ -43,15 +41,11 @@ pub fn search(api: &Api) -> Result<&Search, HttpError> {
     })
 }
 
-/// Returns the status of the search index.
-#[utoipa::path(get, path = "/search/status")]
-async fn get_search_status(api: ApiState) -> HandlerResult<wukong_search::Status> {
+async fn get_search_status(api: ApiState, _: Call<op::GetSearchStatus>) -> HandlerResult<wukong_search::Status> {
     Ok(Json::new(&search(&api)?.status().await?))
 }
 
-/// Clears the search index and starts to rebuild it from the stored messages.
-#[utoipa::path(post, path = "/search/rebuild")]
-async fn rebuild_search_index(api: ApiState, _: NoBody) -> HandlerResult {
+async fn rebuild_search_index(api: ApiState, _: Call<op::RebuildSearchIndex>) -> HandlerResult {
     search(&api)?.rebuild().await?;
     Ok(ok())
 }

@@ -15,25 +15,23 @@ use wukong_api::store::record::payload_hash;
 use wukong_hooks::message::{message_with_events, msg_no_or_generate};
 use wukong_proto::{ReasonCode, Setting};
 use wukong_types::messages::Message;
-use wukong_types::messages::send::{SendBatchRequest, SendBatchResponse, SendOutcome, SendQuery, SendResponse};
+use wukong_types::messages::send::{SendBatchResponse, SendOutcome, SendResponse};
 
 /// The default number of commands in a `/message/sync` response.
 const COMMAND_LIMIT_DEFAULT: u32 = 200;
 
 pub fn routes() -> Vec<Route> {
     routes! { "Messages":
-        operations {
-            send_message,
-            sync_commands,
-            ack_commands,
-        }
-        send_batch.example(r#"{"from_uid":"ann","subscribers":["bob"],"payload":"aGVsbG8="}"#),
+        send_message,
+        sync_commands,
+        ack_commands,
+        send_batch,
     }
 }
 
 async fn send_message(
     api: ApiState,
-    Query(query): Query<SendQuery>,
+    Query(query): Query<op::SendMessage>,
     Call { body, .. }: Call<op::SendMessage>,
 ) -> HandlerResult<SendResponse> {
     // A request without a `channel_id` is a command to the users in `subscribers`. Such a command always gets a
@@ -98,9 +96,7 @@ fn unknown_outcome_error(dedup_key: Option<Text>, timeout: Duration) -> HttpErro
     ))
 }
 
-/// Sends the same message to each of several users, and returns the users for whom it failed.
-#[utoipa::path(post, path = "/message/sendbatch")]
-async fn send_batch(api: ApiState, Body(body): Body<SendBatchRequest>) -> HandlerResult<SendBatchResponse> {
+async fn send_batch(api: ApiState, Call { body, .. }: Call<op::SendBatch>) -> HandlerResult<SendBatchResponse> {
     if body.check {
         return Err(HttpError::new(
             "check is not supported for batches; call /message/send with check for each recipient",

@@ -13,11 +13,9 @@ use wukong_types::messages::updates::{
 
 pub fn routes() -> Vec<Route> {
     routes! { "Messages":
-        operations {
-            update_message.coded_errors(),
-            recall_message.console(&[Write(Messages)]).coded_errors(),
-            sync_message_updates.coded_errors(),
-        }
+        update_message.coded_errors(),
+        recall_message.console(&[Write(Messages)]).coded_errors(),
+        sync_message_updates.coded_errors(),
     }
 }
 

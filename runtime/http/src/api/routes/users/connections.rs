@@ -23,9 +23,9 @@ pub const ROWS_MAX: usize = 100_000;
 
 pub fn routes() -> Vec<Route> {
     routes! { "Users":
-        list_connections.example("limit=5").console(&[Read(Users)]),
-        kick_connection.audit(Audit::Always).example(r#"{"uid":"ann","conn_id":1}"#),
-        remove_connection.audit(Audit::Always).example(r#"{"uid":"ann","conn_id":1}"#),
+        list_connections.console(&[Read(Users)]),
+        kick_connection.audit(Audit::Always),
+        remove_connection.audit(Audit::Always),
     }
 }
 
@@ -178,9 +178,10 @@ pub async fn local_connz(api: &Api, mut query: ConnzQuery) -> Result<ConnectionP
     Ok(ConnectionPage { connections, now, total, offset: query.offset, limit: query.limit })
 }
 
-/// Lists the client connections of a node.
-#[utoipa::path(get, path = "/connz")]
-async fn list_connections(api: ApiState, Query(query): Query<ConnzQuery>) -> HandlerResult<ConnectionPage> {
+async fn list_connections(
+    api: ApiState,
+    Call { body: query, .. }: Call<op::ListConnections>,
+) -> HandlerResult<ConnectionPage> {
     Ok(Json::new(&match remote_node(&api, query.node_id)? {
         Some((cluster, node)) => cluster.call(node, &ApiRpc::Connz(query)).await?,
         None => local_connz(&api, query).await?,
@@ -218,14 +219,10 @@ pub async fn close_local_conn(api: &Api, uid: &str, id: i64, kick: bool) -> Resu
     Ok(())
 }
 
-/// Notifies a client that it was kicked, and closes its connection.
-#[utoipa::path(post, path = "/conn/kick")]
-async fn kick_connection(api: ApiState, Body(body): Body<CloseConnectionRequest>) -> HandlerResult {
+async fn kick_connection(api: ApiState, Call { body, .. }: Call<op::KickConnection>) -> HandlerResult {
     close_conn(&api, body, true).await
 }
 
-/// Closes a connection immediately.
-#[utoipa::path(post, path = "/conn/remove")]
-async fn remove_connection(api: ApiState, Body(body): Body<CloseConnectionRequest>) -> HandlerResult {
+async fn remove_connection(api: ApiState, Call { body, .. }: Call<op::RemoveConnection>) -> HandlerResult {
     close_conn(&api, body, false).await
 }

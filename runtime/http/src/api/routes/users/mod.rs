@@ -14,16 +14,14 @@ use wukong_types::users::{OnlineDevice, SetTokenRequest, SystemUidsRequest};
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Users":
-        operations {
-            set_token,
-            quit_devices.audit(Audit::Always),
-            get_online_status.console(&[Read(Users)]),
-        }
+        set_token,
+        quit_devices.audit(Audit::Always),
+        get_online_status.console(&[Read(Users)]),
         list_system_uids,
-        add_system_uids.audit(Audit::Always).example(r#"{"uids":["robot"]}"#),
-        remove_system_uids.audit(Audit::Always).example(r#"{"uids":["robot"]}"#),
-        add_system_uids_to_cache.example(r#"{"uids":["robot"]}"#),
-        remove_system_uids_from_cache.example(r#"{"uids":["robot"]}"#),
+        add_system_uids.audit(Audit::Always),
+        remove_system_uids.audit(Audit::Always),
+        add_system_uids_to_cache,
+        remove_system_uids_from_cache,
     }
 }
 
@@ -59,18 +57,16 @@ async fn quit_devices(api: ApiState, Call { body, .. }: Call<op::QuitDevices>) -
 async fn get_online_status(
     api: ApiState,
     Call { body, .. }: Call<op::GetOnlineStatus>,
-) -> Result<Either<Array<OnlineDevice>, Status>, HttpError> {
+) -> HandlerResult<Either<Array<OnlineDevice>, Status>> {
     if body.0.is_empty() {
-        return Ok(Either::Right(ok()));
+        return Ok(ok().right());
     }
     let devices = call_shard(&api, OnlineStatus { uids: body.0 }).await?.into_iter();
     let devices = devices.map(|d| OnlineDevice { uid: d.uid.to_string(), device_flag: d.device_flag, online: 1 });
-    Ok(Either::Left(Json::new(&Array(devices.collect()))))
+    Ok(Json::new(&Array(devices.collect())).left())
 }
 
-/// Lists the uids of the system accounts.
-#[utoipa::path(get, path = "/user/systemuids")]
-async fn list_system_uids(api: ApiState) -> HandlerResult<Array<String>> {
+async fn list_system_uids(api: ApiState, _: Call<op::ListSystemUids>) -> HandlerResult<Array<String>> {
     Ok(Json::new(&Array(call_shard(&api, SystemUids).await?.iter().map(Text::to_string).collect())))
 }
 
@@ -79,26 +75,18 @@ async fn change_system_uids(api: &Api, body: SystemUidsRequest, add: bool) -> Ha
     if uids.is_empty() { Ok(ok()) } else { call_ok(api, ChangeSystemUids { uids, add }).await }
 }
 
-/// Adds system accounts, which are exempt from permission checks.
-#[utoipa::path(post, path = "/user/systemuids_add")]
-async fn add_system_uids(api: ApiState, Body(body): Body<SystemUidsRequest>) -> HandlerResult {
+async fn add_system_uids(api: ApiState, Call { body, .. }: Call<op::AddSystemUids>) -> HandlerResult {
     change_system_uids(&api, body, true).await
 }
 
-/// Turns system accounts back into ordinary users.
-#[utoipa::path(post, path = "/user/systemuids_remove")]
-async fn remove_system_uids(api: ApiState, Body(body): Body<SystemUidsRequest>) -> HandlerResult {
+async fn remove_system_uids(api: ApiState, Call { body, .. }: Call<op::RemoveSystemUids>) -> HandlerResult {
     change_system_uids(&api, body, false).await
 }
 
-/// Has no effect, because every shard learns of a change to the system accounts before the change is acknowledged.
-#[utoipa::path(post, path = "/user/systemuids_add_to_cache")]
-async fn add_system_uids_to_cache(_: Body<SystemUidsRequest>) -> Json<Status> {
+async fn add_system_uids_to_cache(_: Call<op::AddSystemUidsToCache>) -> Json<Status> {
     ok()
 }
 
-/// Has no effect. Exists for compatibility.
-#[utoipa::path(post, path = "/user/systemuids_remove_from_cache")]
-async fn remove_system_uids_from_cache(_: Body<SystemUidsRequest>) -> Json<Status> {
+async fn remove_system_uids_from_cache(_: Call<op::RemoveSystemUidsFromCache>) -> Json<Status> {
     ok()
 }

@@ -8,7 +8,7 @@ use wukong_api::error::{JwtError, LoginError, Refusal};
 use wukong_types::users::RenewSessionResponse;
 
 pub fn routes() -> Vec<Route> {
-    routes! { "Users": operations { renew_session } }
+    routes! { "Users": renew_session }
 }
 
 async fn renew_session(

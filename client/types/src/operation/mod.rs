@@ -3,7 +3,12 @@
 //! Each feature declares its operations with `operations!`, and [`crate::op`] lists them all. Both routers, both
 //! OpenAPI documents and the Rust client follow from these declarations.
 
+mod syntax;
+
+pub(crate) use syntax::operations;
+
 use crate::input::to_json;
+use crate::response::{OtherResponse, ResponseBody};
 use crate::schema::{Components, TypeSchema, Usage};
 use crate::subject::{Subject, USER_FIELDS};
 use serde::Serialize;
@@ -19,12 +24,14 @@ pub(crate) const PAGED: &[(&str, u64)] = &[("limit", PAGE_SIZE_MAX)];
 
 /// An operation of the HTTP API, of the client API, or of both.
 pub trait Operation: 'static {
-    /// The fields that every caller may set. They never name the acting user.
+    /// The fields that every caller may set. If users may call the operation, they never name the acting user.
     type Request: Serialize + DeserializeOwned + ToSchema + Send;
     /// The fields that only the backend may set. For a user, the server derives them from the token.
     type Subject: Subject;
-    /// The body of a successful response.
-    type Response: Serialize + DeserializeOwned + ToSchema;
+    /// The query parameters of an operation that also has a body.
+    type Query: DeserializeOwned + ToSchema;
+    /// The body of a response with status 200.
+    type Response: ResponseBody;
 
     const DECLARATION: &'static Declaration;
     const PATH: &'static str = Self::DECLARATION.path;
@@ -41,6 +48,11 @@ pub trait Operation: 'static {
     }
 }
 
+/// Code that handles the types of all operations, through [`crate::op::visit_all`].
+pub trait OperationVisitor {
+    fn visit<O: Operation>(&mut self);
+}
+
 /// An [`Operation`] as a value, for code that handles all operations alike.
 pub struct Declaration {
     /// The name of the operation's type.
@@ -48,20 +60,33 @@ pub struct Declaration {
     /// The lines of the doc comment. The first paragraph is the summary.
     pub description: &'static [&'static str],
     pub method: Method,
+    /// The path. It may have one parameter, whose name is in braces.
     pub path: &'static str,
+    /// The type of the path's parameter. `None` if the path has none.
+    pub path_parameter: Option<TypeSchema>,
     pub access: Access,
+    pub format: RequestFormat,
     pub request: TypeSchema,
     pub subject: TypeSchema,
-    pub response: TypeSchema,
+    pub query: TypeSchema,
+    /// The forms of [`Operation::Response`].
+    pub responses: &'static [TypeSchema],
+    /// The responses that are neither in `responses` nor the common error.
+    pub other_responses: &'static [OtherResponse],
     /// The lines that describe the subject's `uid` or `login_uid`. Empty if the subject's own description applies.
     pub user_description: &'static [&'static str],
     /// The integer fields of the request in which the server reduces a user's value to a maximum.
     pub maxima: &'static [(&'static str, u64)],
-    /// A JSON body with the fields of the subject and of the request. Empty if the operation has no body.
+    /// The fields of the subject and of the request, as a JSON body or as a query string. It may be empty.
     pub example: &'static str,
 }
 
 impl Declaration {
+    /// Returns `true` if the operation serves `path`. Any text matches a parameter and what follows it.
+    pub fn matches_path(&self, path: &str) -> bool {
+        self.path.split_once('{').map_or(path == self.path, |(prefix, _)| path.starts_with(prefix))
+    }
+
     /// Returns the schema of the body that the backend sends, which has the fields of the subject and of the request.
     pub fn backend_schema(&self, components: &mut Components) -> Value {
         let subject = components.expand(self.subject, Usage::Request);
@@ -98,7 +123,7 @@ impl Declaration {
 
     /// Makes `schema` the component with the name of the operation's request, and returns a reference to it.
     fn name_request(&self, components: &mut Components, schema: Value) -> Value {
-        let name = (self.request.name)();
+        let name = self.request.name();
         let component = &mut components.named[&*name];
         debug_assert!(component.is_null() || *component == schema, "{} needs its own request type", self.name);
         *component = schema;
@@ -111,6 +136,35 @@ impl Declaration {
 pub enum Method {
     Get,
     Post,
+    /// Every method. The OpenAPI document shows it as `GET`.
+    Any,
+}
+
+/// The place of a request's fields, and the rule for other fields.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RequestFormat {
+    /// The query string. The body is not read. This is the default, except for `POST`.
+    Query,
+    /// A JSON body, which is the default for `POST`. Unknown fields are ignored, but an unknown `dry_run` is rejected,
+    /// because the caller would not expect a change.
+    Json,
+    /// A JSON body without unknown or `null` fields, for a change that cannot be undone. An empty body is an empty
+    /// object.
+    StrictJson,
+    /// The request has no fields. Any body is accepted, unless it asks for a dry run.
+    NoFields,
+    /// The request has no fields, and the server does not parse its body.
+    Unparsed,
+}
+
+impl RequestFormat {
+    /// Returns the format of an operation whose declaration names none.
+    pub const fn default_for(method: Method) -> Self {
+        match method {
+            Method::Post => Self::Json,
+            Method::Get | Method::Any => Self::Query,
+        }
+    }
 }
 
 /// The callers of an operation.
@@ -118,6 +172,8 @@ pub enum Method {
 pub enum Access {
     /// Only the backend.
     BackendOnly,
+    /// Any caller who reaches the HTTP API. It needs no token.
+    Public,
     /// The backend and all users.
     Users(Cost),
     /// The backend, and all users if the operator has enabled the feature.
@@ -131,14 +187,14 @@ pub enum Access {
 impl Access {
     /// Returns `true` if the HTTP API serves the operation.
     pub const fn allows_backend(self) -> bool {
-        matches!(self, Self::BackendOnly | Self::Users(_) | Self::UsersWith(..))
+        matches!(self, Self::BackendOnly | Self::Public | Self::Users(_) | Self::UsersWith(..))
     }
 
     /// Returns the cost for a user, or `None` if a user's token gives no access to the operation.
     pub const fn user_cost(self) -> Option<Cost> {
         match self {
             Self::Users(cost) | Self::UsersWith(_, cost) | Self::UsersOnly(cost) => Some(cost),
-            Self::BackendOnly | Self::LinkHolders => None,
+            Self::BackendOnly | Self::Public | Self::LinkHolders => None,
         }
     }
 }
@@ -185,61 +241,6 @@ impl ClientFeature {
         }
     }
 }
-
-/// Declares the operations of a feature. Each entry defines a type in [`crate::op`] that implements [`Operation`].
-///
-/// The doc comments of an entry and of its `subject` are the [`Declaration::description`] and the
-/// [`Declaration::user_description`]. `access` may name the variants of [`Access`], [`Cost`] and [`ClientFeature`].
-macro_rules! operations {
-    ($(
-        $(#[doc = $description:literal])+
-        $name:ident: $method:ident $path:tt ($request:ty) -> $response:ty {
-            access: $access:expr,
-            $(#[doc = $user_description:literal])*
-            subject: $subject:ty,
-            $(maxima: $maxima:expr,)?
-            example: $example:expr,
-        }
-    )+) => {
-        pub(crate) const DECLARATIONS: &[&$crate::operation::Declaration] =
-            &[$(<op::$name as $crate::operation::Operation>::DECLARATION),+];
-
-        pub(crate) mod op {
-            use super::*;
-            #[allow(unused_imports, reason = "a feature uses only some of the variants")]
-            use $crate::operation::{Access::*, ClientFeature::*, Cost::*};
-            use $crate::operation::{Declaration, Method, Operation};
-            use $crate::schema::TypeSchema;
-            $(
-                $(#[doc = $description])+
-                pub struct $name;
-
-                impl Operation for $name {
-                    type Request = $request;
-                    type Subject = $subject;
-                    type Response = $response;
-
-                    const DECLARATION: &'static Declaration = &Declaration {
-                        name: stringify!($name),
-                        description: &[$($description),+],
-                        method: Method::$method,
-                        path: $path,
-                        access: $access,
-                        request: TypeSchema::of::<$request>(),
-                        subject: TypeSchema::of::<$subject>(),
-                        response: TypeSchema::of::<$response>(),
-                        user_description: &[$($user_description),*],
-                        maxima: $crate::operation::operations!(@or_empty $($maxima)?),
-                        example: $example,
-                    };
-                }
-            )+
-        }
-    };
-    (@or_empty) => { &[] };
-    (@or_empty $list:expr) => { $list };
-}
-pub(crate) use operations;
 
 /// Joins the lines of a doc comment in a [`Declaration`].
 pub fn doc_text(lines: &[&str]) -> String {
