@@ -14,8 +14,8 @@ pub const AUDIENCE_MAX: usize = 1_000;
 operations! {
     /// Imports messages from another server, preserving their seqs, IDs and timestamps.
     ///
-    /// Does not check permissions or send notifications. The ID of a person channel must have both uids, as in `a@b`. After
-    /// an error, call `/channel/max_message_seq` and continue after that seq.
+    /// Does not check permissions or send notifications. The ID of a person channel must have both uids, as in `a@b`.
+    /// After an error, call `/channel/max_message_seq` and continue after that seq.
     ImportMessages: Post "/message/import" (ImportRequest) -> Status {
         access: BackendOnly,
         example: r#"{"channel_id":"old1","channel_type":2,"messages":

@@ -13,7 +13,8 @@ operations! {
         example: "prefix=group",
     }
 
-    /// Lists the users who have a device or a channel, shorter uids first. The result can be up to one second out of date.
+    /// Lists the users who have a device or a channel, shorter uids first. The result can be up to one second out of
+    /// date.
     ListUsers: Get "/users" (PrefixQuery) -> Paged<UserSummary> {
         access: BackendOnly,
         example: "prefix=a",

@@ -80,8 +80,8 @@ fn format_message(code: HealthCode, node: u64, count: u64, reason: Option<&str>)
     format!("Node {node}: {problem}{reason}. {remedy}")
 }
 
-/// Creates a problem and formats its message. [`HealthCode`] documents the meaning of `count`; pass 0 for codes that have
-/// none.
+/// Creates a problem and formats its message. [`HealthCode`] documents the meaning of `count`; pass 0 for codes that
+/// have none.
 #[must_use]
 pub fn new_problem(code: HealthCode, node_id: u64, count: u64) -> HealthProblem {
     HealthProblem { code, node_id, count, message: format_message(code, node_id, count, None) }
