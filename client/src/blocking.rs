@@ -7,13 +7,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::yield_now;
 use tokio::time::timeout;
 use wukong_proto::{EncodeError, Recv};
-use wukong_types::input::to_json;
 use wukong_types::operation::Operation;
 
 use crate::api::{ApiError, parse_json};
@@ -186,16 +184,6 @@ impl Api {
     /// Returns an [`ApiError`] if the request fails, the status is not 200, or the response is not JSON.
     pub fn post(&self, path: &str, body: &impl Serialize) -> Result<Value, ApiError> {
         parse_json(&self.post_for_bytes(path, body)?)
-    }
-
-    /// Like [`get`](Api::get), but parses the response as one of the [`types`](crate::types).
-    pub fn get_json<T: DeserializeOwned>(&self, path: &str) -> Result<T, ApiError> {
-        parse_json(self.get(path)?.as_bytes())
-    }
-
-    /// Like [`post`](Api::post), for a request and a response of the [`types`](crate::types).
-    pub fn post_json<T: DeserializeOwned>(&self, path: &str, request: &impl Serialize) -> Result<T, ApiError> {
-        parse_json(&self.post_for_bytes(path, &to_json(request))?)
     }
 
     /// Sends a POST request with a JSON body to any route and returns the raw response body.

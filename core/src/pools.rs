@@ -20,7 +20,8 @@
 //! | The fields or the sender of a SEND | `USER_SEND_CHAIN` in [`crate::conn::chain`], and to [`Handler`] |
 //! | The fields or the number of SUBs | `SUB_CHAIN` in [`crate::conn::subscriptions::chain`], and to [`Handler`] |
 //! | The fields or the address of a login (CONNECT) | `CONNECT_CHAIN` in [`crate::conn::connect_chain`] |
-//! | The stored rows of a user who logs in | `AUTHENTICATE_CHAIN` in [`crate::user::chain`] |
+//! | The state of a login's user authority | `PRECHECK_CHAIN` in [`crate::user::chain`] |
+//! | The stored rows of a user who logs in (not the manager) | `AUTHENTICATE_CHAIN` in [`crate::user::chain`] |
 //! | A channel's flags or lists | The rules of [`crate::store::access::authorize`] |
 //!
 //! The names in quotes below are metric labels. List a new one in docs/operations/monitoring.md.

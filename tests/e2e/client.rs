@@ -6,7 +6,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use wukong_client::types::input::MessageIdsParam;
-use wukong_client::types::messages::{MessageLists, ReaderParam};
+use wukong_client::types::messages::{MessageLists, MessageRange, ReaderParam, SyncMessagesBatchRequest};
 use wukong_client::types::response::Either;
 use wukong_client::types::retention::{DeleteMessagesRequest, TargetParam};
 use wukong_client::types::{ChannelParam, Status, op};
@@ -197,6 +197,9 @@ async fn declared_operations_are_called_with_their_method_and_format() -> anyhow
     let reader = ReaderParam { channel: channel.clone(), login_uid: "bob".into() };
     let last = api.call::<op::GetLastMessage>(&(), &reader).await?;
     assert!(matches!(&last, Either::Left(message) if message.message_id == sent.message_id), "{last:?}");
+    let range = MessageRange { channel: channel.clone(), ..Default::default() };
+    let batch = SyncMessagesBatchRequest { login_uid: "bob".into(), items: [range.into()].into_iter().collect() };
+    assert_eq!(api.call::<op::SyncMessagesBatch>(&(), &batch).await?.items[0].page.messages.len(), 1);
     let deletion = DeleteMessagesRequest {
         target: TargetParam { channel, ..Default::default() },
         lists: MessageLists { ids: MessageIdsParam::new(&[sent.message_id]), ..Default::default() },

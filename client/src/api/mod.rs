@@ -140,7 +140,7 @@ impl Api {
     }
 
     /// Calls any [declared operation](crate::types::op) as the backend. An operation whose path has a parameter, or
-    /// whose response has no type, does not compile.
+    /// whose response has no type, does not compile. The request has no [`Operation::Query`].
     ///
     /// # Errors
     ///

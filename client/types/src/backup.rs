@@ -1,4 +1,6 @@
 //! The storage snapshots that `wukongim backup` reads (docs/operations/backup.md).
+//!
+//! The checksum of a [`SnapshotInfo`] covers its postcard encoding, so the order of the fields is part of the format.
 
 use crate::Status;
 use crate::input::{Base64, Required};
@@ -58,8 +60,8 @@ pub struct SnapshotInfo {
     /// The properties of the data.
     pub data: DataInfo,
     /// The stores that opened the snapshot, encoded as Base64. The format can change between server versions.
-    #[schema(format = Byte)]
-    pub layout: String,
+    #[schema(value_type = String, format = Byte)]
+    pub layout: Base64Bytes,
     /// The CRC-32 of the other fields, which detects corruption in transit.
     pub checksum: u32,
 }
@@ -72,10 +74,19 @@ pub struct DataInfo {
     /// The time of the snapshot, in milliseconds since the Unix epoch.
     pub taken_ms: u64,
     /// The node that has provided these properties. A backup prefers its replicas.
-    pub node_id: u16,
+    #[schema(value_type = u16)]
+    pub node_id: NodeId,
     /// The contents of the `PLUGINS` file, or `None` if the file does not exist.
     #[schema(required)]
     pub plugins: Option<String>,
     /// The effect of the restores that the data has gone through.
     pub restore_history: RestoreHistory,
 }
+
+/// The ID of a node.
+#[derive(Serialize, Deserialize)]
+pub struct NodeId(pub u16);
+
+/// Bytes, as their Base64 text.
+#[derive(Serialize, Deserialize)]
+pub struct Base64Bytes(pub String);

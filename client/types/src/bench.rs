@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// The maximum number of items in a batch.
-pub const BENCH_BATCH_MAX: usize = 10_000;
+pub const BATCH_MAX: usize = 10_000;
 
 operations! {
     /// Lists the supported features and limits.
@@ -53,12 +53,12 @@ operations! {
     }
 }
 
-pub type Users = List<SetTokenRequest, BENCH_BATCH_MAX>;
+type Users = List<SetTokenRequest, BATCH_MAX>;
 
-pub type Channels = List<ChannelSettings, BENCH_BATCH_MAX>;
+type Channels = List<ChannelSettings, BATCH_MAX>;
 
 /// The items are parsed one by one, so that the limit on all their subscribers also limits the memory.
-pub type MemberChanges = List<Lazy<BenchMembers>, BENCH_BATCH_MAX>;
+type MemberChanges = List<Lazy<BenchMembers>, BATCH_MAX>;
 
 #[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub struct BenchCapabilities {

@@ -23,8 +23,8 @@ operations! {
     }
 }
 
-pub type ImportedMessages = List<ImportedMessage, IMPORT_MESSAGES_MAX>;
-pub type Audience = Texts<AUDIENCE_MAX>;
+type ImportedMessages = List<ImportedMessage, IMPORT_MESSAGES_MAX>;
+type Audience = Texts<AUDIENCE_MAX>;
 
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ImportRequest {

@@ -4,6 +4,8 @@
 //! The doc comments are the descriptions in the OpenAPI document. A reader may talk to the previous version or to
 //! upstream WuKongIM, so a response field that they omit needs `#[serde(default)]`. With `schema(required)`, the
 //! document still states that this server always sends the field. [`input`] has the rules for requests.
+//!
+//! Some of these types are also sent between nodes or stored. The golden files detect a change of such a type.
 #![forbid(unsafe_code)]
 #![allow(missing_docs, reason = "the OpenAPI document does not describe names that explain themselves")]
 
@@ -51,6 +53,7 @@ pub struct Status {
     pub status: u16,
 }
 
+// Unlike `()`, it must be an object.
 /// A request without fields.
 #[derive(Default, Serialize, Deserialize, ToSchema)]
 pub struct Empty {}

@@ -67,8 +67,8 @@ features! {
 mod tests {
     use super::*;
     use crate::hooks::plugins::ConfigurePluginRequest;
-    use crate::input::{AnyJson, Input, JsonText, Source};
-    use crate::operation::{Cost, Method, Operation, RequestFormat};
+    use crate::input::{Input, JsonText, Source};
+    use crate::operation::{Access, Cost, Method, Operation, RequestFormat};
     use crate::subject::{ActorParam, Subject, USER_FIELDS};
     use serde::Deserialize;
     use serde_json::{Map, Value, json};
@@ -102,6 +102,23 @@ mod tests {
     fn paths_declare_their_parameters() {
         for operation in all() {
             assert_eq!(operation.path.contains('{'), operation.path_parameter.is_some(), "{}", operation.name);
+        }
+    }
+
+    /// The HTTP API decides by the path alone whether a request needs a token.
+    #[test]
+    fn public_paths_match_no_other_operation() {
+        for public in all().filter(|operation| operation.access == Access::Public) {
+            for other in all().filter(|other| other.access != Access::Public) {
+                assert!(!public.matches_path(other.path) && !other.matches_path(public.path), "{}", other.name);
+            }
+        }
+    }
+
+    #[test]
+    fn operations_with_a_dry_run_are_strict() {
+        for operation in all().filter(|operation| operation.request.field_names().contains(&"dry_run".to_owned())) {
+            assert_eq!(operation.format, RequestFormat::StrictJson, "{}", operation.name);
         }
     }
 
@@ -144,7 +161,7 @@ mod tests {
     #[test]
     fn json_of_any_type_is_written_unchanged() {
         let config = json!({"on": true, "limit": null, "..nested": {"list": [false]}});
-        let request = ConfigurePluginRequest { node_id: 1, config: AnyJson(config.to_string()) };
+        let request = ConfigurePluginRequest { node_id: 1, config: config.clone().into() };
         assert_eq!(ConfigurePlugin::backend_body(&(), &request), json!({"node_id": 1, "config": config}));
     }
 

@@ -1,4 +1,6 @@
 //! The fields with which the backend names the user for whom it makes a request.
+//!
+//! Only [`ActorParam`] lets the backend omit the user and act with its own rights.
 
 use crate::input::Required;
 use serde::de::DeserializeOwned;

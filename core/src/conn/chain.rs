@@ -37,7 +37,8 @@ pub(crate) struct SenderContext<'a> {
 /// Checks a SEND and may modify it.
 type Stage = fn(&mut SenderContext<'_>, &mut SendEvent) -> StageResult;
 
-/// The stages that a client's SEND passes on the owner shard, in order.
+/// The stages that a client's SEND passes on the owner shard, in order. No stage after `route` runs. A new stage also
+/// needs a [`Handler`], which labels its metrics.
 const USER_SEND_CHAIN: [(Handler, Stage); 4] = [
     (Handler::SendValidate, validate),
     (Handler::SendVisitor, check_visitor),

@@ -18,7 +18,7 @@ use wukong_net::cluster::Cluster;
 use wukong_net::concurrent;
 use wukong_net::rpc::Base64Bytes;
 use wukong_storage::{PLUGINS_FILE, file};
-use wukong_types::backup::{DataInfo, SnapshotInfo};
+use wukong_types::backup::{self, DataInfo, SnapshotInfo};
 use wukong_util::clock::wall_ms;
 use wukong_util::limits::SLOTS;
 
@@ -62,7 +62,7 @@ pub(crate) fn compute_checksum(info: &SnapshotInfo) -> u32 {
 
 /// Decodes [`SnapshotInfo::layout`]. Returns `None` if it is invalid.
 pub(crate) fn decode_layout(info: &SnapshotInfo) -> Option<StoreLayout> {
-    let layout: StoreLayout = postcard::from_bytes(&STANDARD.decode(&info.layout).ok()?).ok()?;
+    let layout: StoreLayout = postcard::from_bytes(&STANDARD.decode(&info.layout.0).ok()?).ok()?;
     (layout.stores.len() <= limits::STORES_MAX && layout.initial_targets.len() == usize::from(SLOTS)).then_some(layout)
 }
 
@@ -90,12 +90,14 @@ pub async fn begin_snapshot(snapshots: &BackupSnapshots, cluster: Option<&Arc<Cl
     };
     tracing::info!("backup started");
     let cluster = dir.identity().cluster.to_string();
-    let node_id = dir.identity().node.0;
+    let node_id = backup::NodeId(dir.identity().node.0);
     let info = SnapshotInfo {
         snapshot,
         version: snapshot_version(),
         data: DataInfo { cluster, taken_ms: wall_ms(), node_id, plugins, restore_history },
-        layout: STANDARD.encode(postcard::to_allocvec(&StoreLayout::new(stores, dir.topology().as_ref()))?),
+        layout: backup::Base64Bytes(
+            STANDARD.encode(postcard::to_allocvec(&StoreLayout::new(stores, dir.topology().as_ref()))?),
+        ),
         checksum: 0,
     };
     Ok(SnapshotInfo { checksum: compute_checksum(&info), ..info })

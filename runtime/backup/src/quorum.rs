@@ -41,7 +41,7 @@ impl ReplicaSet {
                 replica => replicas.extend(replica?),
             }
         }
-        replicas.sort_by_key(|r| Reverse((r.end, r.applied, r.store.node.0 == source.info.node_id)));
+        replicas.sort_by_key(|r| Reverse((r.end, r.applied, r.store.node.0 == source.info.node_id.0)));
         Ok(Self { slot, replicas, corruption })
     }
 

@@ -247,7 +247,7 @@ impl ChannelReplica {
                 c.last_seq,
                 c.rebuilt_markers.is_none(),
                 c.head.distributed,
-                c.store.node.0 == source.info.node_id,
+                c.store.node.0 == source.info.node_id.0,
             )
         };
         let mut best = ChannelReplicas::new();

@@ -163,7 +163,7 @@ impl Subject for SyncViewerParam {
     }
 }
 
-pub type ChannelList = List<ChannelParam, CONVERSATIONS_MAX>;
+type ChannelList = List<ChannelParam, CONVERSATIONS_MAX>;
 
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SyncByChannelsRequest {

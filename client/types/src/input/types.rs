@@ -101,7 +101,20 @@ impl<'de> Deserialize<'de> for Positive {
 /// A value of any type, as compact JSON text. Empty if the value is missing or `null`.
 #[derive(Default, ToSchema)]
 #[schema(value_type = serde_json::Value)]
-pub struct AnyJson(pub String);
+pub struct AnyJson(String);
+
+impl AnyJson {
+    /// Returns the JSON text.
+    pub fn into_text(self) -> String {
+        self.0
+    }
+}
+
+impl From<serde_json::Value> for AnyJson {
+    fn from(value: serde_json::Value) -> Self {
+        Self(if value.is_null() { String::new() } else { value.to_string() })
+    }
+}
 
 impl<'de> Deserialize<'de> for AnyJson {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {

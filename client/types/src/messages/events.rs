@@ -3,8 +3,9 @@
 use crate::input::{AnyJson, MessageIdParam};
 use crate::operation::operations;
 use crate::{ChannelParam, is_zero};
-use serde::{Deserialize, Serialize};
-use serde_json::value::RawValue;
+use serde::de::Error;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::value::{RawValue, Value, to_raw_value};
 use std::borrow::Cow;
 
 operations! {
@@ -53,7 +54,7 @@ pub struct LaneSummary<'a> {
     pub status: Cow<'a, str>,
     #[serde(default, skip_serializing_if = "is_zero")]
     pub last_msg_event_seq: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "read_snapshot", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = serde_json::Value)]
     pub snapshot: Option<Cow<'a, RawValue>>,
     #[serde(default, skip_serializing_if = "is_zero")]
@@ -62,6 +63,12 @@ pub struct LaneSummary<'a> {
     pub error: Cow<'a, str>,
     #[serde(default, skip_serializing_if = "is_zero")]
     pub incomplete: bool,
+}
+
+/// Reads a snapshot as a value, because serde cannot read raw JSON inside a flattened struct or an untagged enum.
+fn read_snapshot<'a, 'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Cow<'a, RawValue>>, D::Error> {
+    let snapshot = to_raw_value(&Value::deserialize(deserializer)?).map_err(D::Error::custom)?;
+    Ok(Some(Cow::Owned(snapshot)))
 }
 
 /// One row in the response of `/message/eventsync`: the last stored event of a lane.
@@ -73,7 +80,7 @@ pub struct EventRow<'a> {
     pub event_type: Cow<'a, str>,
     pub visibility: Cow<'a, str>,
     pub occurred_at: i64,
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "is_zero")]
     pub incomplete: bool,
     /// The accumulated content of the lane. If it has none, an object with `status`, `end_reason` and `error`.
     #[schema(value_type = serde_json::Value)]
@@ -134,7 +141,7 @@ pub struct AppendedEvent {
     pub channel_type: u8,
     pub from_uid: String,
     /// True if a crash has lost text of the lane. A `stream.snapshot` event with the whole text repairs the lane.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "is_zero")]
     pub incomplete: bool,
 }
 

@@ -19,7 +19,7 @@ use updates::RevisionFields;
 use wukong_proto::Uid;
 
 /// The maximum number of channels in one `/channel/messagesyncbatch` request.
-pub const BATCH_CHANNELS_MAX: usize = 200;
+const BATCH_CHANNELS_MAX: usize = 200;
 
 operations! {
     /// Returns a page of a channel's messages.
@@ -95,8 +95,7 @@ pub struct Message<'a> {
     #[schema(required)]
     pub message_idstr: String,
     pub client_msg_no: Cow<'a, str>,
-    // Only a streamed message has the fields from `end` to `event_sync_hint`. They are not a flattened struct, because
-    // serde cannot read raw JSON through one.
+    // Only a streamed message has the fields from `end` to `event_sync_hint`.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub end: u8,
     #[serde(default, skip_serializing_if = "is_zero")]
@@ -207,11 +206,11 @@ impl Subject for HistoryViewerParam {
     }
 }
 
-pub type Seqs = List<i64, FIND_MESSAGES_MAX, u64>;
+type Seqs = List<i64, FIND_MESSAGES_MAX, u64>;
 
-pub type ClientMsgNos = Texts<FIND_MESSAGES_MAX>;
+type ClientMsgNos = Texts<FIND_MESSAGES_MAX>;
 
-pub type MessageRanges = List<Lazy<MessageRange>, BATCH_CHANNELS_MAX>;
+type MessageRanges = List<Lazy<MessageRange>, BATCH_CHANNELS_MAX>;
 
 /// A channel, and the user who reads it.
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
@@ -285,7 +284,7 @@ pub struct BatchPage<'a> {
     pub channel_id: String,
     pub channel_type: u8,
     /// The reason why the channel could not be read. If it is present, the page is empty.
-    #[serde(skip_serializing_if = "str::is_empty")]
+    #[serde(default, skip_serializing_if = "str::is_empty")]
     pub error: Cow<'a, str>,
 }
 

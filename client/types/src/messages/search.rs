@@ -1,4 +1,4 @@
-//! The route, limits, requests and responses of message search.
+//! Message search (docs/guide/search.md).
 
 use super::Message;
 use crate::Array;

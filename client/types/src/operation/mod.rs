@@ -68,6 +68,7 @@ pub struct Declaration {
     pub format: RequestFormat,
     pub request: TypeSchema,
     pub subject: TypeSchema,
+    /// The query parameters of an operation that also has a body.
     pub query: TypeSchema,
     /// The forms of [`Operation::Response`].
     pub responses: &'static [TypeSchema],
@@ -77,7 +78,8 @@ pub struct Declaration {
     pub user_description: &'static [&'static str],
     /// The integer fields of the request in which the server reduces a user's value to a maximum.
     pub maxima: &'static [(&'static str, u64)],
-    /// The fields of the subject and of the request, as a JSON body or as a query string. It may be empty.
+    /// The fields of the subject and of the request, as a JSON body or as a query string, which may also name the
+    /// path's parameter. It may be empty.
     pub example: &'static str,
 }
 
@@ -145,8 +147,8 @@ pub enum Method {
 pub enum RequestFormat {
     /// The query string. The body is not read. This is the default, except for `POST`.
     Query,
-    /// A JSON body, which is the default for `POST`. Unknown fields are ignored, but an unknown `dry_run` is rejected,
-    /// because the caller would not expect a change.
+    /// A JSON body, which is the default for `POST`. Unknown fields are ignored, but a request for a dry run is
+    /// rejected. An operation that supports `dry_run` needs `StrictJson`.
     Json,
     /// A JSON body without unknown or `null` fields, for a change that cannot be undone. An empty body is an empty
     /// object.

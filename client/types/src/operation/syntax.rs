@@ -5,21 +5,34 @@
 ///
 /// ```text
 /// /// The summary, and then further paragraphs.
-/// Name: Method "/path" (Request) -> Response {
-///     access: Users(Fixed),
+/// ReadPins: Post "/channel/pins" (PinsRequest) -> PinsResponse {
+///     access: UsersWith(Pins, Fixed),
 ///     /// The meaning of the subject's user.
-///     subject: UserParam,
-///     maxima: PAGED,
-///     format: StrictJson,
-///     query: Parameters,
-///     path_parameter: String,
-///     other_responses: &[OtherResponse::json::<NotReady>(503)],
-///     example: r#"{"uid":"ann"}"#,
+///     subject: ActorParam,
+///     example: r#"{"channel_id":"group1","channel_type":2,"login_uid":"ann"}"#,
+/// }
+///
+/// /// The request of a `Get` is its query string.
+/// GetChannel: Get "/channel/info" (ChannelParam) -> ChannelInfo {
+///     access: BackendOnly,
+///     example: "channel_id=group1&channel_type=2",
 /// }
 /// ```
 ///
-/// Only `access` is required. [`Declaration`](super::Declaration) describes the other fields, which must be in this
-/// order. `access` and `format` name their variants without a prefix.
+/// An entry has these fields of [`Declaration`](super::Declaration), in this order: `access`, `subject`, `maxima`,
+/// `format`, `query`, `path_parameter`, `other_responses` and `example`. Only `access` has no default.
+///
+/// - [`crate::input`] has the rules for the type of a request.
+/// - Read a message ID with [`MessageIdParam`](crate::input::MessageIdParam), and return it as `message_idstr`.
+/// - `tests/e2e/openapi.rs` sends the example, with and without each field. Its server has the users `ann` and `bob`,
+///   and their group `group1`.
+///
+/// # Operations of users
+///
+/// - The operation is a `Post` in the default format.
+/// - The user is not a field of the request, but a [`subject`](crate::subject). A request type has one subject.
+/// - Name the request's channel `channel_id` and `channel_type`, at the top level. Only then does the client API reject
+///   command channels and channels that were never created.
 macro_rules! operations {
     ($(
         $(#[doc = $description:literal])+

@@ -1,4 +1,4 @@
-//! The tokens and the connections of users.
+//! The tokens and the online status of users, and the system accounts (http-api 8).
 
 pub mod connections;
 
@@ -135,7 +135,7 @@ pub struct RenewSessionRequest {
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct OwnRouteRequest {}
 
-pub type SystemUidList = Texts<SYSTEM_UIDS_MAX>;
+type SystemUidList = Texts<SYSTEM_UIDS_MAX>;
 
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SystemUidsRequest {

@@ -13,7 +13,7 @@ use wukong_api::store::keys::{self, NODE_SLOT, table};
 use wukong_api::store::rows::{Replica, RowFormat};
 use wukong_api::store::versions::StoreVersions;
 use wukong_storage::{OpenError, PLUGINS_FILE, StoppedStore, file};
-use wukong_types::backup::DataInfo;
+use wukong_types::backup::{self, DataInfo};
 use wukong_util::clock::wall_ms;
 
 /// Opens the directories at `paths`. The first one provides the plugin configurations.
@@ -43,7 +43,7 @@ pub fn open(paths: &[PathBuf]) -> Result<Source<'static>> {
     let info = DataInfo {
         cluster: first.identity().cluster.to_string(),
         taken_ms: wall_ms(),
-        node_id: first.identity().node.0,
+        node_id: backup::NodeId(first.identity().node.0),
         plugins: file::read_checksummed(&first_path.join(PLUGINS_FILE))?,
         restore_history: RestoreInfo::read(first_path)?.history(),
     };

@@ -31,7 +31,8 @@ pub struct UnparsedCall<O> {
 pub struct Query<O: Operation>(pub O::Query);
 
 /// A request extension with the fields in which the client API replaces a user's value, each with its JSON text. The
-/// user's value is not parsed, so it need not fit the type of its field.
+/// user's value is not parsed, so it need not fit the type of its field. A user's request without this extension has
+/// not passed the client API's checks, and is rejected.
 #[derive(Clone, Default)]
 pub struct ReplacedFields(pub Vec<(&'static str, String)>);
 
@@ -45,10 +46,12 @@ struct CallContext {
 impl CallContext {
     /// Returns the context of `request`, and the JSON text that has its fields.
     async fn extract(operation: &'static Declaration, mut request: Request) -> Result<(Self, Bytes), HttpError> {
-        let Some(caller) = request.extensions_mut().remove::<Actor>() else {
-            return Err(HttpError::with_code(StatusCode::UNAUTHORIZED, "the request is not authenticated"));
+        let extensions = request.extensions_mut();
+        let (caller, replaced) = match (extensions.remove(), extensions.remove()) {
+            (Some(Actor::Backend), None) => (Actor::Backend, ReplacedFields::default()),
+            (Some(user @ Actor::User(_)), Some(replaced)) => (user, replaced),
+            _ => return Err(HttpError::with_code(StatusCode::UNAUTHORIZED, "the request is not authenticated")),
         };
-        let replaced = request.extensions_mut().remove().unwrap_or_default();
         let empty_object = Bytes::from_static(b"{}");
         let json = match operation.format {
             RequestFormat::Query => query_as_json(request.uri())?,
@@ -128,6 +131,9 @@ mod tests {
 
     async fn call<O: Operation>(caller: Actor, body: &'static str) -> Result<Call<O>, HttpError> {
         let mut request = Request::new(body.into());
+        if !caller.is_backend() {
+            request.extensions_mut().insert(ReplacedFields::default());
+        }
         request.extensions_mut().insert(caller);
         Call::from_request(request, &()).await
     }
@@ -143,7 +149,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn last_spelling_of_a_users_field_that_is_not_null_applies() {
+    async fn repeated_field_of_a_user_has_the_last_value_in_sort_order_that_is_not_null() {
         let cursor = async |body| call::<op::ListConversations>(user("ann"), body).await.unwrap().body.cursor;
         assert_eq!(cursor(r#"{"cursor":"a","CURSOR":"b"}"#).await, "a");
         assert_eq!(cursor(r#"{"cursor":null,"CURSOR":"b"}"#).await, "b");
@@ -168,8 +174,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn request_without_an_actor_is_rejected() {
-        let result = Call::<op::ListOnlineUsers>::from_request(Request::new("{}".into()), &()).await;
-        assert_eq!(result.err().map(|error| error.code), Some(StatusCode::UNAUTHORIZED));
+    async fn request_without_an_actor_or_without_the_checks_of_a_user_is_rejected() {
+        let mut unchecked = Request::new("{}".into());
+        unchecked.extensions_mut().insert(user("ann"));
+        for request in [Request::new("{}".into()), unchecked] {
+            let result = Call::<op::ListOnlineUsers>::from_request(request, &()).await;
+            assert_eq!(result.err().map(|error| error.code), Some(StatusCode::UNAUTHORIZED));
+        }
     }
 }

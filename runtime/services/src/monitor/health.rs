@@ -83,7 +83,7 @@ fn format_message(code: HealthCode, node: u64, count: u64, reason: Option<&str>)
 /// Creates a problem and formats its message. [`HealthCode`] documents the meaning of `count`; pass 0 for codes that
 /// have none.
 #[must_use]
-pub fn new_problem(code: HealthCode, node_id: u64, count: u64) -> HealthProblem {
+pub(super) fn new_problem(code: HealthCode, node_id: u64, count: u64) -> HealthProblem {
     HealthProblem { code, node_id, count, message: format_message(code, node_id, count, None) }
 }
 

@@ -209,9 +209,7 @@ pub fn format_status(state: &ClusterStatus) -> (String, u8) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use wukong_types::cluster::status::ChangeProgress;
-    use wukong_types::cluster::status::NodeReplication;
-    use wukong_types::cluster::status::SlotMoveStatus;
+    use wukong_types::cluster::status::{ChangeProgress, NodeReplication, SlotMoveStatus};
 
     fn node(id: u64, state: &str, membership: &str) -> NodeStatus {
         NodeStatus { id, state: state.into(), membership: membership.into(), error: "e".into(), ..Default::default() }

@@ -110,8 +110,7 @@ pub fn wait_for(api: &Api, goal: Goal, timeout: Duration) -> Result<(String, u8)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use wukong_types::cluster::status::NodeStatus;
-    use wukong_types::cluster::status::SlotMoveStatus;
+    use wukong_types::cluster::status::{NodeStatus, SlotMoveStatus};
 
     #[test]
     fn change_is_finished_only_in_a_current_status_without_work_that_can_proceed() {

@@ -4,12 +4,13 @@ use anyhow::{Context, Result, bail};
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
-use wukong_types::cluster::status::ClusterStatus;
 
 use serde_json::json;
 use wukong_client::Login;
 use wukong_client::blocking::Api;
 use wukong_types::cluster::RouteGroup;
+use wukong_types::input::List;
+use wukong_types::op;
 
 use super::args::Args;
 use super::report::Report;
@@ -53,7 +54,7 @@ impl Nodes {
         let api = Api::new(&http[0]).with_manager_token(&args.http_token);
         let deadline = Instant::now() + BALANCE_TIMEOUT;
         loop {
-            let status: ClusterStatus = api.get_json("/cluster/status").context("GET /cluster/status")?;
+            let status = api.call::<op::GetClusterStatus>(&()).context("GET /cluster/status")?;
             if status.healthy && status.nodes.iter().all(|node| node.slots_led >= status.slots.len() / servers.len()) {
                 let addrs =
                     servers.iter().map(|server| (server.tcp.to_string(), if args.ws { server.ws } else { server.tcp }));
@@ -92,8 +93,8 @@ impl Nodes {
     pub fn route(&self, api: &Api, uids: &[&str]) -> Result<Vec<SocketAddr>> {
         let mut routes = HashMap::new();
         for chunk in uids.chunks(UIDS_PER_CALL) {
-            let groups: Vec<RouteGroup> = api.post_json("/route/batch", &chunk).context("POST /route/batch")?;
-            for RouteGroup { addresses, uids } in groups {
+            let groups = api.call::<op::GetRoutes>(&List::new(chunk)).context("POST /route/batch")?;
+            for RouteGroup { addresses, uids } in groups.0 {
                 let Some((_, addr)) = self.addrs.iter().find(|(name, _)| addresses.tcp_addr == *name) else { continue };
                 routes.extend(uids.into_iter().map(|uid| (uid, *addr)));
             }

@@ -13,8 +13,7 @@ use wukong_api::ids::channel_type::GROUP;
 use wukong_client::blocking::Api;
 use wukong_client::{Event, OutgoingMessage};
 use wukong_proto::{Flags, ReasonCode, Text};
-use wukong_types::op::SearchMessages;
-use wukong_types::operation::Operation;
+use wukong_types::op::{GetSearchStatus, SearchMessages};
 use wukong_types::subject::UserParam;
 
 use super::args::Args;
@@ -25,7 +24,7 @@ use super::report::{Report, latency_json, latency_row};
 use super::target::Target;
 use wukong_types::input::List;
 use wukong_types::messages::search::{
-    MATCH_COUNT_MAX, PAGE_SIZE_DEFAULT, ROUTE, SearchFilter, SearchHit, SearchRequest, SearchResponse, Status,
+    MATCH_COUNT_MAX, PAGE_SIZE_DEFAULT, ROUTE, SearchFilter, SearchHit, SearchRequest,
 };
 
 /// The uid of the user who sends all messages.
@@ -152,7 +151,7 @@ fn wait_until_indexed(api: &Api, count: u64) -> Result<u64> {
     let mut prev_count = 0;
     let mut last_progress_at = Instant::now();
     loop {
-        let status: Status = api.get_json("/search/status").context("GET /search/status")?;
+        let status = api.call::<GetSearchStatus>(&()).context("GET /search/status")?;
         if status.messages == count && !status.rebuilding {
             return Ok(status.bytes);
         }
@@ -215,9 +214,10 @@ impl QueryRunner {
             let payload = ["content", "name"].map(|field| (field.to_owned(), text.clone())).into();
             let filter = SearchFilter { payload, ..Default::default() };
             let request = SearchRequest { filter, highlights: List::new(&["payload.content"]) };
-            let body = SearchMessages::backend_body(&UserParam { uid: uid.into() }, &request);
+            let user = UserParam { uid: uid.into() };
             let start = Instant::now();
-            let response: SearchResponse = self.api.post_json(ROUTE, &body).with_context(|| format!("POST {ROUTE}"))?;
+            let response = self.api.block_on(async |api| api.call::<SearchMessages>(&user, &request).await);
+            let response = response.with_context(|| format!("POST {ROUTE}"))?;
             let micros = (start.elapsed().as_micros() as u64).max(1);
             latencies.saturating_record(micros);
             self.overall_latency.saturating_record(micros);

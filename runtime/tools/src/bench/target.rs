@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
 use wukong_client::blocking::Api;
 use wukong_client::sys::random;
 use wukong_client::{ApiError, Channel, Login, Token};
-use wukong_types::cluster::ClientAddresses;
+use wukong_types::op;
 
 use super::args::Args;
 use super::net::ConnPool;
@@ -174,7 +174,7 @@ impl Target {
     /// Fails if the request fails or the response has no usable address.
     pub fn route(http: &str, http_token: &str, ws: bool) -> Result<SocketAddr> {
         let api = Api::new(http).with_manager_token(http_token);
-        let route: ClientAddresses = api.get_json("/route").with_context(|| format!("GET /route at {http}"))?;
+        let route = api.call::<op::GetRoute>(&Default::default()).with_context(|| format!("GET /route at {http}"))?;
         let (name, addr) = if ws { ("ws_addr", route.ws_addr.as_str()) } else { ("tcp_addr", route.tcp_addr.as_str()) };
         ensure!(!addr.is_empty(), "GET /route at {http} returned no {name}: add --addr host:port");
         Target::resolve(addr.rsplit_once("//").map_or(addr, |(_, addr)| addr))

@@ -11,7 +11,7 @@ use wukong_api::api::{ChangeList, ListChange, RequestSpec, SetChannel};
 use wukong_api::store::lists::ListKind;
 use wukong_net::concurrent;
 use wukong_types::bench::{
-    BENCH_BATCH_MAX, BatchId, BenchAccepted, BenchCapabilities, BenchFeatures, BenchLimits, BenchSnapshot,
+    BATCH_MAX, BatchId, BenchAccepted, BenchCapabilities, BenchFeatures, BenchLimits, BenchSnapshot,
     BenchSubscribersRequest, BenchTarget,
 };
 
@@ -45,7 +45,7 @@ async fn bench_capabilities(_: Call<op::GetBenchCapabilities>) -> Json<BenchCapa
         channel_types: channel_types.clone(),
         ..BenchFeatures::default()
     };
-    let limits = BenchLimits { max_batch_size: BENCH_BATCH_MAX, max_payload_bytes: BODY_BYTES_MAX };
+    let limits = BenchLimits { max_batch_size: BATCH_MAX, max_payload_bytes: BODY_BYTES_MAX };
     Json::new(&BenchCapabilities { enabled: true, version: VERSION.into(), supports, channel_types, limits })
 }
 

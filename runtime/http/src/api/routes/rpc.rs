@@ -5,8 +5,8 @@
 
 use super::hooks::{self, plugins};
 use super::messages::search;
-use super::node::{self};
-use super::users::connections::{self};
+use super::node;
+use super::users::connections;
 use super::{Api, HttpError, backup, cluster, inspect, notifications, stats, timeline};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -200,7 +200,7 @@ async fn configure_plugin(
         return Err(HttpError::new(format!("node_id is required; this is node {}", api.node_id)));
     }
     remote_node(&api, body.node_id)?;
-    plugins(&api)?.configure(no, &body.config.0).await.map(|()| ok()).map_err(HttpError::new)
+    plugins(&api)?.configure(no, &body.config.into_text()).await.map(|()| ok()).map_err(HttpError::new)
 }
 
 async fn list_plugin_bindings(

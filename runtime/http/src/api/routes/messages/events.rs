@@ -27,7 +27,7 @@ async fn append_event(api: ApiState, Call { body, .. }: Call<op::AppendEvent>) -
         event_key: body.event_key.into(),
         visibility: body.visibility.into(),
         occurred_at: body.occurred_at,
-        payload: body.payload.0.into(),
+        payload: body.payload.into_text().into(),
     };
     let event = call_shard(&api, request).await?;
     let data = AppendedEvent {
