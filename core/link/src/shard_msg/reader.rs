@@ -167,6 +167,8 @@ struct Elements<'a, 'de> {
 impl<'de> SeqAccess<'de> for Elements<'_, 'de> {
     type Error = Error;
 
+    // Inlining this into every field of every message adds a third to the crate's compile time.
+    #[cfg_attr(debug_assertions, inline(never))]
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>> {
         if self.remaining == 0 {
             return Ok(None);
