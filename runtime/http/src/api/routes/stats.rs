@@ -8,6 +8,7 @@ use axum::response::Response;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use wukong_api::store::topology::Topology;
 use wukong_services::monitor::{Monitor, Sample, StatsReport, TimeRange, combine_histories, combine_reports, limits};
 use wukong_types::stats::{HistoryResponse, StatsResponse};
 
@@ -60,9 +61,16 @@ pub(super) async fn local_report(api: &Api) -> Result<StatsReport, HttpError> {
 }
 
 async fn get_stats(api: ApiState, Call { body: query, .. }: Call<op::GetStats>) -> HandlerResult<StatsResponse> {
-    let reports = query_nodes(&api, query.node_id, ApiRpc::Stats, local_report(&api)).await?;
-    let topology = api.cluster.as_ref().map(|cluster| cluster.topology());
-    Ok(Json::new(&combine_reports(&reports, topology.as_deref())))
+    let reports = query_nodes(&api, query.node_id, ApiRpc::Stats, local_report(&api));
+    let (reports, topology) = tokio::join!(reports, current_topology(&api));
+    Ok(Json::new(&combine_reports(&reports?, topology.as_deref())))
+}
+
+/// Returns the topology that the shards use, or the stored one if they do not respond. The stored one can lack the
+/// latest moves. Returns `None` on a standalone node.
+async fn current_topology(api: &Api) -> Option<Arc<Topology>> {
+    let cluster = api.cluster.as_ref()?;
+    Some(cluster.cluster_report().await.map_or_else(|| cluster.topology(), |report| report.topology.into()))
 }
 
 /// Returns this node's contribution to `/stats/history`.
