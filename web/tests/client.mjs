@@ -1,7 +1,7 @@
 // Tests the package in web/client with the real SDK, in Node.js. `testParams.sdk` is the name of the SDK's package.
 
 import assert from "node:assert/strict";
-import { createHmac } from "node:crypto";
+import { createHmac, randomUUID } from "node:crypto";
 import { createRequire } from "node:module";
 import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
@@ -158,6 +158,65 @@ await test("pushes that overtake a history response are not taken for a gap", as
   await client.sync.load(chat);
   assert.deepEqual(texts(chat), notes);
   assert.ok(responsesOf("/channel/messagesync").every(({ messages }) => messages.at(-1).message_seq === 33));
+});
+
+/** Opens the chat, lets Bob start a stream, and returns a function that sends an event of it. */
+async function startStream(client, chat) {
+  await client.open(chat);
+  await catchUp(client);
+  await sendViaApi("bob", client.uid, text(""), { client_msg_no: "answer", is_stream: 1 });
+  await expectTexts(chat, [""]);
+  const stream = { from_uid: "bob", channel_id: client.uid, channel_type: 1, client_msg_no: "answer" };
+  return (event_type, payload) => api("/message/event", { ...stream, event_id: randomUUID(), event_type, payload });
+}
+
+const delta = (delta) => ["stream.delta", { kind: "text", delta }];
+const streamOf = ({ stored: [{ streamText, stream }] }) => [streamText, stream];
+const expectStream = (chat, text, state = "open") => eventually(() => assert.deepEqual(streamOf(chat), [text, state]));
+
+for (const state of ["open", "ended"]) {
+  await test(`an older history keeps the text of a stream that is ${state}`, async (client, chat) => {
+    const send = await startStream(client, chat);
+    client.api.history = async () => {
+      delete client.api.history;
+      const page = await client.api.history(chat);
+      await send(...delta("你好"));
+      if (state === "ended") await send("stream.close", { snapshot: { kind: "text", text: "你好" } });
+      await expectStream(chat, "你好", state);
+      return page;
+    };
+    chat.cursor = ""; // The history then replaces the cached messages.
+    await client.sync.load(chat);
+    assert.deepEqual(streamOf(chat), ["你好", state]);
+  });
+}
+
+await test("a delta that the history already has is not repeated", async (client, chat) => {
+  const send = await startStream(client, chat);
+  sockets[0].pause();
+  await send(...delta("你好"));
+  await client.sync.load(chat);
+  await expectStream(chat, "你好");
+  await send(...delta("，世界"));
+  sockets[0].resume();
+  await expectStream(chat, "你好，世界");
+});
+
+await test("a lost delta is read from the history", async (client, chat) => {
+  const send = await startStream(client, chat);
+  chat.applyStreamEvent = () => delete chat.applyStreamEvent;
+  for (const part of ["一", "二", "三"]) await send(...delta(part));
+  await expectStream(chat, "一二三");
+});
+
+await test("the history replaces a streamed text after a lost snapshot", async (client, chat) => {
+  const send = await startStream(client, chat);
+  await send(...delta("你好，世界"));
+  await expectStream(chat, "你好，世界");
+  chat.applyStreamEvent = () => true;
+  await send("stream.snapshot", { kind: "text", text: "你好" });
+  await client.sync.load(chat);
+  assert.deepEqual(streamOf(chat), ["你好", "open"]);
 });
 
 await test("a history response that overtakes a page of pushes keeps the older messages", async (client, chat) => {

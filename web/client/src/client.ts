@@ -277,8 +277,7 @@ export class ChatClient {
     // A message proves that the user has joined the group. The history also has the payloads that the SDK has lost.
     if (this.canSync && (!conversation.isAccessible || message.payload === "")) await this.sync.load(conversation);
     await this.markRead();
-    // The history of an open stream would race with its events.
-    if (this.canSync && conversation.isEndUnknown && !message.stream) {
+    if (this.canSync && conversation.isEndUnknown) {
       await this.sync.load(conversation);
       if (conversation.findBySeq(message.seq)) conversation.isEndUnknown = false;
     }
@@ -287,11 +286,7 @@ export class ChatClient {
   private async onEvent(type: string, data: any) {
     if (type === "conversation_settings_changed") return this.loadSettings();
     if (!data.channel_id) return;
-    if (type.startsWith("stream.")) {
-      // The event names the channel from the sender's point of view, so a person channel's ID may be our own uid.
-      const id = data.channel_type === PERSON && data.channel_id === this.uid ? data.from_uid : data.channel_id;
-      return this.conversation({ id, type: data.channel_type }).applyStreamEvent(type, data);
-    }
+    if (type.startsWith("stream.")) return this.onStreamEvent(type, data);
     const conversation = this.conversation({ id: data.channel_id, type: data.channel_type });
     if (type.startsWith("conversation_")) {
       this.scheduleListSync();
@@ -309,6 +304,13 @@ export class ChatClient {
       if (data.uid) conversation.updateReadSeq(data.uid, data.read_seq);
       else if (conversation === this.current) await this.sync.loadReceipts(conversation);
     }
+  }
+
+  private async onStreamEvent(type: string, data: any) {
+    // The event names the channel from the sender's point of view, so a person channel's ID may be our own uid.
+    const id = data.channel_type === PERSON && data.channel_id === this.uid ? data.from_uid : data.channel_id;
+    const conversation = this.conversation({ id, type: data.channel_type });
+    if (!conversation.applyStreamEvent({ type, data }, this.canSync)) await this.sync.load(conversation);
   }
 
   private async onGroupChanged(group: Conversation) {

@@ -1,7 +1,8 @@
 // Client-side state of one conversation. This module performs no network I/O.
 
 import type { Conversation as Entry, ConversationSettings, Message as ApiMessage } from "./api-types.js";
-import { CACHED_MESSAGES_MAX } from "./limits.js";
+import { CACHED_MESSAGES_MAX, REPLAYED_EVENTS_MAX } from "./limits.js";
+import { type StreamEvent, applyEvent, deltaOf } from "./stream.js";
 
 /** The uid shown for a message that has no sender. */
 export const SYSTEM = "____system";
@@ -110,6 +111,8 @@ export class Conversation implements Channel {
   readonly readSeqs = new Map<string, number>();
   /** The reactions by seq. They are separate from `messages`, because they can arrive before their message. */
   readonly reactions = new Map<number, Reactions>();
+  /** The stream events that have arrived during the current read. Undefined if nothing is being read. */
+  private eventsDuringRead?: StreamEvent[];
 
   constructor(
     readonly id: string,
@@ -170,6 +173,10 @@ export class Conversation implements Channel {
     );
     if (!existing) this.messages.push(message);
     else if (replaces(message, existing)) Object.assign(existing, message, { failure: undefined });
+    for (const event of this.eventsDuringRead ?? []) {
+      const { from_uid, client_msg_no } = event.data;
+      if (from_uid === message.from && client_msg_no === message.clientMsgNo) applyEvent(existing ?? message, event);
+    }
     const sortKey = ({ seq }: Message) => seq ?? Number.MAX_SAFE_INTEGER;
     this.messages.sort((a, b) => sortKey(a) - sortKey(b));
     this.setCompleteTo(this.completeToSeq);
@@ -216,17 +223,21 @@ export class Conversation implements Channel {
     this.messages = this.messages.filter((message) => !messages.includes(message));
   }
 
-  /** Applies a `stream.*` event. Lost events are not repeated: a snapshot or the next load repairs the text. */
-  applyStreamEvent(type: string, data: any) {
-    const message = this.find(data.from_uid, data.client_msg_no);
-    if (message?.stream !== "open") return;
-    if (data.event_key === "main") {
-      const fullText = type === "stream.snapshot" ? data.payload?.text : data.payload?.snapshot?.text;
-      message.streamText = String(fullText ?? (message.streamText ?? "") + (data.payload?.delta ?? ""));
-      message.isIncomplete = data.incomplete;
-      if (["closed", "error", "cancelled"].includes(data.stream_status)) message.stream = "ended";
-    }
-    if (type === "stream.finish") message.stream = "ended";
+  /** Runs `read`, whose responses may be older than the stream events that arrive meanwhile. `add` replays those. */
+  async replayEventsDuring(read: () => Promise<void>) {
+    this.eventsDuringRead = [];
+    await read().finally(() => (this.eventsDuringRead = undefined));
+  }
+
+  /** Applies a `stream.*` event. Returns false if the text must be read from the history. */
+  applyStreamEvent(event: StreamEvent, hasHistory: boolean): boolean {
+    if (this.eventsDuringRead && this.eventsDuringRead.length < REPLAYED_EVENTS_MAX) this.eventsDuringRead.push(event);
+    const message = this.find(event.data.from_uid, event.data.client_msg_no);
+    if (!message || applyEvent(message, event)) return true;
+    // An event has no `text_bytes` if the server does not store its payload as text.
+    if (hasHistory && event.data.text_bytes) return false;
+    message.streamText += deltaOf(event);
+    return true;
   }
 
   updateReactions(totals: Reactions[]) {

@@ -8,6 +8,8 @@ export const GAP_PAGES_MAX = 3;
 export const CACHED_MESSAGES_MAX = 1000;
 /** Maximum number of conversations that cache their history. The others keep only their last and unsent messages. */
 export const CACHED_HISTORIES_MAX = 100;
+/** Maximum number of stream events that are replayed after a read. With more, the next event causes another read. */
+export const REPLAYED_EVENTS_MAX = 1000;
 /** Maximum number of pending and failed messages per conversation. */
 export const UNSENT_MESSAGES_MAX = 200;
 /** Number of read positions or readers per request. This is the maximum of the client API. */

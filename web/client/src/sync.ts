@@ -196,7 +196,8 @@ export class Sync {
   private async enqueue(conversation: Conversation, name: string, task: () => Promise<void>) {
     const queue = this.queues.get(conversation) ?? new TaskQueue();
     this.queues.set(conversation, queue);
-    await queue.run(name, task).catch((error) => {
+    const done = queue.run(name, () => conversation.replayEventsDuring(task));
+    await done.catch((error) => {
       if (errorCode(error) !== "channel_not_accessible") throw error;
       conversation.isAccessible = false;
       conversation.remove(conversation.stored);
