@@ -35,7 +35,7 @@ pub enum InspectRequest {
     Channels(ListQuery),
     /// Lists users. The response is a [`ListPage`].
     Users(ListQuery),
-    /// Finds the channel that contains a message. The response is a [`LocateResult`].
+    /// Finds the channel that contains a message. The response is a [`wukong_types::inspect::LocateResult`].
     Message(MessageQuery),
     /// Lists the registered devices of the user with this uid.
     Devices(String),
