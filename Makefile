@@ -8,7 +8,7 @@ SHELL := bash
 .PHONY: check fmt fmt-check clippy tidy doc no-std-check deny
 .PHONY: test smoke test-slow test-external test-cluster test-packages test-properties nightly
 .PHONY: simulator sim sim-timed sim-variants sim-runtime determinism exhaustive mutants fuzz fuzz-decoders chaos
-.PHONY: check-macos test-arm64 soak
+.PHONY: coverage check-macos test-arm64 soak
 
 SEEDS ?= 200
 FIRST_SEED ?= 1
@@ -19,6 +19,8 @@ FAULTS ?=
 BENCH ?= --workload pairs --self-host
 ARGS ?=
 SIM_ARGS ?=
+# The number of threads of a sweep.
+JOBS ?= $$(nproc)
 RUNTIME_ARGS ?=
 # If set, `make sim-runtime` omits its slow tests, which include the cluster regression scenarios.
 QUICK ?=
@@ -180,7 +182,7 @@ nightly: ## run everything that CI omits: make nightly PART="seeds chaos" (see s
 simulator: compilers
 	$(CARGO_TEST) --no-run --test sim
 
-SWEEP = --from $(FIRST_SEED) --seeds $(SEEDS) --jobs $$(nproc)
+SWEEP = --from $(FIRST_SEED) --seeds $(SEEDS) --jobs $(JOBS)
 
 sim: simulator ## simulate one node, three nodes and Raft: make sim SEEDS=1000 FIRST_SEED=5000
 	$(SIM) sweep $(SWEEP) $(SIM_ARGS)
@@ -220,6 +222,9 @@ determinism: simulator ## check that the simulator is deterministic
 
 exhaustive: simulator ## explore small Raft clusters exhaustively
 	$(SIM) raft exhaustive
+
+coverage: compilers ## report the lines of core/ that the simulations of CI never execute
+	@scripts/coverage.sh
 
 # A mutant is a deliberate bug (sim/mutants). The mutants are built into a copy of the source code.
 mutants: compilers ## check that the tests detect every mutant: make mutants ARGS=RecvToOrigin

@@ -9,7 +9,7 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-all_parts=(slow external cluster packages seeds madsim determinism mutants fuzz chaos soak macos arm64
+all_parts=(slow external cluster packages seeds madsim determinism coverage mutants fuzz chaos soak macos arm64
     dependencies book)
 first_seed=${FIRST_SEED:-$(date +%s)}
 
@@ -26,6 +26,7 @@ part_seeds() {
 }
 part_madsim() { run sim-runtime FIRST_SEED="$first_seed" SEEDS=20; }
 part_determinism() { run determinism exhaustive; }
+part_coverage() { run coverage; }
 part_mutants() { run mutants; }
 part_fuzz() { run fuzz SECONDS=120; }
 part_chaos() { run chaos SEED="$first_seed" SECONDS=60; }

@@ -44,20 +44,6 @@ build() {
         cargo build ${CI:+--locked} --profile dist -p wukong-runtime --bin wukongim
 }
 
-# Prints the path of an llvm-profdata with the LLVM version of rustc.
-find_profdata() {
-    local bundled version
-    bundled=$(dirname "$(rustc --print target-libdir)")/bin/llvm-profdata
-    version=$(rustc -vV | sed -En 's/^LLVM version: ([0-9]+\.[0-9]+).*/\1/p')
-    if [ -x "$bundled" ]; then
-        echo "$bundled"
-    elif scripts/conda.sh --available; then
-        scripts/conda.sh "llvm-tools=$version" llvm-profdata
-    else
-        rustup component add llvm-tools >&2 && echo "$bundled"
-    fi
-}
-
 bench() {
     LLVM_PROFILE_FILE=/dev/null timeout 300 "$work/instrumented" bench --self-host --no-pin --data-dir "$work/run" \
         --server-bin "$work/run/server" --warmup 0 --seconds 3 --idle 2 --workload "$@" </dev/null &>>"$work/run/log"
@@ -94,7 +80,8 @@ WORKLOADS
 if [ "${PGO:-}" = reuse ]; then
     [ -f "$work/server.profdata" ] || die "there is no profile yet: build once without PGO=reuse."
 elif [ ! -f "$work/server.profdata" ] || ! WUKONG_PGO_DRY_RUN=1 build use 2>/dev/null; then
-    profdata=$(find_profdata) || die "llvm-profdata is missing: run 'rustup component add llvm-tools'."
+    profdata=$(scripts/llvm-tool.sh llvm-profdata) ||
+        die "llvm-profdata is missing: run 'rustup component add llvm-tools'."
     mkdir -p "$work"
     # The server ends with _exit, which would not write the profile.
     cc -fPIC -c -x c - -o "$work/exit.o" <<<'int __llvm_profile_write_file(void); void __real__exit(int);
