@@ -169,9 +169,11 @@ fn execute(command: Command) -> Result<bool> {
         }
         Command::Check { file } => wukong_sim::cli::check::check(&file).map(|()| true)?,
         Command::Shrink { file, seconds } => {
-            let shrunk = shrink::shrink(&load(&file)?, RunOptions::default(), Duration::from_secs(seconds));
+            let shrunk = shrink::shrink(&load(&file)?, Duration::from_secs(seconds), shrink::run_candidate);
             let error = || anyhow!("{}: nothing to shrink, because the scenario passes", file.display());
-            print!("{}", shrunk.ok_or_else(error)?.to_text());
+            let shrunk = shrunk.ok_or_else(error)?;
+            eprintln!("{} runs, {} of {} actions left", shrunk.runs, shrunk.actions.len(), shrunk.actions_before);
+            print!("{}", shrunk.scenario.to_text());
             true
         }
         Command::Determinism { seeds, from, events, nodes, other_binary } => {

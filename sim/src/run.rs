@@ -4,13 +4,15 @@
 //! The *history* is the record of all events and API calls of a run. In the history, an *intent* is one message that a
 //! user wants to send. All resends of the message have the same intent.
 
+use crate::panics::{PANIC, catch_panic};
 use crate::sometimes::Coverage;
 use crate::state_machine::SimStateMachine;
-use crate::world::{RunOptions, World};
+use crate::world::{Phase, RunOptions, World};
 use wukong_check::external::ExternalView;
 use wukong_check::history::{Event, Violation};
 use wukong_check::oracle;
 use wukong_check::scenario::Scenario;
+use wukong_check::scenario::actions::ActionId;
 use wukong_core::api::{
     ApiRequest, ApiResponse, ChangeList, CommandPage, CursorMove, LanePage, ListChange, ListPage, MoveCursor,
 };
@@ -21,6 +23,10 @@ use wukong_core::store::lists::ListKind;
 pub struct Outcome {
     /// The invariant violations. Empty if the run passed.
     pub violations: Vec<Violation>,
+    /// The actions of the generated workloads that ran, in order.
+    pub actions: Vec<ActionId>,
+    /// Duration of the active phase, in nanoseconds.
+    pub active_ns: u64,
     /// Number of inputs that the shards processed.
     pub inputs: u64,
     /// Number of events popped from the event heap.
@@ -48,6 +54,29 @@ pub struct Outcome {
     pub external: ExternalView,
 }
 
+impl Outcome {
+    /// Returns the outcome of a run so far, without the checks of the oracles.
+    pub fn unfinished<M>(world: &mut World<M>) -> Self {
+        let count_events = |f: fn(&Event) -> bool| world.history.events.iter().filter(|(_, e)| f(e)).count() as u64;
+        Self {
+            acked: count_events(|e| matches!(e, Event::AckOut { reason: 1, .. })),
+            received: count_events(|e| matches!(e, Event::RecvOut { .. })),
+            violations: std::mem::take(&mut world.violations),
+            actions: std::mem::take(&mut world.actions.started),
+            active_ns: if world.phase == Phase::Active { world.now } else { world.recovery.started_at },
+            crashes: world.coverage.crashes,
+            inputs: world.inputs,
+            heap_events: world.heap_events,
+            simulated_ns: world.now,
+            trace_hash: world.trace.value(),
+            visible_hash: world.visible_trace.value(),
+            checkpoints: std::mem::take(&mut world.checkpoints),
+            coverage: std::mem::take(&mut world.coverage),
+            ..Self::default()
+        }
+    }
+}
+
 /// Runs a scenario to its end and checks it with the oracles.
 #[must_use]
 pub fn run<M: SimStateMachine>(scenario: Scenario, options: RunOptions) -> Outcome {
@@ -56,17 +85,37 @@ pub fn run<M: SimStateMachine>(scenario: Scenario, options: RunOptions) -> Outco
     finish(&mut world)
 }
 
-/// Like [`run`], but reports a panic as a violation of the invariant `PANIC`.
+/// Like [`run`], but reports a panic as a violation of the invariant `PANIC`, with the input that caused it.
 #[must_use]
 pub fn run_catching_panics<M: SimStateMachine>(scenario: &Scenario, options: RunOptions) -> Outcome {
-    let result = std::panic::catch_unwind(|| run::<M>(scenario.clone(), options));
-    result.unwrap_or_else(|panic| {
-        let text = panic.downcast_ref::<String>().cloned();
-        let text = text.or_else(|| panic.downcast_ref::<&str>().map(|s| (*s).to_owned()));
-        let message = format!("panic: {}", text.unwrap_or_default());
-        let violation = Violation { invariant: "PANIC", at: 0, message };
-        Outcome { violations: vec![violation], ..Outcome::default() }
-    })
+    let run_to_end = |world: &mut World<M>| {
+        world.run();
+        finish(world)
+    };
+    let (outcome, _) = run_guarded(scenario, options, run_to_end);
+    if outcome.violations.iter().all(|v| v.invariant != PANIC) {
+        return outcome;
+    }
+    // Formatting every input would slow down all runs, so a second run formats only the last one.
+    run_guarded(scenario, RunOptions { described_input: outcome.inputs, ..RunOptions::default() }, run_to_end).0
+}
+
+/// Creates a world and calls `run` with it. A panic becomes a violation with its time, node and input number. Also
+/// returns the world, unless its creation panicked.
+pub fn run_guarded<M: SimStateMachine>(
+    scenario: &Scenario,
+    options: RunOptions,
+    run: impl FnOnce(&mut World<M>) -> Outcome,
+) -> (Outcome, Option<World<M>>) {
+    let mut world = None;
+    let result = catch_panic(|| run(world.insert(World::new(scenario.clone(), options))));
+    let outcome = result.unwrap_or_else(|message| {
+        let mut outcome = world.as_mut().map(Outcome::unfinished).unwrap_or_default();
+        let context = world.as_ref().map(World::describe_turn).unwrap_or_default();
+        outcome.violations.push(Violation { invariant: PANIC, at: outcome.simulated_ns, message: message + &context });
+        outcome
+    });
+    (outcome, world)
 }
 
 /// Checks a finished run and builds its outcome.
@@ -100,22 +149,7 @@ pub fn finish<M: SimStateMachine>(world: &mut World<M>) -> Outcome {
         count_history(&mut world.coverage, &world.history);
         crate::edge_cases::count_edge_cases(&mut world.coverage, &world.history);
     }
-    let count_events = |f: fn(&Event) -> bool| world.history.events.iter().filter(|(_, e)| f(e)).count() as u64;
-    Outcome {
-        acked: count_events(|e| matches!(e, Event::AckOut { reason: 1, .. })),
-        received: count_events(|e| matches!(e, Event::RecvOut { .. })),
-        crashes: world.coverage.crashes,
-        inputs: world.inputs,
-        heap_events: world.heap_events,
-        simulated_ns: world.now,
-        trace_hash: world.trace.value(),
-        visible_hash: world.visible_trace.value(),
-        checkpoints: std::mem::take(&mut world.checkpoints),
-        coverage: std::mem::take(&mut world.coverage),
-        external,
-        violations,
-        checks,
-    }
+    Outcome { violations, checks, external, ..Outcome::unfinished(world) }
 }
 
 /// Updates the coverage counters that are derived from the history.

@@ -1,10 +1,29 @@
-//! `sim shrink`: minimizes a failing scenario, keeping each change only if the same invariant is still violated.
+//! `sim shrink`: minimizes a failing scenario, keeping each change only if the same check still fails.
+//!
+//! It ends the active phase early, removes actions (see `world::actions`) and lines, and resets keys to their defaults.
 
-use crate::run::run_catching_panics;
-use crate::world::RunOptions;
+use crate::run::{Outcome, finish, run_guarded};
+use crate::world::{Phase, RunOptions, World};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
-use wukong_check::scenario::{Population, Scenario};
+use wukong_check::clock::{MS, SEC};
+use wukong_check::history::Violation;
+use wukong_check::oracle::oracle_name;
+use wukong_check::scenario::Scenario;
+use wukong_check::scenario::actions::ActionId;
 use wukong_core::Shard;
+
+/// A scenario with at most this many actions is not worth more runs with other latencies.
+const ACTIONS_GOAL: usize = 10;
+/// The numbers of `time variant=` values with which each candidate runs, in successive rounds. A failure that needs a
+/// race often disappears with an unrelated action, and returns with other latencies.
+const VARIANTS: [u64; 3] = [1, 4, 16];
+/// Lines that only other steps change.
+const FIXED_LINES: [&str; 4] = ["wukong-scenario", "seed", "run", "actions"];
+/// Lines whose keys stay, because the defaults could destroy the last copy of a row, or select another operation.
+const LINES_WITH_FIXED_KEYS: [&str; 4] = ["fault", "change", "device", "at"];
+/// Keys whose defaults are not simpler, or describe a cluster that cannot survive the faults.
+const FIXED_KEYS: [&str; 7] = ["nodes", "initial", "replicas", "zones", "slots", "length", "end"];
 
 /// Removes as many elements from `list` as possible, as long as `still_fails` returns `true` for the remaining
 /// elements.
@@ -29,133 +48,187 @@ pub fn minimize<T: Clone>(list: &[T], mut still_fails: impl FnMut(&[T]) -> bool)
     best
 }
 
-/// The state of one minimization.
-struct Shrinker {
-    /// The smallest failing scenario found so far.
-    best: Scenario,
-    /// The invariant that every candidate must violate.
-    invariant: &'static str,
-    options: RunOptions,
-    deadline: Instant,
-    runs: u32,
+/// Identifies the check behind a violation: the invariant, and the oracle or the location of the panic.
+fn check_of(violation: &Violation) -> (&'static str, Option<&str>) {
+    (violation.invariant, oracle_name(violation))
 }
 
-impl Shrinker {
-    /// Runs `candidate` and makes it the new best if it violates the same invariant. Returns `true` in that case.
-    fn try_candidate(&mut self, candidate: Scenario) -> bool {
-        if candidate == self.best || Instant::now() > self.deadline {
+/// Runs a candidate. Stops at once if the simulator reports `target` during the run, or after `inputs_max` inputs.
+#[must_use]
+pub fn run_candidate(scenario: &Scenario, target: Option<&Violation>, inputs_max: u64) -> Outcome {
+    let is_target = |v: &Violation| target.is_some_and(|target| check_of(v) == check_of(target));
+    let run = |world: &mut World<Shard>| {
+        while world.phase != Phase::Finished && world.step() {
+            if world.inputs > inputs_max || world.violations.iter().any(is_target) {
+                return Outcome::unfinished(world);
+            }
+        }
+        finish(world)
+    };
+    run_guarded(scenario, RunOptions::default(), run).0
+}
+
+/// The result of a minimization.
+#[derive(Debug)]
+pub struct Shrunk {
+    /// The smallest failing scenario that was found.
+    pub scenario: Scenario,
+    /// The violation in the run of `scenario`.
+    pub violation: Violation,
+    /// The actions that `scenario` runs, in order.
+    pub actions: Vec<ActionId>,
+    /// Number of actions in the original run.
+    pub actions_before: usize,
+    /// Number of candidates that were run.
+    pub runs: u32,
+}
+
+/// The state of one minimization.
+struct Shrinker<R> {
+    best: Shrunk,
+    /// Has the signature of [`run_candidate`].
+    run: R,
+    /// Number of inputs after which a candidate counts as passed, because it is not simpler.
+    inputs_max: u64,
+    /// Number of `time variant=` values to try when actions are removed.
+    variants: u64,
+    deadline: Instant,
+}
+
+impl<R: Fn(&Scenario, Option<&Violation>, u64) -> Outcome> Shrinker<R> {
+    /// Runs `candidate` and makes it the new best if it fails the same check. Returns `true` in that case.
+    fn try_candidate(&mut self, mut candidate: Scenario) -> bool {
+        if candidate == self.best.scenario || Instant::now() > self.deadline {
             return false;
         }
-        self.runs += 1;
-        let fails = run_catching_panics::<Shard>(&candidate, self.options)
-            .violations
-            .iter()
-            .any(|v| v.invariant == self.invariant);
-        if fails {
-            self.best = candidate;
+        self.best.runs += 1;
+        let outcome = (self.run)(&candidate, Some(&self.best.violation), self.inputs_max);
+        let Some(violation) = outcome.violations.iter().find(|v| check_of(v) == check_of(&self.best.violation)) else {
+            return false;
+        };
+        self.best.violation = violation.clone();
+        self.best.actions = outcome.actions;
+        candidate.actions = Some(self.best.actions.iter().collect());
+        self.best.scenario = candidate;
+        true
+    }
+
+    fn try_edit(&mut self, edit: impl FnOnce(&mut Scenario)) -> bool {
+        let mut candidate = self.best.scenario.clone();
+        edit(&mut candidate);
+        self.try_candidate(candidate)
+    }
+
+    fn try_actions<'a>(&mut self, actions: impl Iterator<Item = &'a ActionId>) -> bool {
+        let mut candidate = Scenario { actions: Some(actions.collect()), ..self.best.scenario.clone() };
+        // An earlier step may already have dropped these actions, because they no longer ran.
+        if self.best.actions.iter().all(|a| candidate.actions.iter().any(|set| set.contains(&a.source, a.number))) {
+            return true;
         }
-        fails
+        (0..self.variants).any(|_| {
+            let fails = self.try_candidate(candidate.clone());
+            candidate.time.variant += 1;
+            fails
+        })
     }
 
-    /// Removes the faults that the failure does not need. Returns `true` if any fault was removed.
-    fn shrink_faults(&mut self) -> bool {
-        let all = self.best.faults.clone();
-        let remaining =
-            minimize(&all, |faults| self.try_candidate(Scenario { faults: faults.to_vec(), ..self.best.clone() }));
-        remaining.len() < all.len()
-    }
-
-    /// Removes the membership changes that the failure does not need. Returns `true` if any change was removed.
-    fn shrink_changes(&mut self) -> bool {
-        let all = self.best.changes.clone();
-        let remaining =
-            minimize(&all, |changes| self.try_candidate(Scenario { changes: changes.to_vec(), ..self.best.clone() }));
-        remaining.len() < all.len()
-    }
-
-    /// Removes the feeds and interceptors that the failure does not need. Returns `true` if any was removed.
-    fn shrink_hooks(&mut self) -> bool {
-        let Scenario { feeds, interceptors, .. } = self.best.clone();
-        let remaining_feeds =
-            minimize(&feeds, |feeds| self.try_candidate(Scenario { feeds: feeds.to_vec(), ..self.best.clone() }));
-        let remaining_interceptors = minimize(&interceptors, |remaining| {
-            self.try_candidate(Scenario { interceptors: remaining.to_vec(), ..self.best.clone() })
-        });
-        remaining_feeds.len() + remaining_interceptors.len() < feeds.len() + interceptors.len()
-    }
-
-    /// Tries to simplify each setting and to disable each kind of client behavior. Returns `true` if any change was
-    /// kept.
-    fn shrink_values(&mut self) -> bool {
-        let mut shrunk = false;
-        let edits: [fn(&mut Scenario); 22] = [
-            |s| s.run.events /= 2,
-            |s| s.run.length.0 = s.run.length.0 * 2 / 3,
-            |s| s.node.shards = (s.node.shards / 2).max(1),
-            |s| s.node.slots = (s.node.slots / 2).max(1),
-            |s| s.run.drift = 0,
-            |s| s.registers.count /= 2,
-            |s| s.chat = <_>::default(),
-            |s| s.chat.floors = false,
-            |s| s.device_sync = <_>::default(),
-            |s| s.notifications = <_>::default(),
-            |s| s.node.strict = false,
-            |s| s.node.page_size.0 = None,
-            |s| s.time.chunk = 0,
-            |s| s.time.inputs = 1,
-            |s| s.time.turn = (0, 0),
-            |s| s.node.token_auth = false,
-            |s| s.run.recovery = wukong_check::scenario::RecoveryLength::Short,
-            |s| s.node.overlay = wukong_check::scenario::Size::Large,
-            |s| s.node.dedup = wukong_check::scenario::Size::Large,
-            |s| s.node.conversations = wukong_check::scenario::Size::Large,
-            |s| s.populations.iter_mut().for_each(|p| p.users = (p.users / 2).max(2)),
-            |s| s.populations.iter_mut().for_each(|p| p.devices = (p.devices / 2).max(1)),
-        ];
-        for edit in edits {
-            let mut candidate = self.best.clone();
-            edit(&mut candidate);
-            shrunk |= self.try_candidate(candidate);
+    /// Ends the active phase shortly after the violation, or else as early as a bisection allows.
+    fn shrink_length(&mut self) {
+        let at = self.best.violation.at;
+        let mut too_early = 0;
+        if at < self.best.scenario.run.end.0 && self.try_edit(|s| s.run.end.0 = (at + 1).next_multiple_of(100 * MS)) {
+            return;
         }
-        let weights: [fn(&mut Population) -> &mut u32; 16] = [
-            |p| &mut p.abort,
-            |p| &mut p.disconnect,
-            |p| &mut p.idle,
-            |p| &mut p.garbage,
-            |p| &mut p.freeze,
-            |p| &mut p.sync,
-            |p| &mut p.set_token,
-            |p| &mut p.duplicate,
-            |p| &mut p.conflict,
-            |p| &mut p.bad_signature,
-            |p| &mut p.bad_channel,
-            |p| &mut p.no_msg_no,
-            |p| &mut p.unencrypted,
-            |p| &mut p.to_self,
-            |p| &mut p.peers,
-            |p| &mut p.burst,
-        ];
-        for (i, weight) in weights.iter().enumerate() {
-            // Set each field to its minimum, which is 1 for the last two fields (`peers` and `burst`) and 0 for the
-            // others.
-            let min = u32::from(i >= 14);
-            let mut candidate = self.best.clone();
-            candidate.populations.iter_mut().for_each(|p| *weight(p) = min);
-            shrunk |= self.try_candidate(candidate);
+        while self.best.scenario.run.end.0 > too_early + SEC {
+            let middle = self.best.scenario.run.end.0.midpoint(too_early).next_multiple_of(100 * MS);
+            if !self.try_edit(|s| s.run.end.0 = middle) {
+                too_early = middle;
+            }
         }
-        shrunk
+    }
+
+    /// Removes whole sources first, because the actions of a device depend on its first one.
+    fn shrink_actions(&mut self) {
+        let all = self.best.actions.clone();
+        let sources = Vec::from_iter(all.iter().map(|action| &action.source).collect::<BTreeSet<_>>());
+        minimize(&sources, |kept| self.try_actions(all.iter().filter(|a| kept.binary_search(&&a.source).is_ok())));
+        let all = self.best.actions.clone();
+        minimize(&all, |kept| self.try_actions(kept.iter()));
+    }
+
+    /// Removes lines, and then keys. This works on the text, so it covers every kind of line.
+    fn shrink_text(&mut self) {
+        for removes_lines in [true, false] {
+            let text = Scenario { actions: None, ..self.best.scenario.clone() }.to_text();
+            let lines: Vec<Vec<&str>> = text.lines().map(|line| line.split(' ').collect()).collect();
+            let parts = removable_parts(&lines, removes_lines);
+            minimize(&parts, |kept| {
+                let is_kept = |part| kept.contains(&part) || !parts.contains(&part);
+                let rest = lines.iter().enumerate().filter(|(l, _)| is_kept((*l, 0))).map(|(l, words)| {
+                    let words = words.iter().enumerate().filter(|(w, _)| is_kept((l, *w)));
+                    words.map(|(_, word)| *word).collect::<Vec<_>>().join(" ")
+                });
+                let actions = self.best.scenario.actions.clone();
+                Scenario::parse(&rest.collect::<Vec<_>>().join("\n"))
+                    .is_ok_and(|candidate| self.try_candidate(Scenario { actions, ..candidate }))
+            });
+        }
+    }
+
+    /// Lowers the numbers whose default is not their simplest value.
+    fn shrink_numbers(&mut self) {
+        while self.try_edit(|s| s.node.slots = (s.node.slots / 4).max(1)) {}
+        while self.try_edit(|s| s.node.shards = (s.node.shards / 2).max(1)) {}
+        while self.try_edit(|s| s.populations.iter_mut().for_each(|p| p.scripted_sends -= p.scripted_sends / 2)) {}
+        // A fault that counts events needs that many messages.
+        for index in 0..self.best.scenario.faults.len() {
+            while self.try_edit(|s| s.faults[index].fields.after /= 2) {}
+        }
     }
 }
 
-/// Returns the smallest failing scenario found within `budget`, or `None` if `scenario` does not fail.
-#[must_use]
-pub fn shrink(scenario: &Scenario, options: RunOptions, budget: Duration) -> Option<Scenario> {
-    let invariant = run_catching_panics::<Shard>(scenario, options).violations.first()?.invariant;
-    let mut s = Shrinker { best: scenario.clone(), invariant, options, deadline: Instant::now() + budget, runs: 0 };
-    // `|` does not short-circuit, so each pass tries all kinds of reduction.
-    while (s.shrink_hooks() | s.shrink_faults() | s.shrink_changes() | s.shrink_values()) && Instant::now() < s.deadline
-    {
+/// Returns the `(line, word)` positions of the lines or of the keys that may be removed. Word 0 stands for its line.
+fn removable_parts(lines: &[Vec<&str>], removes_lines: bool) -> Vec<(usize, usize)> {
+    let positions = lines.iter().enumerate().flat_map(|(l, words)| (0..words.len()).map(move |w| (l, w)));
+    let is_removable = |&(l, w): &(usize, usize)| {
+        let keyword = lines[l][0];
+        match lines[l][w].split_once('=') {
+            None => removes_lines && w == 0 && keyword != "node" && !FIXED_LINES.contains(&keyword),
+            Some((key, _)) => !removes_lines && !LINES_WITH_FIXED_KEYS.contains(&keyword) && !FIXED_KEYS.contains(&key),
+        }
+    };
+    positions.filter(is_removable).collect()
+}
+
+/// Returns the smallest failing scenario found within `budget`, or `None` if `scenario` does not fail. `run` is
+/// [`run_candidate`], except in tests.
+pub fn shrink(
+    scenario: &Scenario,
+    budget: Duration,
+    run: impl Fn(&Scenario, Option<&Violation>, u64) -> Outcome,
+) -> Option<Shrunk> {
+    let deadline = Instant::now() + budget;
+    let Outcome { violations, actions, inputs, active_ns, .. } = run(scenario, None, u64::MAX);
+    let violation = violations.into_iter().next()?;
+    let best = Shrunk { scenario: scenario.clone(), violation, actions_before: actions.len(), actions, runs: 1 };
+    let mut s = Shrinker { best, run, inputs_max: 2 * inputs + 10_000, variants: 1, deadline };
+    // Without a fixed end, a run with fewer actions would last longer to reach its number of inputs.
+    s.try_edit(|scenario| scenario.run.end.0 = active_ns.max(1));
+    for variants in VARIANTS {
+        s.variants = variants;
+        loop {
+            let previous = s.best.scenario.clone();
+            s.shrink_length();
+            s.shrink_actions();
+            s.shrink_text();
+            s.shrink_numbers();
+            if s.best.scenario == previous {
+                break;
+            }
+        }
+        if s.best.actions.len() <= ACTIONS_GOAL {
+            break;
+        }
     }
-    eprintln!("{} runs, {} faults left", s.runs, s.best.faults.len());
     Some(s.best)
 }

@@ -88,7 +88,7 @@ impl<M: SimStateMachine> World<M> {
     /// Schedules the next action, if the scenario has registers.
     pub(super) fn schedule_jwt_action(&mut self) {
         if self.scenario.registers.count > 0 {
-            let delay = self.jwt.rng.around((self.scenario.run.length.0 / 30).max(SEC));
+            let delay = self.schedule_rng("jwt").around((self.scenario.run.length.0 / 30).max(SEC));
             self.schedule(delay, Event::JwtAction);
         }
     }
@@ -100,9 +100,9 @@ impl<M: SimStateMachine> World<M> {
         }
         self.schedule_jwt_action();
         let nodes = self.running_nodes();
-        if nodes.is_empty() || self.is_workload_paused() {
-            return;
-        }
+        let Some(mut rng) = self.next_action("jwt", !nodes.is_empty() && !self.is_workload_paused()) else { return };
+        self.jwt.sessions.rng = Rng::new(rng.u64());
+        self.jwt.rng = rng;
         let JwtWorkload { rng, users, .. } = &mut self.jwt;
         // A write without an acknowledgment could take effect after the next one, so its user gets no more writes.
         if !users

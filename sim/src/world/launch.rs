@@ -52,9 +52,7 @@ impl<M: SimStateMachine> World<M> {
         } else {
             scenario
         };
-        let seed = scenario.seed;
-        let fork = |name| Rng::fork(seed, name, 0);
-        let mut key_rng = fork("client keys");
+        let mut key_rng = Rng::fork(scenario.seed, "client keys", 0);
         let nodes = usize::from(scenario.node.nodes);
         let pairs = (0..nodes).flat_map(|a| (a + 1..nodes).map(move |b| NodeLink::new(a, b)));
         // Node 0 has the scenario's full clock drift. The other nodes drift less, in alternating directions.
@@ -65,15 +63,8 @@ impl<M: SimStateMachine> World<M> {
             now: 0,
             heap: EventHeap::default(),
             options,
-            rng: Rngs {
-                net: fork("net"),
-                shard_msg: fork("mail"),
-                disk: fork("disk"),
-                parallel_round: fork("parallel round"),
-                turn: fork("turn"),
-                fault: fork("fault"),
-                clients: fork("clients"),
-            },
+            rng: Rngs::new(&scenario, 0),
+            actions: super::actions::ActionLog::default(),
             nodes: (0..nodes).map(|n| Node::new(drift(n))).collect(),
             runtime,
             node_links: pairs.collect(),
@@ -115,6 +106,8 @@ impl<M: SimStateMachine> World<M> {
             visible_trace: TraceHash::default(),
             checkpoints: Vec::new(),
             inputs: 0,
+            current_turn: None,
+            input_text: None,
             heap_events: 0,
             scenario,
         };
@@ -197,7 +190,7 @@ impl<M: SimStateMachine> World<M> {
         }
         // The simulator checks whether the active phase (the workload and the faults) is over only after it handles an
         // event. This event ensures that such a check happens, even if a scripted run has no other events left.
-        let end = self.scenario.run.length.0;
+        let end = self.scenario.run.min_length();
         self.heap.push(end, Event::Check { stage: 0 });
     }
 
@@ -206,6 +199,8 @@ impl<M: SimStateMachine> World<M> {
         let n = self.devices.len();
         let seed = self.scenario.seed;
         self.devices.push(Device {
+            name: Text::from(format!("{}/{id}", self.history.users[user as usize])),
+            idle_until: 0,
             user,
             id: Text::from(id),
             flag,
@@ -220,6 +215,7 @@ impl<M: SimStateMachine> World<M> {
             state: DeviceState::Disconnected,
             wants_connection: false,
             connect_failures: 0,
+            reconnects: 0,
             is_impostor: false,
             sends_pings: true,
             ack_share: 1000,
@@ -268,11 +264,11 @@ impl<M: SimStateMachine> World<M> {
                 d.json = json_rng.chance(p.json);
                 d.ack_share = p.ack;
                 d.is_scripted = p.scripted_sends > 0;
-                d.wants_connection = true;
                 let device = (self.devices.len() - 1) as u32;
-                self.heap.push(connect_at, Event::Reconnect { device, timer_generation: 0 });
                 let think = rng.around(p.think.0);
-                self.heap.push(connect_at + think, Event::DeviceAction { device, timer_generation: 0 });
+                if self.schedule_first_connect(device, connect_at) {
+                    self.heap.push(connect_at + think, Event::DeviceAction { device, timer_generation: 0 });
+                }
             }
         }
         self.add_impostors(index, p, &users);
@@ -289,11 +285,19 @@ impl<M: SimStateMachine> World<M> {
             };
             let d = self.add_device(user, &format!("stranger{n}"), 0, 5);
             d.population = Some(index);
-            d.wants_connection = true;
             d.is_impostor = true;
-            let device = (self.devices.len() - 1) as u32;
-            self.heap.push(SEC, Event::Reconnect { device, timer_generation: 0 });
+            self.schedule_first_connect((self.devices.len() - 1) as u32, SEC);
         }
+    }
+
+    /// Schedules the first action of a generated device, which is to connect. Returns `false` if the scenario omits
+    /// that action. Scripts wait for all devices, so a scripted device always connects.
+    fn schedule_first_connect(&mut self, device: u32, at: u64) -> bool {
+        let Device { name, is_scripted, .. } = self.devices[device as usize].clone();
+        let connects = is_scripted || self.next_action(&name, true).is_some();
+        self.devices[device as usize].wants_connection = connects;
+        self.heap.push(at, Event::Reconnect { device, timer_generation: 0 });
+        connects
     }
 
     /// Returns the user with this number in a population, and adds the user to the history if necessary. The users with
@@ -325,7 +329,8 @@ impl<M: SimStateMachine> World<M> {
     fn set_initial_tokens(&mut self) {
         // Every second visitor logs in without a token.
         let is_tokenless = |user: UserIx| user % 2 == 1 && is_visitor(&self.history.users[user as usize]);
-        let devices = self.devices.iter().filter(|d| !d.is_impostor && !is_tokenless(d.user));
+        let connects = |d: &&Device| d.wants_connection || d.population.is_none();
+        let devices = self.devices.iter().filter(connects).filter(|d| !d.is_impostor && !is_tokenless(d.user));
         let mut logins: Vec<(UserIx, u8)> = devices.map(|d| (d.user, d.flag)).collect();
         logins.sort_unstable();
         logins.dedup();

@@ -11,6 +11,7 @@
 //! Unless stated otherwise, times and durations are nanoseconds of simulated time, and `n` is an index into
 //! `World::nodes`.
 
+pub mod actions;
 mod admin;
 pub mod bad_stores;
 mod chat;
@@ -377,16 +378,21 @@ pub struct RunOptions {
     pub event_log: Option<(u64, u64)>,
     /// Number of inputs between two checkpoints of the trace hash. 0 disables checkpoints.
     pub checkpoint_interval: u64,
+    /// Number of the input whose text the report of a panic includes. 0 means none.
+    pub described_input: u64,
 }
 
 impl Default for RunOptions {
     fn default() -> Self {
-        Self { oracles: true, print: None, event_log: None, checkpoint_interval: 0 }
+        Self { oracles: true, print: None, event_log: None, checkpoint_interval: 0, described_input: 0 }
     }
 }
 
 /// Independent random number generators, one per purpose, so that drawing more numbers for one purpose does not change
 /// the numbers for the others.
+///
+/// They restart from the seed and the time whenever the time advances. A removed action therefore changes only the
+/// latencies of the events that it had delayed or caused.
 #[derive(Clone, Debug)]
 pub struct Rngs {
     net: Rng,
@@ -397,6 +403,23 @@ pub struct Rngs {
     fault: Rng,
     /// Generator for client and backend choices that do not belong to a single device or backend.
     pub clients: Rng,
+}
+
+impl Rngs {
+    /// Creates the generators for the events at time `now`.
+    fn new(scenario: &Scenario, now: u64) -> Self {
+        let mut seeds = Rng::new(Rng::fork(scenario.seed, "", scenario.time.variant).u64() ^ now);
+        let mut next = || Rng::new(seeds.u64());
+        Self {
+            net: next(),
+            shard_msg: next(),
+            disk: next(),
+            parallel_round: next(),
+            turn: next(),
+            fault: next(),
+            clients: next(),
+        }
+    }
 }
 
 /// The phases of a run, in order.
@@ -423,6 +446,8 @@ pub struct World<M> {
     pub options: RunOptions,
     /// The random number generators, derived from the scenario's seed.
     pub rng: Rngs,
+    /// The actions of the generated workloads.
+    pub actions: actions::ActionLog,
     /// The simulated hosts, including those that are not members yet or any more. A standalone server has one.
     pub nodes: Vec<Node<M>>,
     /// Adapter to the production runtime. `Some` if that runtime runs the shards, and `None` if the simulator runs
@@ -479,7 +504,7 @@ pub struct World<M> {
     last_crash_id: u64,
     /// Highest acknowledged seq of each channel, indexed by `ChannelIx`.
     acked_seqs: Vec<u64>,
-    recovery: recovery::RecoveryState,
+    pub(crate) recovery: recovery::RecoveryState,
     /// Violations found during the run, before the oracles check the history. Holds at most 20.
     pub violations: Vec<Violation>,
     /// Hash of all inputs and outputs of the shards, used to verify determinism.
@@ -490,6 +515,10 @@ pub struct World<M> {
     pub checkpoints: Vec<u64>,
     /// Number of inputs that the shards have handled.
     pub inputs: u64,
+    /// The node and the shard whose turn is running.
+    current_turn: Option<(usize, u8)>,
+    /// The text of the input `RunOptions::described_input`, during the turn that handles it.
+    input_text: Option<String>,
     /// Number of events taken from the event heap.
     pub heap_events: u64,
 }
@@ -506,9 +535,14 @@ impl<M: SimStateMachine> World<M> {
     pub fn step(&mut self) -> bool {
         let Some((at, event)) = self.heap.pop() else { return false };
         debug_assert!(at >= self.now, "simulated time must not go backward");
+        if at > self.now {
+            self.rng = Rngs::new(&self.scenario, at);
+        }
         self.now = at;
         self.heap_events += 1;
         self.dispatch(event);
+        self.current_turn = None;
+        self.input_text = None;
         if self.phase == Phase::Active && self.is_active_phase_over() {
             self.start_recovery();
         }
@@ -521,14 +555,14 @@ impl<M: SimStateMachine> World<M> {
     /// The waits for scripts and changes end `SCRIPT_TIMEOUT` and `CHANGES_EXTENSION` after the run length. The wait
     /// for inputs ends at ten times the run length.
     fn is_active_phase_over(&self) -> bool {
-        let length = self.scenario.run.length.0;
+        let length = self.scenario.run.min_length();
         if self.now < length || (self.now < length + SCRIPT_TIMEOUT && self.has_unfinished_script()) {
             return false;
         }
         if self.now < length + CHANGES_EXTENSION && self.has_unfinished_changes() {
             return false;
         }
-        self.inputs >= self.scenario.run.events || self.now >= 10 * length
+        self.scenario.run.end.0 > 0 || self.inputs >= self.scenario.run.events || self.now >= 10 * length
     }
 
     fn dispatch(&mut self, event: Event) {

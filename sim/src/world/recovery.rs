@@ -14,7 +14,7 @@ use crate::state_machine::{ChannelStatus, SimStateMachine};
 use crate::world::client::{Device, DeviceState};
 use std::ops::Range;
 use wukong_check::clock::SEC;
-use wukong_check::history::{Event as HistoryEvent, chat};
+use wukong_check::history::{Channel, Event as HistoryEvent, chat};
 use wukong_check::oracle::pagination::FULL_LIST_LIMIT;
 use wukong_check::scenario::fault::FaultKind;
 use wukong_check::scenario::{RecoveryLength, Size};
@@ -56,7 +56,8 @@ const READERS_PER_SECOND: usize = 100;
 /// The progress of the recovery phase and the final checks. Times are in nanoseconds.
 #[derive(Clone, Debug, Default)]
 pub struct RecoveryState {
-    started_at: u64,
+    /// Time at which the active phase ended.
+    pub started_at: u64,
     /// Time by which all clients must have their responses.
     deadline: u64,
     /// Time for which the rate limits may delay the SENDs that were pending when the faults ended. It extends
@@ -214,7 +215,7 @@ impl<M: SimStateMachine> World<M> {
 
     fn is_past_active_deadline(&self) -> bool {
         let has_populations = !self.scenario.populations.is_empty();
-        let length = self.scenario.run.length.0;
+        let length = self.scenario.run.min_length();
         self.now >= length && (!has_populations || self.now >= 10 * length)
     }
 
@@ -379,6 +380,7 @@ impl<M: SimStateMachine> World<M> {
             // The conversations of the listener and the chat users are channels that the history does not know.
             if [SYSTEM_UID, MANAGER_UID, super::retention::LISTENER].contains(&uid.as_str())
                 || uid.starts_with(chat::PREFIX)
+                || self.start_action("final-reads/user", user.into()).is_none()
             {
                 continue;
             }
@@ -402,9 +404,19 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
+    /// Starts the action of `source` that reads `channel`. Returns `false` if the scenario omits it. The number comes
+    /// from the channel's ID, because its index depends on the other actions.
+    fn start_final_read(&mut self, source: &str, channel: u32) -> bool {
+        let number = crc32fast::hash(self.history.channels[channel as usize].key.id.as_bytes());
+        self.start_action(source, number.into()).is_some()
+    }
+
     fn read_channels(&mut self, channels: Range<u32>) {
         for channel in channels {
             let Some((a, b)) = self.channel_readers(channel) else { continue };
+            if !self.start_final_read("final-reads/channel", channel) {
+                continue;
+            }
             let (_, last_seq) = self.seq_bounds(channel);
             // Choose a page size of just over half the log, so that the read needs two or more pages. The last request
             // extends past the end of the log.
@@ -473,9 +485,13 @@ impl<M: SimStateMachine> World<M> {
 
     /// Reads the flags and the member, deny and allow lists of every channel that can have members.
     fn read_channel_lists(&mut self) {
-        let keys: Vec<_> = self.history.channels.iter().filter(|c| c.origin.is_none()).map(|c| c.key.clone()).collect();
         use wukong_core::ids::channel_type as t;
-        for key in keys.into_iter().filter(|k| !matches!(k.kind, t::PERSON | t::TEMP)) {
+        for channel in 0..self.history.channels.len() as u32 {
+            let Channel { key, origin, .. } = self.history.channels[channel as usize].clone();
+            let has_lists = origin.is_none() && !matches!(key.kind, t::PERSON | t::TEMP);
+            if !has_lists || !self.start_final_read("final-reads/lists", channel) {
+                continue;
+            }
             self.call(ApiRequest::ReadChannel(ReadChannel { channel: key.clone() }), false, Vec::new());
             for list in ListKind::ALL {
                 // Use larger pages if the scenario adds offline members to groups, because such groups have hundreds of

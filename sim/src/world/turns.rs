@@ -65,6 +65,7 @@ impl<M: SimStateMachine> World<M> {
             return;
         }
         self.nodes[n].process.shards[ix].turn_scheduled = false;
+        self.current_turn = Some((n, shard));
         self.select_sites(n, shard);
         let now = self.nodes[n].clock.now(self.now);
         let deadline_due =
@@ -87,6 +88,13 @@ impl<M: SimStateMachine> World<M> {
             self.handle_input(n, shard, Input::Deadline);
         }
         self.drain_outputs(n, shard);
+    }
+
+    /// Describes the running turn and its latest input, as a suffix for the message of a panic.
+    pub(crate) fn describe_turn(&self) -> String {
+        let Some((n, shard)) = self.current_turn else { return format!("; after input {}", self.inputs) };
+        let text = self.input_text.as_ref().map(|text| format!(": {text}")).unwrap_or_default();
+        format!("; on n{n} shard {shard}, at input {}{text}", self.inputs)
     }
 
     /// Returns the next input for a shard: a previously deferred input that the shard now accepts, or else an input
@@ -124,6 +132,9 @@ impl<M: SimStateMachine> World<M> {
     /// Passes one input to the shard's state machine. The size of a run is measured in these inputs.
     fn handle_input(&mut self, n: usize, shard: u8, input: Input) {
         self.inputs += 1;
+        if self.inputs == self.options.described_input {
+            self.input_text = Some(format!("{input:?}"));
+        }
         self.trace.add_u64(self.now);
         self.trace.add_u64(u64::from(shard));
         self.trace.add_input(&input);

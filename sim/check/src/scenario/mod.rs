@@ -10,6 +10,7 @@
 //! [`generate`] creates a scenario from a seed. To reproduce a run later, save the text of its scenario:
 //! after a change to the generator, the same seed may produce a different scenario.
 
+pub mod actions;
 pub mod change;
 pub mod chat;
 pub mod device_sync;
@@ -230,6 +231,8 @@ lines! {
     /// The `time` line: simulated latencies and the batching of inputs. Each latency is chosen uniformly from its
     /// range.
     Timing "time" {
+        /// Selects other random latencies and batches for the same workload.
+        variant: u64 = 0,
         /// Range of the one-way latency between a client and a node, in nanoseconds.
         net: (u64, u64) = (200 * US, 5 * MS),
         /// Range of the latency between two shards of one node, in nanoseconds.
@@ -261,6 +264,8 @@ lines! {
         /// Minimum number of inputs that the shards process. The active phase continues until this number is reached,
         /// but lasts at most ten times `length`.
         events: u64 = 0,
+        /// Time at which the active phase ends, regardless of `length` and `events`. 0 means no such time.
+        end: line::Nanos = line::Nanos(0),
         /// The length of the recovery phase: `short` or `long`.
         recovery: RecoveryLength = RecoveryLength::Short,
         /// Clock drift of node 0, in parts per million. The other nodes drift less, in alternating directions.
@@ -272,6 +277,14 @@ lines! {
         safe_writes: bool = false,
         /// The injection sites of the core that are enabled in the active phase, with one bit per site.
         inject: u64 = 0,
+    }
+}
+
+impl Run {
+    /// Returns the earliest time at which the active phase can end, in nanoseconds.
+    #[must_use]
+    pub const fn min_length(&self) -> u64 {
+        if self.end.0 > 0 { self.end.0 } else { self.length.0 }
     }
 }
 
@@ -491,6 +504,8 @@ pub struct Scenario {
     pub faults: Vec<Fault>,
     /// The `change` lines, in the order in which the operator makes the changes.
     pub changes: Vec<Change>,
+    /// The `actions` lines. `None` means that all actions of the generated workloads run.
+    pub actions: Option<actions::ActionSet>,
 }
 
 impl Scenario {
@@ -552,6 +567,7 @@ impl Scenario {
             "change" => self.changes.push(Change::parse(rest)?),
             "device" => self.devices.push(DeviceLine::parse(rest)?),
             "at" => self.steps.push(ScriptStep::parse(rest)?),
+            "actions" => self.actions.get_or_insert_default().read(rest)?,
             other => return Err(anyhow!("unknown keyword `{other}`")),
         }
         Ok(())
@@ -623,7 +639,8 @@ impl Scenario {
             .chain(self.devices.iter().map(DeviceLine::line))
             .chain(self.steps.iter().map(ScriptStep::line))
             .chain(self.changes.iter().map(Change::line))
-            .chain(self.faults.iter().map(Fault::line));
+            .chain(self.faults.iter().map(Fault::line))
+            .chain(self.actions.iter().flat_map(actions::ActionSet::lines));
         out.extend(lines.map(|line| {
             line + "
 "
@@ -673,6 +690,7 @@ mod tests {
             ("wukong-scenario 1\nrun length=5", "5"),
             ("wukong-scenario 1\nfault quake at=1s", "quake"),
             ("wukong-scenario 1\nat 1s d1 connect", "no device"),
+            ("wukong-scenario 1\nactions backend0", "missing numbers"),
             ("wukong-scenario 1\ngroups population=0", "no population"),
             ("wukong-scenario 1\nchat think=1s room_type=2", "room_type must be"),
             ("wukong-scenario 1\npopulation kind=herd", "herd"),

@@ -14,7 +14,7 @@ use crate::world::{Event, Phase, World};
 use bytes::BufMut;
 use wukong_check::clock::{MS, SEC};
 use wukong_check::history::{ConnIx, MANAGER_TOKEN, UserIx};
-use wukong_check::scenario::Population;
+use wukong_check::rng::Rng;
 use wukong_check::scenario::script::Action;
 use wukong_client::session::{Login, Session};
 use wukong_core::api::{ApiRequest, ConversationSync, MessageSync, SetToken};
@@ -51,29 +51,50 @@ impl<M: SimStateMachine> World<M> {
             return;
         }
         let Some(p) = d.population.and_then(|p| self.scenario.populations.get(p)).cloned() else { return };
-        let mut delay = d.rng.around(p.think.0);
-        if let (DeviceState::Active(conn), 1..) = (d.state, p.scripted_sends) {
-            self.run_script_step(device, conn);
-        } else if let (DeviceState::Active(conn), false) = (d.state, self.is_workload_paused()) {
-            delay += self.run_random_action(device, conn, &p);
+        let name = d.name.clone();
+        let state = d.state;
+        let mut schedule = self.schedule_rng(&name);
+        self.schedule(schedule.around(p.think.0), Event::DeviceAction { device, timer_generation });
+        let conn = if let DeviceState::Active(conn) = state { Some(conn) } else { None };
+        if p.scripted_sends > 0 {
+            return conn.into_iter().for_each(|conn| self.run_script_step(device, conn));
         }
-        self.schedule(delay, Event::DeviceAction { device, timer_generation });
+        let conn = conn.filter(|_| !self.is_workload_paused() && self.now >= self.devices[device as usize].idle_until);
+        let weights = [p.send, p.abort, p.disconnect, p.idle, p.garbage, p.freeze, p.sync, p.set_token, p.command_sync];
+        let choice = schedule.weighted(&weights);
+        let is_burst = choice == 0 && !schedule.chance(p.resend_acked);
+        // Each message of a burst is an action.
+        let count = if is_burst { schedule.between(1, u64::from(p.burst.max(1))) } else { 1 };
+        let mut has_sent = false;
+        for _ in 0..count {
+            let (Some(rng), Some(conn)) = (self.next_action(&name, conn.is_some()), conn) else { continue };
+            self.devices[device as usize].rng = rng;
+            if is_burst {
+                self.send_random_message(device, conn, &p);
+                has_sent = true;
+            } else {
+                self.run_random_action(device, conn, choice);
+            }
+        }
+        if let Some(conn) = conn.filter(|_| has_sent) {
+            self.maybe_send_late_acks(device, conn);
+            self.flush_to_server(conn);
+        }
     }
 
-    /// Runs one random action, chosen by the weights of population `p`. Returns the extra time that the device stays
-    /// idle after the action, in nanoseconds.
-    fn run_random_action(&mut self, device: u32, conn: ConnIx, p: &Population) -> u64 {
-        let weights = [p.send, p.abort, p.disconnect, p.idle, p.garbage, p.freeze, p.sync, p.set_token, p.command_sync];
-        let rng = &mut self.devices[device as usize].rng;
-        let choice = rng.weighted(&weights);
+    /// Runs an action other than a new message. `choice` is the index of its weight in `on_device_action`.
+    fn run_random_action(&mut self, device: u32, conn: ConnIx, choice: usize) {
         match choice {
-            0 => self.send_burst(device, conn, p),
+            0 => self.resend_acked(device),
             1 => {
                 let server_notified = self.devices[device as usize].rng.chance(800);
                 self.abort_conn(conn, server_notified);
             }
             2 => self.send_disconnect(conn),
-            3 => return self.devices[device as usize].rng.between(5 * SEC, 400 * SEC),
+            3 => {
+                let d = &mut self.devices[device as usize];
+                d.idle_until = self.now + d.rng.between(5 * SEC, 400 * SEC);
+            }
             4 => self.send_garbage(device, conn),
             5 => {
                 let delay = self.devices[device as usize].rng.between(100 * MS, 20 * SEC);
@@ -88,7 +109,6 @@ impl<M: SimStateMachine> World<M> {
                 self.sync_commands(user);
             }
         }
-        0
     }
 
     pub(crate) fn send_disconnect(&mut self, conn: ConnIx) {
@@ -226,15 +246,16 @@ impl<M: SimStateMachine> World<M> {
         if self.phase != Phase::Active || interval == 0 {
             return;
         }
+        self.schedule(interval, Event::ReconnectStorm { population });
+        let Some(mut rng) = self.next_action(&format!("storm{population}"), true) else { return };
         self.coverage.reconnect_storms += 1;
         for device in 0..self.devices.len() as u32 {
-            let d = &mut self.devices[device as usize];
+            let d = &self.devices[device as usize];
+            let server_notified = rng.chance(700);
             if let (true, DeviceState::Active(conn)) = (d.population == Some(population), d.state) {
-                let server_notified = d.rng.chance(700);
                 self.abort_conn(conn, server_notified);
             }
         }
-        self.schedule(interval, Event::ReconnectStorm { population });
     }
 
     /// Randomly sends an unencrypted message directly after CONNECT, without waiting for CONNACK.
@@ -260,6 +281,9 @@ impl<M: SimStateMachine> World<M> {
         let mean_backoff =
             d.population.and_then(|p| self.scenario.populations.get(p)).map_or(DEFAULT_BACKOFF, |p| p.backoff.0);
         d.connect_failures += 1;
+        // The next connection must not depend on the device's latest action, which `sim shrink` may remove.
+        d.reconnects += 1;
+        d.rng = Rng::fork(self.scenario.seed, &d.name, u64::MAX - d.reconnects);
         let mean_backoff =
             if d.connect_failures > FAST_RECONNECTS_MAX { mean_backoff.max(DEFAULT_BACKOFF) } else { mean_backoff };
         let delay = if self.phase == Phase::Active { d.rng.around(mean_backoff) } else { d.rng.around(300 * MS) };

@@ -29,7 +29,7 @@ pub(crate) const ONLINE_COMMANDS: &str = "systemcmdonline";
 /// The state of one simulated backend.
 #[derive(Clone, Debug)]
 pub struct BackendState {
-    /// Source of the backend's random choices.
+    /// Source of the backend's random choices. Each action replaces it.
     pub rng: Rng,
     /// The groups of the backend's population.
     pub channels: Vec<ChannelIx>,
@@ -63,11 +63,10 @@ impl<M: SimStateMachine> World<M> {
             return;
         }
         let config = self.scenario.backends[index].clone();
-        let delay = self.backends[index].rng.around(config.think.0);
-        self.schedule(delay, Event::BackendAction { index });
-        if self.is_workload_paused() {
-            return;
-        }
+        let source = format!("backend{index}");
+        self.schedule(self.schedule_rng(&source).around(config.think.0), Event::BackendAction { index });
+        let Some(rng) = self.next_action(&source, !self.is_workload_paused()) else { return };
+        self.backends[index].rng = rng;
         if self.backends[index].rng.chance(config.undo)
             && let Some((request, logs)) = self.backends[index].undo_stack.pop()
         {

@@ -83,14 +83,16 @@ impl<M: SimStateMachine> World<M> {
                     members.push(self.history.users[*user as usize].clone());
                 }
             }
-            if !members.is_empty() && g.channel_type != t::AGENT {
+            let delay = rng.between(20, 400) * MS;
+            let has_members = !members.is_empty() && g.channel_type != t::AGENT;
+            if has_members && self.start_action(&format!("groups{line}"), n.into()).is_some() {
                 let change = ListChange::Add(members);
                 let logs = self.logs_of(channel);
                 let request = ApiRequest::ChangeList(ChangeList { channel: key, list: ListKind::Members, change });
-                self.call_until_done(request, logs, rng.between(20, 400) * MS);
+                self.call_until_done(request, logs, delay);
             } else if g.channel_type == t::AGENT && self.scenario.node.strict {
                 let request = SetChannel { channel: key, flags: <_>::default() };
-                self.call_until_done(request.into(), Vec::new(), rng.between(20, 400) * MS);
+                self.call_until_done(request.into(), Vec::new(), delay);
             }
             for d in self.devices.iter_mut().filter(|d| d.population == Some(g.population as usize)) {
                 d.groups.push(channel);

@@ -37,6 +37,10 @@ pub enum DeviceState {
 /// A simulated device of a user.
 #[derive(Clone, Debug)]
 pub struct Device {
+    /// The uid and the device ID, such as `p0u1/dev0`. This is the source of the device's actions.
+    pub name: Text,
+    /// Time until which the device takes no random actions, in nanoseconds.
+    pub idle_until: u64,
     /// The user that the device logs in as.
     pub user: UserIx,
     /// Device ID sent in CONNECT.
@@ -65,13 +69,15 @@ pub struct Device {
     pub wants_connection: bool,
     /// Number of connections that ended or could not be opened since the last successful login.
     pub connect_failures: u32,
+    /// Number of reconnects that were scheduled in the run.
+    pub reconnects: u64,
     /// `true` if the device tries to log in as `user` without having a valid token.
     pub is_impostor: bool,
     /// `true` if the device sends a PING every 60 seconds during the active phase.
     pub sends_pings: bool,
     /// Fraction of RECVs that the device acknowledges immediately, in per mille.
     pub ack_share: u32,
-    /// Source of the device's random choices.
+    /// Source of the device's random choices. Each action and each connection replaces it.
     pub rng: Rng,
     /// Index of the device's key pair in `World::key_pairs`.
     pub key_pair_index: usize,

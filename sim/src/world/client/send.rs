@@ -43,26 +43,19 @@ pub struct Draft {
 }
 
 impl<M: SimStateMachine> World<M> {
-    pub(super) fn send_burst(&mut self, device: u32, conn: ConnIx, p: &Population) {
-        if p.resend_acked > 0 && self.devices[device as usize].rng.chance(p.resend_acked) {
-            return self.resend_acked(device);
-        }
-        let count = self.devices[device as usize].rng.between(1, u64::from(p.burst.max(1)));
-        for _ in 0..count {
-            let draft = self.random_draft(device, p);
-            let unencrypted = self.devices[device as usize].rng.chance(p.unencrypted);
-            let intent = self.add_intent(device, draft);
+    /// Encodes a new message, sometimes twice. The caller flushes the buffer.
+    pub(super) fn send_random_message(&mut self, device: u32, conn: ConnIx, p: &Population) {
+        let draft = self.random_draft(device, p);
+        let unencrypted = self.devices[device as usize].rng.chance(p.unencrypted);
+        let intent = self.add_intent(device, draft);
+        self.send(device, conn, intent, unencrypted);
+        if self.devices[device as usize].rng.chance(p.duplicate) {
             self.send(device, conn, intent, unencrypted);
-            if self.devices[device as usize].rng.chance(p.duplicate) {
-                self.send(device, conn, intent, unencrypted);
-            }
         }
-        self.maybe_send_late_acks(device, conn);
-        self.flush_to_server(conn);
     }
 
     /// Resends a message that was already acknowledged, like an application that lost the SENDACK.
-    fn resend_acked(&mut self, device: u32) {
+    pub(super) fn resend_acked(&mut self, device: u32) {
         let d = &mut self.devices[device as usize];
         // Do not interfere with a scheduled retry of a rejected message.
         if d.sent_intents.is_empty() || d.pending_resends > 0 {
@@ -279,6 +272,9 @@ impl<M: SimStateMachine> World<M> {
             let user = d.user;
             let groups = d.groups.clone();
             let peer = d.peers.first().copied().unwrap_or(user);
+            if self.start_action("probe", device.into()).is_none() {
+                continue;
+            }
             let choices = groups.len() + 1;
             let channel = match groups.get(device as usize % choices) {
                 Some(group) => *group,

@@ -51,9 +51,10 @@ impl<M: SimStateMachine> World<M> {
     /// Lists the dead letters and schedules the next listing. Does nothing after the active phase.
     pub(crate) fn on_operator_action(&mut self) {
         if self.phase == Phase::Active {
-            self.list_dead_letters();
-            let delay =
-                Rng::fork(self.scenario.seed, "operator", self.now).around(self.scenario.hooks.operator_interval.0);
+            if self.next_action("operator", true).is_some() {
+                self.list_dead_letters();
+            }
+            let delay = self.schedule_rng("operator").around(self.scenario.hooks.operator_interval.0);
             self.schedule(delay, Event::OperatorAction);
         }
     }

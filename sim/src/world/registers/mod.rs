@@ -154,8 +154,8 @@ impl<M: SimStateMachine> World<M> {
     /// that their channels can remain idle through several leader changes.
     pub(super) fn use_registers_of(&mut self, slot: SlotId) {
         for index in 0..self.registers.entries.len() {
-            let RegisterWorkload { rng, entries, .. } = &mut self.registers;
-            let register = &entries[index].register;
+            let rng = &mut self.rng.clients;
+            let register = &self.registers.entries[index].register;
             if register.slot == slot && rng.chance(800) {
                 let action = if register.kind.is_cached() || rng.chance(400) { Action::Write } else { Action::Read };
                 let delay = *rng.pick(&[0, 0, MS, 20 * MS]);
@@ -168,12 +168,13 @@ impl<M: SimStateMachine> World<M> {
     /// valid, or those with messages, which a separated replica then lacks. Writing both would rarely leave that
     /// replica with a complete slot log, which it needs to win an election.
     pub(super) fn write_registers_after_fault(&mut self) {
-        let writes_cached = self.registers.rng.chance(600);
+        let mut rng = self.schedule_rng("registers");
+        let writes_cached = rng.chance(600);
         for index in 0..self.registers.entries.len() {
             let kind = self.registers.entries[index].register.kind;
             let is_selected = if writes_cached { kind.is_cached() } else { kind == Kind::Messages };
             if is_selected {
-                let delay = self.registers.rng.below(if writes_cached { 300 * MS } else { 30 * MS });
+                let delay = rng.below(if writes_cached { 300 * MS } else { 30 * MS });
                 self.schedule(delay, Event::RegisterAction { index, action: Action::Write });
             }
         }
@@ -184,15 +185,21 @@ impl<M: SimStateMachine> World<M> {
         if self.phase != Phase::Active || self.registers.entries[index].is_retired {
             return;
         }
-        match action {
-            Action::Random => self.run_random_register_action(index),
-            Action::Write if !self.is_workload_paused() => self.write_register(index),
-            Action::Write | Action::Read => self.read_register(index),
+        if action == Action::Random {
+            return self.run_random_register_action(index);
+        }
+        let Some(rng) = self.next_action(&format!("register{index}/after-fault"), true) else { return };
+        self.registers.rng = rng;
+        if action == Action::Write && !self.is_workload_paused() {
+            self.write_register(index);
+        } else {
+            self.read_register(index);
         }
     }
 
     fn run_random_register_action(&mut self, index: usize) {
-        let rng = &mut self.registers.rng;
+        let source = format!("register{index}");
+        let mut rng = self.schedule_rng(&source);
         let line = &self.scenario.registers;
         let Register { kind, confirmed, slot, .. } = self.registers.entries[index].register;
         // Frequent reads keep a cached value and its lease in use.
@@ -205,8 +212,9 @@ impl<M: SimStateMachine> World<M> {
         let is_write = confirmed == 0 || rng.chance(write_share);
         let is_extra = rng.chance(200);
         self.schedule(delay, Event::RegisterAction { index, action: Action::Random });
+        let Some(rng) = self.next_action(&source, !self.is_workload_paused()) else { return };
+        self.registers.rng = rng;
         match kind {
-            _ if self.is_workload_paused() => {}
             Kind::Messages if is_extra && confirmed > 0 => self.replay_register(index),
             Kind::AppliedIndex if is_extra => self.run_maintenance(slot),
             _ if is_write => self.write_register(index),
@@ -289,7 +297,9 @@ impl<M: SimStateMachine> World<M> {
     /// Reads all registers of the run, including the retired ones. Skips streamed text, which may have expired.
     pub(super) fn read_all_registers(&mut self) {
         for index in 0..self.registers.entries.len() {
-            if self.registers.entries[index].register.kind != Kind::StreamText {
+            let Register { kind, confirmed, .. } = self.registers.entries[index].register;
+            let is_readable = kind != Kind::StreamText && confirmed >= kind.first_readable();
+            if is_readable && self.start_action("final-reads/register", index as u64).is_some() {
                 self.read_register(index);
             }
         }

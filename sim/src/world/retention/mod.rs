@@ -255,9 +255,12 @@ impl<M: SimStateMachine> World<M> {
         let active = self.phase == Phase::Active;
         let needs_rule_pass = !active && self.retention.jobs.is_empty() && self.find_unmet_rule().is_some();
         let is_paused = self.is_workload_paused();
+        let delay =
+            if active { self.schedule_rng("retention").around(self.scenario.retention.think.0) } else { 500 * MS };
+        let acts = self.next_action("retention", active).map(|rng| self.retention.rng = rng).is_some();
         let workload = &mut self.retention;
         let channel = workload.rng.index(workload.models.len());
-        if active && workload.jobs.len() < JOBS_MAX && workload.models[channel].pending_setup_calls == 0 {
+        if acts && workload.jobs.len() < JOBS_MAX && workload.models[channel].pending_setup_calls == 0 {
             // After a third of the run, the first channel gets no more messages or stream events, so that it becomes
             // idle and quiesces.
             let request = workload.random_request(
@@ -276,7 +279,6 @@ impl<M: SimStateMachine> World<M> {
         let (due, waiting): (BTreeMap<_, _>, _) =
             std::mem::take(&mut workload.jobs).into_iter().partition(|(_, job)| job.retry_at <= now);
         workload.jobs = waiting;
-        let delay = if active { workload.rng.around(self.scenario.retention.think.0) } else { 500 * MS };
         due.into_values().for_each(|job| self.start_job(job));
         self.schedule(delay, Event::RetentionAction);
     }
