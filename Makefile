@@ -7,7 +7,7 @@ SHELL := bash
 .PHONY: help setup compilers server run cluster release-server dist-server dist bench web book clean
 .PHONY: check fmt fmt-check clippy tidy doc no-std-check deny
 .PHONY: test smoke test-slow test-external test-cluster test-packages test-properties nightly
-.PHONY: simulator sim sim-timed sim-variants sim-runtime determinism exhaustive mutants fuzz fuzz-decoders chaos
+.PHONY: simulator sim sim-timed sim-variants sim-runtime determinism exhaustive mutants explain fuzz fuzz-decoders chaos
 .PHONY: coverage check-macos test-arm64 soak
 
 SEEDS ?= 200
@@ -19,6 +19,7 @@ FAULTS ?=
 BENCH ?= --workload pairs --self-host
 ARGS ?=
 SIM_ARGS ?=
+MUTANT ?=
 # The number of threads of a sweep.
 JOBS ?= $$(nproc)
 RUNTIME_ARGS ?=
@@ -229,6 +230,9 @@ coverage: compilers ## report the lines of core/ that the simulations of CI neve
 # A mutant is a deliberate bug (sim/mutants). The mutants are built into a copy of the source code.
 mutants: compilers ## check that the tests detect every mutant: make mutants ARGS=RecvToOrigin
 	cargo run $(LOCKED) -p wukong-mutants -- --work-dir "$(TARGET)/mutants" $(ARGS)
+
+explain: compilers ## shrink a failure that a mutant causes, and write its page: make explain MUTANT=RedeliverySkipped
+	cargo run $(LOCKED) -p wukong-mutants -- --work-dir "$(TARGET)/mutants" --explain $(MUTANT) $(ARGS)
 
 fuzz: setup ## fuzz all targets for this long in total: make fuzz SECONDS=600
 	fuzz/run.sh $(SECONDS)

@@ -12,6 +12,7 @@ pub mod disk;
 pub mod edge_cases;
 pub mod hash;
 pub mod heap;
+pub mod page;
 pub mod panics;
 pub mod raft;
 pub mod register_kind;

@@ -1,7 +1,7 @@
 //! The `sim` binary: the command-line interface of the deterministic simulator.
 #![forbid(unsafe_code)]
 
-use anyhow::{Result, anyhow};
+use anyhow::Result;
 use clap::{Parser, Subcommand};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -100,12 +100,12 @@ enum Command {
         #[arg(long, default_value_t = u64::MAX)]
         print_to: u64,
     },
-    /// Minimize a failing scenario and print the result
+    /// Minimize a failing scenario, print the result, and write its page
     Shrink {
         /// Scenario file that fails
         file: PathBuf,
         /// Time limit for shrinking, in seconds
-        #[arg(long, default_value_t = 60)]
+        #[arg(long, default_value_t = shrink::SECONDS)]
         seconds: u64,
     },
     /// Check that the same seed always produces the same run
@@ -169,11 +169,7 @@ fn execute(command: Command) -> Result<bool> {
         }
         Command::Check { file } => wukong_sim::cli::check::check(&file).map(|()| true)?,
         Command::Shrink { file, seconds } => {
-            let shrunk = shrink::shrink(&load(&file)?, Duration::from_secs(seconds), shrink::run_candidate);
-            let error = || anyhow!("{}: nothing to shrink, because the scenario passes", file.display());
-            let shrunk = shrunk.ok_or_else(error)?;
-            eprintln!("{} runs, {} of {} actions left", shrunk.runs, shrunk.actions.len(), shrunk.actions_before);
-            print!("{}", shrunk.scenario.to_text());
+            shrink::shrink_and_report(&load(&file)?, Duration::from_secs(seconds))?;
             true
         }
         Command::Determinism { seeds, from, events, nodes, other_binary } => {

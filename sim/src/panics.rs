@@ -11,7 +11,7 @@ thread_local! {
     static MESSAGE: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// Calls `run`. A panic is printed only if `RUST_BACKTRACE` is 1.
+/// Calls `run`. A panic is printed only if `RUST_BACKTRACE` is `full`.
 ///
 /// # Errors
 /// Returns `[FILE:LINE] MESSAGE` if `run` panics.
@@ -19,7 +19,7 @@ pub fn catch_panic<T>(run: impl FnOnce() -> T) -> Result<T, String> {
     static HOOK: std::sync::Once = std::sync::Once::new();
     HOOK.call_once(|| {
         let print = std::panic::take_hook();
-        let wants_backtrace = std::env::var_os("RUST_BACKTRACE").is_some_and(|value| value == "1");
+        let wants_backtrace = std::env::var_os("RUST_BACKTRACE").is_some_and(|value| value == "full");
         std::panic::set_hook(Box::new(move |panic| {
             let location = panic.location().map(|l| format!("{}:{}", l.file(), l.line())).unwrap_or_default();
             let text = format!("[{location}] {}", panic.payload_as_str().unwrap_or_default());

@@ -5,9 +5,16 @@ use crate::sometimes::{Coverage, MEMBERSHIP_FLOORS, RARE, RARE_WITH_CHANGES, has
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
+use wukong_check::history::Violation;
 use wukong_check::oracle::{Cases, Oracle};
 use wukong_check::scenario::Scenario;
 use wukong_check::scenario::line::{Nanos, Value};
+
+/// Returns the directory in which failing scenarios and their pages are saved.
+#[must_use]
+pub fn failures_dir() -> PathBuf {
+    std::env::temp_dir().join("wukong-sim")
+}
 
 /// Formats nanoseconds as seconds with three decimals, such as `1.250s`. `u64::MAX` is formatted as `the end`.
 #[must_use]
@@ -16,7 +23,7 @@ pub fn format_seconds(ns: u64) -> String {
 }
 
 /// Formats a short report of a failed run. The report has the first five violations, up to three faults that preceded
-/// the first violation, and the commands to replay and shrink the scenario file `file`.
+/// the first violation, and the commands to replay and shrink the scenario file `file`. Also writes the failure's page.
 #[must_use]
 pub fn format_failure(scenario: &Scenario, outcome: &Outcome, file: &Path) -> String {
     let mut out = String::new();
@@ -40,9 +47,30 @@ pub fn format_failure(scenario: &Scenario, outcome: &Outcome, file: &Path) -> St
         Nanos(outcome.simulated_ns / 1_000_000_000 * 1_000_000_000).show(),
         outcome.trace_hash
     );
+    let _ = writeln!(out, "  page:   {}", write_page(scenario, outcome));
     let _ = writeln!(out, "  replay: sim replay {}", file.display());
     let _ = writeln!(out, "  shrink: sim shrink {}", file.display());
     out
+}
+
+/// Returns the path for a file about a failure, without an extension, and creates its directory.
+#[must_use]
+pub fn failure_path(scenario: &Scenario, violation: &Violation) -> PathBuf {
+    let folder = failures_dir();
+    // Writing the file reports the error.
+    let _ = std::fs::create_dir_all(&folder);
+    folder.join(format!("{}-{:x}", violation.invariant.to_lowercase(), scenario.seed))
+}
+
+/// Writes the page for the earliest violation of a run. Returns its path, or the reason why there is no page.
+#[must_use]
+pub fn write_page(scenario: &Scenario, outcome: &Outcome) -> String {
+    let Some(violation) = outcome.earliest_violation() else { return "none, because the run passed".to_owned() };
+    let path = failure_path(scenario, violation).with_extension("html");
+    match crate::page::write(scenario, violation, &path) {
+        Ok(()) => path.display().to_string(),
+        Err(error) => format!("failed to write {}: {error}", path.display()),
+    }
 }
 
 /// Formats a table of the number of failed seeds per invariant and oracle, most frequent first. The oracle `(world)`

@@ -55,6 +55,12 @@ pub struct Outcome {
 }
 
 impl Outcome {
+    /// Returns the violation with the earliest time, which is usually the closest to the cause.
+    #[must_use]
+    pub fn earliest_violation(&self) -> Option<&Violation> {
+        self.violations.iter().min_by_key(|violation| violation.at)
+    }
+
     /// Returns the outcome of a run so far, without the checks of the oracles.
     pub fn unfinished<M>(world: &mut World<M>) -> Self {
         let count_events = |f: fn(&Event) -> bool| world.history.events.iter().filter(|(_, e)| f(e)).count() as u64;
@@ -112,7 +118,7 @@ pub fn run_guarded<M: SimStateMachine>(
     let outcome = result.unwrap_or_else(|message| {
         let mut outcome = world.as_mut().map(Outcome::unfinished).unwrap_or_default();
         let context = world.as_ref().map(World::describe_turn).unwrap_or_default();
-        outcome.violations.push(Violation { invariant: PANIC, at: outcome.simulated_ns, message: message + &context });
+        outcome.violations.push(Violation::new(PANIC, outcome.simulated_ns, message + &context));
         outcome
     });
     (outcome, world)
@@ -133,7 +139,7 @@ pub fn finish<M: SimStateMachine>(world: &mut World<M>) -> Outcome {
             match world.majority_log(channel) {
                 Ok(log) => logs.push(log),
                 Err(message) => {
-                    violations.push(Violation { invariant: "INV-3", at: world.now, message });
+                    violations.push(Violation::new("INV-3", world.now, message));
                     logs.push(Vec::new());
                 }
             }

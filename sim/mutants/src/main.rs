@@ -7,6 +7,7 @@
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Parser;
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
@@ -37,15 +38,24 @@ struct Args {
     /// Skip the handwritten scenarios, so that a generated one must detect each mutant
     #[arg(long)]
     generated_only: bool,
+    /// Build only the simulator with the named mutants, shrink a failure of each, and write its page
+    #[arg(long, requires = "names")]
+    explain: bool,
 }
 
 fn main() -> Result<()> {
     let args = Args::parse();
-    let mutants = wukong_mutants::load(Path::new("."))?;
+    let mut mutants = wukong_mutants::load(Path::new("."))?;
     if let Some(unknown) = args.names.iter().find(|name| !mutants.contains_key(*name)) {
         bail!("unknown mutant {unknown}; the names are in sim/mutants/*.toml");
     }
-    let build = Build::new(&std::path::absolute(&args.work_dir)?, &mutants)?;
+    let work_dir = std::path::absolute(&args.work_dir)?;
+    if args.explain {
+        mutants.retain(|name, _| args.names.contains(name));
+        return explain(&work_dir, &mutants, args.generated_only);
+    }
+    let test_args = TEST_BINARIES.iter().flat_map(|(test, package)| ["-p", package, "--test", test]);
+    let build = Build::new(&work_dir, &mutants, ["test", "--no-run"].into_iter().chain(test_args))?;
     let is_selected = |name: &String| args.names.is_empty() || args.names.contains(name);
     let queue = Mutex::new(mutants.iter().enumerate().filter(|(_, (name, _))| is_selected(name)));
     let caught = Mutex::new(0);
@@ -76,6 +86,23 @@ fn main() -> Result<()> {
     Ok(())
 }
 
+/// `make explain`: searches a failing run of each mutant, shrinks it, and writes its page.
+fn explain(work_dir: &Path, mutants: &BTreeMap<String, Mutant>, generated_only: bool) -> Result<()> {
+    let mut workloads = Vec::new();
+    for (name, mutant) in mutants {
+        let workload = mutant.simulation.filter(|workload| !matches!(workload, Workload::Raft));
+        workloads.push(workload.with_context(|| format!("{name} needs the simulation `single-node` or `cluster`"))?);
+    }
+    let build = Build::new(work_dir, mutants, ["build", "-p", "wukong-sim", "--bin", "sim"].into_iter())?;
+    for (number, (name, workload)) in mutants.keys().zip(workloads).enumerate() {
+        let search = build.search_args((!generated_only).then_some(name), workload)?;
+        let status = command(&build.sim, Some(number)).args(search).arg("--shrink").status()?;
+        ensure!(!status.success(), "{name} survived: no run violates an invariant");
+        ensure!(status.code() == Some(1), "the search for a failure of {name} ended with {status}");
+    }
+    Ok(())
+}
+
 /// The binaries that were built from the copy.
 struct Build {
     /// The root of the copy of the source code that contains the mutants.
@@ -88,12 +115,16 @@ struct Build {
 }
 
 impl Build {
-    fn new(work_dir: &Path, mutants: &BTreeMap<String, Mutant>) -> Result<Self> {
+    /// Copies the source code with `mutants`, and runs cargo there with `args`.
+    fn new<'a>(
+        work_dir: &Path,
+        mutants: &BTreeMap<String, Mutant>,
+        args: impl Iterator<Item = &'a str>,
+    ) -> Result<Self> {
         let tree = work_dir.join("tree");
         copy_with_mutants(&tree, mutants)?;
         let mut cargo = Command::new("cargo");
-        cargo.args(["test", "--no-run", "--message-format", "json-render-diagnostics"]);
-        cargo.args(TEST_BINARIES.iter().flat_map(|(test, package)| ["-p", package, "--test", test]));
+        cargo.args(args).args(["--message-format", "json-render-diagnostics"]);
         cargo.env("CARGO_TARGET_DIR", work_dir.join("target")).env("RUSTFLAGS", "-A warnings");
         let output = cargo.current_dir(&tree).stderr(Stdio::inherit()).output().context("cannot start cargo")?;
         ensure!(output.status.success(), "the copy in {} does not compile; update the mutant's code", tree.display());
@@ -124,8 +155,8 @@ impl Build {
         details.or_else(|| mutant.fails.first().cloned()).context("the mutant needs `simulation` or `fails`")
     }
 
-    /// Searches for a run that violates an invariant: first the mutant's scenario files, then generated scenarios.
-    fn simulate(&self, number: usize, prefix: Option<&str>, workload: Workload) -> Result<String> {
+    /// Returns the arguments of a `sim search` that runs the mutant's scenario files, and then generated scenarios.
+    fn search_args(&self, prefix: Option<&str>, workload: Workload) -> Result<Vec<OsString>> {
         // Runs with three nodes take longer, so they get fewer seeds.
         let (workload, folder, seeds) = match workload {
             Workload::SingleNode => ("single-node", "mutants", "300"),
@@ -139,13 +170,20 @@ impl Build {
             files.extend(is_match.then(|| entry.path()));
         }
         files.sort();
+        let args = ["search", workload, "--seeds", seeds].map(OsString::from);
+        Ok(args.into_iter().chain(files.into_iter().map(OsString::from)).collect())
+    }
+
+    /// Searches for a run that violates an invariant.
+    fn simulate(&self, number: usize, prefix: Option<&str>, workload: Workload) -> Result<String> {
+        let args = self.search_args(prefix, workload)?;
         let search = |mutant| {
             let mut command = command(&self.sim, mutant);
-            command.args(["search", workload, "--seeds", seeds]).args(&files);
+            command.args(&args);
             command
         };
         let (passed, output) = run(&mut search(Some(number)))?;
-        ensure!(!passed, "survived: no run of `sim search {workload}` violates an invariant");
+        ensure!(!passed, "survived: no run of `sim search` violates an invariant");
         let found = output.lines().find_map(|line| line.strip_prefix("run ")?.split_once(": "));
         let (run_number, details) = found.with_context(|| format!("the search ended without a result: {output}"))?;
         let (passed, output) = run(search(None).args(["--run", run_number]))?;

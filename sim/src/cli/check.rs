@@ -42,6 +42,9 @@ fn run(text: &str, offset: u64) -> Result<BTreeMap<String, u64>> {
     } else {
         let scenario = Scenario::parse(text).map(|s| Scenario { seed: s.seed.wrapping_add(offset), ..s })?;
         let o = run_catching_panics::<wukong_core::Shard>(&scenario, Default::default());
+        if !o.violations.is_empty() {
+            println!("page: {}", crate::report::write_page(&scenario, &o));
+        }
         let ended = o.coverage.count("change ended");
         let changes = scenario.changes.len() as u64;
         ensure!(ended == changes, "seed +{offset}: {ended} of {changes} changes ended: {:?}", o.violations);

@@ -13,6 +13,8 @@ pub mod seeds;
 pub mod shrink;
 pub mod sweep;
 
+pub use crate::report::failures_dir;
+
 use crate::report;
 use crate::run::{Outcome, run_catching_panics};
 use crate::world::RunOptions;
@@ -20,12 +22,6 @@ use anyhow::Result;
 use std::path::{Path, PathBuf};
 use wukong_check::scenario::Scenario;
 use wukong_core::Shard;
-
-/// Returns the directory in which failing scenarios are saved.
-#[must_use]
-pub fn failures_dir() -> PathBuf {
-    std::env::temp_dir().join("wukong-sim")
-}
 
 /// Returns the sorted paths of the `.scn` files in `tests/scenarios/<folder>`. The list is empty if the folder does not
 /// exist.

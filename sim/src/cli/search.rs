@@ -3,12 +3,14 @@
 //! `make mutants` uses this command to check that the oracles detect a mutant, which is a deliberate bug.
 
 use super::seeds::report_error;
+use super::shrink;
 use crate::raft;
 use crate::run::run_catching_panics;
 use crate::world::RunOptions;
 use anyhow::Result;
 use clap::{Args, ValueEnum};
 use std::path::PathBuf;
+use std::time::Duration;
 use wukong_check::history::Violation;
 use wukong_check::scenario::Scenario;
 use wukong_check::scenario::generate::generate;
@@ -46,6 +48,9 @@ pub struct SearchArgs {
     /// Run only the run with this number, as printed by an earlier search
     #[arg(long)]
     run: Option<u64>,
+    /// Minimize the failing run of `sim`, and write its page
+    #[arg(long)]
+    shrink: bool,
 }
 
 impl SearchArgs {
@@ -66,21 +71,31 @@ impl SearchArgs {
             if let Some(first) = violations.first() {
                 let source = if file.is_some() { "scenario file, seed offset" } else { "seed" };
                 println!("run {number}: {source} {seed}: {}: {}", first.invariant, first.message);
+                if self.shrink {
+                    let budget = Duration::from_secs(shrink::SECONDS);
+                    let result = self.scenario(file, seed).and_then(|s| shrink::shrink_and_report(&s, budget));
+                    result.unwrap_or_else(|error| eprintln!("{error:#}"));
+                }
                 return false;
             }
         }
         true
     }
 
-    /// Runs `file` with `seed` added to its own seed, or else the scenario that `seed` generates.
     fn simulate(&self, file: Option<&PathBuf>, seed: u64) -> Result<Vec<Violation>> {
-        let scenario = match (self.workload, file) {
-            (Workload::Raft, _) => return simulate_raft(file, seed),
+        if matches!(self.workload, Workload::Raft) {
+            return simulate_raft(file, seed);
+        }
+        Ok(run_catching_panics::<Shard>(&self.scenario(file, seed)?, RunOptions::default()).violations)
+    }
+
+    /// Returns `file` with `seed` added to its own seed, or else the scenario that `seed` generates.
+    fn scenario(&self, file: Option<&PathBuf>, seed: u64) -> Result<Scenario> {
+        Ok(match (self.workload, file) {
             (_, Some(file)) => super::load(file).map(|s| Scenario { seed: s.seed.wrapping_add(seed), ..s })?,
             (Workload::SingleNode, None) => generate(1, seed, GENERATED_INPUTS),
-            (Workload::Cluster, None) => generate(3, seed, GENERATED_INPUTS),
-        };
-        Ok(run_catching_panics::<Shard>(&scenario, RunOptions::default()).violations)
+            (_, None) => generate(3, seed, GENERATED_INPUTS),
+        })
     }
 }
 

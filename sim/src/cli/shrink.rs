@@ -2,8 +2,11 @@
 //!
 //! It ends the active phase early, removes actions (see `world::actions`) and lines, and resets keys to their defaults.
 
-use crate::run::{Outcome, finish, run_guarded};
+use crate::panics::PANIC;
+use crate::report::{failure_path, format_seconds};
+use crate::run::{Outcome, finish, run_catching_panics, run_guarded};
 use crate::world::{Phase, RunOptions, World};
+use anyhow::Context;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 use wukong_check::clock::{MS, SEC};
@@ -11,10 +14,13 @@ use wukong_check::history::Violation;
 use wukong_check::oracle::oracle_name;
 use wukong_check::scenario::Scenario;
 use wukong_check::scenario::actions::ActionId;
+use wukong_check::scenario::fault::Trigger;
 use wukong_core::Shard;
 
-/// A scenario with at most this many actions is not worth more runs with other latencies.
-const ACTIONS_GOAL: usize = 10;
+/// The default time limit of a minimization, in seconds.
+pub const SECONDS: u64 = 120;
+/// A scenario with at most this many actions and faults is not worth more runs with other latencies.
+const SIZE_GOAL: usize = 8;
 /// The numbers of `time variant=` values with which each candidate runs, in successive rounds. A failure that needs a
 /// race often disappears with an unrelated action, and returns with other latencies.
 const VARIANTS: [u64; 3] = [1, 4, 16];
@@ -90,7 +96,7 @@ struct Shrinker<R> {
     run: R,
     /// Number of inputs after which a candidate counts as passed, because it is not simpler.
     inputs_max: u64,
-    /// Number of `time variant=` values to try when actions are removed.
+    /// Number of `time variant=` values to try when actions or lines are removed.
     variants: u64,
     deadline: Instant,
 }
@@ -120,12 +126,17 @@ impl<R: Fn(&Scenario, Option<&Violation>, u64) -> Outcome> Shrinker<R> {
     }
 
     fn try_actions<'a>(&mut self, actions: impl Iterator<Item = &'a ActionId>) -> bool {
-        let mut candidate = Scenario { actions: Some(actions.collect()), ..self.best.scenario.clone() };
+        let candidate = Scenario { actions: Some(actions.collect()), ..self.best.scenario.clone() };
         // An earlier step may already have dropped these actions, because they no longer ran.
         if self.best.actions.iter().all(|a| candidate.actions.iter().any(|set| set.contains(&a.source, a.number))) {
             return true;
         }
-        (0..self.variants).any(|_| {
+        self.try_variants(candidate, self.variants)
+    }
+
+    /// Tries `candidate` with `count` different latencies.
+    fn try_variants(&mut self, mut candidate: Scenario, count: u64) -> bool {
+        (0..count).any(|_| {
             let fails = self.try_candidate(candidate.clone());
             candidate.time.variant += 1;
             fails
@@ -162,6 +173,7 @@ impl<R: Fn(&Scenario, Option<&Violation>, u64) -> Outcome> Shrinker<R> {
             let text = Scenario { actions: None, ..self.best.scenario.clone() }.to_text();
             let lines: Vec<Vec<&str>> = text.lines().map(|line| line.split(' ').collect()).collect();
             let parts = removable_parts(&lines, removes_lines);
+            let variants = if removes_lines { self.variants } else { 1 };
             minimize(&parts, |kept| {
                 let is_kept = |part| kept.contains(&part) || !parts.contains(&part);
                 let rest = lines.iter().enumerate().filter(|(l, _)| is_kept((*l, 0))).map(|(l, words)| {
@@ -170,7 +182,7 @@ impl<R: Fn(&Scenario, Option<&Violation>, u64) -> Outcome> Shrinker<R> {
                 });
                 let actions = self.best.scenario.actions.clone();
                 Scenario::parse(&rest.collect::<Vec<_>>().join("\n"))
-                    .is_ok_and(|candidate| self.try_candidate(Scenario { actions, ..candidate }))
+                    .is_ok_and(|candidate| self.try_variants(Scenario { actions, ..candidate }, variants))
             });
         }
     }
@@ -180,8 +192,9 @@ impl<R: Fn(&Scenario, Option<&Violation>, u64) -> Outcome> Shrinker<R> {
         while self.try_edit(|s| s.node.slots = (s.node.slots / 4).max(1)) {}
         while self.try_edit(|s| s.node.shards = (s.node.shards / 2).max(1)) {}
         while self.try_edit(|s| s.populations.iter_mut().for_each(|p| p.scripted_sends -= p.scripted_sends / 2)) {}
-        // A fault that counts events needs that many messages.
         for index in 0..self.best.scenario.faults.len() {
+            // A fault that counts events needs that many messages.
+            self.try_edit(|s| s.faults[index].fields.trigger = Trigger::default());
             while self.try_edit(|s| s.faults[index].fields.after /= 2) {}
         }
     }
@@ -208,8 +221,9 @@ pub fn shrink(
     run: impl Fn(&Scenario, Option<&Violation>, u64) -> Outcome,
 ) -> Option<Shrunk> {
     let deadline = Instant::now() + budget;
-    let Outcome { violations, actions, inputs, active_ns, .. } = run(scenario, None, u64::MAX);
-    let violation = violations.into_iter().next()?;
+    let outcome = run(scenario, None, u64::MAX);
+    let violation = outcome.earliest_violation()?.clone();
+    let Outcome { actions, inputs, active_ns, .. } = outcome;
     let best = Shrunk { scenario: scenario.clone(), violation, actions_before: actions.len(), actions, runs: 1 };
     let mut s = Shrinker { best, run, inputs_max: 2 * inputs + 10_000, variants: 1, deadline };
     // Without a fixed end, a run with fewer actions would last longer to reach its number of inputs.
@@ -226,9 +240,36 @@ pub fn shrink(
                 break;
             }
         }
-        if s.best.actions.len() <= ACTIONS_GOAL {
+        if s.best.actions.len() + s.best.scenario.faults.len() <= SIZE_GOAL {
             break;
         }
     }
     Some(s.best)
+}
+
+/// Shrinks a scenario, prints the result, and saves it with its page.
+///
+/// # Errors
+/// Returns an error if the scenario passes, or if a file cannot be written.
+pub fn shrink_and_report(scenario: &Scenario, budget: Duration) -> anyhow::Result<()> {
+    let shrunk = shrink(scenario, budget, run_candidate).context("nothing to shrink, because the scenario passes")?;
+    let steps_before = scenario.steps.len();
+    let Shrunk { scenario, mut violation, actions, actions_before, runs } = shrunk;
+    if violation.invariant == PANIC {
+        // The candidates ran without the text of the input.
+        let outcome = run_catching_panics::<Shard>(&scenario, RunOptions::default());
+        violation = outcome.violations.into_iter().find(|v| v.invariant == PANIC).unwrap_or(violation);
+    }
+    let text = scenario.to_text();
+    let path = failure_path(&scenario, &violation);
+    let [file, page] = ["shrunk.scn", "shrunk.html"].map(|extension| path.with_extension(extension));
+    std::fs::write(&file, &text).with_context(|| format!("cannot write {}", file.display()))?;
+    crate::page::write(&scenario, &violation, &page).with_context(|| format!("cannot write {}", page.display()))?;
+    print!("{text}");
+    eprintln!("{} at {}: {:.700}", violation.invariant, format_seconds(violation.at), violation.message);
+    let before = actions_before + steps_before;
+    let after = actions.len() + scenario.steps.len();
+    eprintln!("{after} of {before} actions and {} faults left after {runs} runs", scenario.faults.len());
+    eprintln!("scenario: {}\npage:     {}", file.display(), page.display());
+    Ok(())
 }

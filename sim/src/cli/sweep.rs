@@ -155,7 +155,8 @@ pub fn sweep(seeds: u64, events: u64, nodes: u8, options: SweepOptions) -> bool 
             Ok(path) if options.keep_going => {
                 let v = &outcome.violations[0];
                 let message: String = v.message.chars().take(200).collect();
-                println!("FAILED {} seed {seed}: {message}  {}", v.invariant, path.display());
+                let page = report::write_page(&scenario, outcome);
+                println!("FAILED {} seed {seed}: {message}  {}  {page}", v.invariant, path.display());
             }
             Ok(path) => print!("{}", report::format_failure(&scenario, outcome, &path)),
             Err(e) => eprintln!("failed to save the scenario: {e}"),

@@ -296,7 +296,7 @@ impl Cluster {
     pub fn report_violation_with_facts(&mut self, invariant: &'static str, message: String, related: &[FactKind]) {
         if self.violations.len() < 16 {
             self.record_failure(related);
-            self.violations.push(Violation { at: self.now, invariant, message });
+            self.violations.push(Violation::new(invariant, self.now, message));
         }
     }
 

@@ -62,7 +62,7 @@ pub fn run(plan: &Plan, options: RunOptions) -> Outcome {
 #[must_use]
 pub fn panic_violation(panic: &(dyn std::any::Any + Send)) -> Violation {
     let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
-    Violation { at: 0, invariant: "panic", message: text.unwrap_or("panic without a message").to_owned() }
+    Violation::new("panic", 0, text.unwrap_or("panic without a message").to_owned())
 }
 
 /// Returns a one-line summary of a replica's output, for the printed event log.

@@ -7,6 +7,7 @@
 use super::{Event, Phase, World};
 use crate::disk::Disk;
 use crate::state_machine::SimStateMachine;
+use crate::world::timeline::Kind;
 use wukong_check::clock::{MS, SEC};
 use wukong_check::history::NodeSet;
 use wukong_check::history::cluster::FaultSite;
@@ -70,7 +71,7 @@ impl<M: SimStateMachine> World<M> {
             (true, StoreState::Copied(copy)) => {
                 self.crash(n, CrashSurvival::Prefix, EXCHANGE_DOWNTIME);
                 self.nodes[n].storage.state = StoreState::RolledBack { copy, is_detected: false, witnesses };
-                self.log_event(format_args!("n{n} runs on an older copy of its disk"));
+                self.log_notable(Kind::Fault, Some(n), format_args!("runs on an older copy of its disk"));
                 self.history.faults.push((FaultKind::Rollback, self.now, self.now + f.down.0));
                 self.history.set_fault_site(FaultSite::Node(n as u8));
                 self.schedule(f.down.0, Event::RepairStore { node: n });

@@ -135,6 +135,7 @@ impl<M: SimStateMachine> World<M> {
                 trace.from.id(),
                 trace.to.id()
             ));
+            self.trace_shard_msg(from, trace.to, &msg);
             self.record_forwarding(from, trace.to, &msg);
             self.check_send_leases(trace.to, &msg);
             self.check_head_requests(trace, &msg);

@@ -7,6 +7,7 @@ use super::ground_truth::channel_head_by_key;
 use super::quorums::{CommittedMessage, ReplicaLog};
 use super::{Event, Phase, World};
 use crate::state_machine::SimStateMachine;
+use crate::world::timeline::Kind;
 use wukong_check::clock::SEC;
 use wukong_check::history::NodeSet;
 use wukong_check::history::cluster::FaultSite;
@@ -45,7 +46,7 @@ impl<M: SimStateMachine> World<M> {
             let has_copy = |set: &NodeSet| set.iter().any(|o| o != n && self.intact_row(o, &message).is_some());
             let is_safe = self.lasting_voters(slot_of(&message.0.id, self.scenario.node.slots)).iter().all(has_copy);
             if let Some(key) = self.intact_row(n, &message).filter(|_| is_safe) {
-                self.log_event(format_args!("the row of {message:?} on n{n} is corrupt"));
+                self.log_notable(Kind::Fault, Some(n), format_args!("has a corrupt row of {message:?}"));
                 self.coverage.hit("row corrupted");
                 self.nodes[n].storage.disk.corrupt(key);
                 self.history.hooks.corrupted_at.entry(message.0.clone()).or_insert(self.now);

@@ -8,6 +8,7 @@ use super::process::ArmedCrash;
 use super::runtime_adapter::RuntimeCommand;
 use super::{Event, Phase, World};
 use crate::state_machine::SimStateMachine;
+use crate::world::timeline::Kind;
 use wukong_check::clock::{MS, SEC};
 use wukong_check::history::cluster::FaultSite;
 use wukong_check::scenario::fault::{FaultFields, FaultKind, HOUR_MS, LinkSet, Target, Trigger};
@@ -31,6 +32,9 @@ impl<M: SimStateMachine> World<M> {
                 self.on_rollback_fault(n, &fault.fields, is_end);
             }
             return;
+        }
+        if matches!(fault.kind, FaultKind::Hook | FaultKind::Transfer | FaultKind::RemoveFeed | FaultKind::Inject) {
+            self.log_fault(&fault, &[], is_end);
         }
         // A hook fault needs no action here, because the simulated hook receivers look it up in the scenario on each
         // call. It is not recorded in the history either, because the oracles relax their checks during a recorded
@@ -68,11 +72,7 @@ impl<M: SimStateMachine> World<M> {
         } else {
             self.resolve_fault_targets(&fault.fields)
         };
-        self.log_event(format_args!(
-            "{} {} at nodes {targets:?}",
-            fault.line(),
-            if is_end { "ends" } else { "starts" }
-        ));
+        self.log_fault(&fault, &targets, is_end);
         if let ([n], false) = (&targets[..], is_end)
             && let Some(site) = self.fault_site(*n, fault.kind, &fault.fields)
         {
@@ -92,6 +92,16 @@ impl<M: SimStateMachine> World<M> {
         } else if fault.kind == FaultKind::Freeze {
             self.freeze_random_conns(fault.fields.share, false);
         }
+    }
+
+    /// Logs the start or the end of a fault that affects the nodes `targets`.
+    pub(super) fn log_fault(&mut self, fault: &wukong_check::scenario::fault::Fault, targets: &[usize], is_end: bool) {
+        let is_armed = matches!(fault.kind, FaultKind::Crash | FaultKind::Hang | FaultKind::LoadError);
+        let start = if is_armed { "is armed" } else { "starts" };
+        let verb = if is_end { "ends" } else { start };
+        let node = if let [n] = targets { Some(*n) } else { None };
+        let nodes = if targets.len() > 1 { format!(" at nodes {targets:?}") } else { String::new() };
+        self.log_notable(Kind::Fault, node, format_args!("{} {verb}{nodes}", fault.line()));
     }
 
     /// Returns the part of the cluster that a fault of node `n` touches, or `None` if it touches all nodes.
@@ -115,7 +125,7 @@ impl<M: SimStateMachine> World<M> {
         match self.nodes[n].armed_hang.take().filter(|_| self.phase == Phase::Active) {
             Some(hang @ (_, Trigger::GroupRecvs, _)) if !is_group => self.nodes[n].armed_hang = Some(hang),
             Some((0, _, duration)) => {
-                self.log_event(format_args!("fault hang: n{n} stalls"));
+                self.log_notable(Kind::Fault, Some(n), format_args!("stalls because of a hang fault"));
                 if is_group {
                     self.coverage.hit("stalled during fan-out");
                 }

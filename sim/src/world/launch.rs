@@ -106,6 +106,7 @@ impl<M: SimStateMachine> World<M> {
             visible_trace: TraceHash::default(),
             checkpoints: Vec::new(),
             inputs: 0,
+            timeline: None,
             current_turn: None,
             input_text: None,
             heap_events: 0,

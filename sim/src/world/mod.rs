@@ -52,6 +52,7 @@ mod shard_msgs;
 pub mod storage;
 pub mod tap;
 pub mod tap_recv;
+pub mod timeline;
 mod triggers;
 mod turns;
 mod upgrade;
@@ -497,6 +498,8 @@ pub struct World<M> {
     notifications: notifications::NotificationWorkload,
     /// The record of the run that the oracles check afterward.
     pub history: History,
+    /// The record from which the page of a failure is made. `None` in ordinary runs.
+    pub timeline: Option<timeline::Timeline>,
     /// Counters for the situations that the run has reached.
     pub coverage: Coverage,
     /// The current phase of the run.
@@ -665,7 +668,7 @@ impl<M: SimStateMachine> World<M> {
     pub(crate) fn report_violation(&mut self, invariant: &'static str, message: String) {
         self.log_event(format_args!("VIOLATION {invariant}: {message}"));
         if self.violations.len() < 20 {
-            self.violations.push(Violation { invariant, at: self.now, message });
+            self.violations.push(Violation::new(invariant, self.now, message));
         }
     }
 

@@ -380,6 +380,7 @@ impl<M: SimStateMachine> World<M> {
     /// Updates the history and the connection state just before a shard handles `input`. `conn` is the client
     /// connection that the input belongs to, if any.
     pub(super) fn observe_input(&mut self, n: usize, shard: u8, conn: Option<ConnIx>, input: &Input) {
+        self.trace_input(n, shard, input);
         self.observe_link_input(n, shard, input);
         match (input, conn) {
             (Input::ConnReceived { bytes, .. }, Some(conn)) => {

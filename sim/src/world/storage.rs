@@ -137,6 +137,7 @@ impl<M: SimStateMachine> World<M> {
         if let Some(key) = self.nodes[n].storage.disk.shared_row.take() {
             self.report_violation("SHARED-ROW", format!("two shards of n{n} have unsynced writes of row {key:?}"));
         }
+        self.trace_batch(n, batch, batch_no);
         self.track_membership(n, batch);
         self.observe_batch(n, batch, batch_no);
         self.detect_write_phases(n, batch);

@@ -257,6 +257,7 @@ impl<M: SimStateMachine> World<M> {
 
     /// Checks the response to an API call and records it in the history.
     pub fn on_api_response(&mut self, call: CallId, response: ApiResponse) {
+        self.trace_response(call, &response);
         if !self.pending_writes.remove(&call.0) {
             self.check_corruption_avoided(&response);
         }

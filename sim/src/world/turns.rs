@@ -324,6 +324,7 @@ impl<M: SimStateMachine> World<M> {
         self.on_push_sent(n, &msg);
         let incarnation = self.nodes[n].process.incarnation;
         let target = ShardAddr::new(self.node_replica(n).node, Incarnation(incarnation), to);
+        self.trace_shard_msg(n, target, &msg);
         self.check_send_leases(target, &msg);
         if self.nodes.len() == 1 {
             self.record_forwarding(n, target, &msg);

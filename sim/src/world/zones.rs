@@ -18,8 +18,7 @@ impl<M: SimStateMachine> World<M> {
     pub(super) fn on_zone_fault(&mut self, index: usize, fault: &Fault, is_end: bool) {
         let started_at = std::mem::take(&mut self.fault_targets[index]);
         let targets = if is_end { started_at } else { self.resolve_fault_targets(&fault.fields) };
-        let verb = if is_end { "ends" } else { "starts" };
-        self.log_event(format_args!("{} {verb} at nodes {targets:?}", fault.line()));
+        self.log_fault(fault, &targets, is_end);
         if !is_end {
             self.record_zone_fault(fault, &targets);
         }

@@ -27,7 +27,7 @@ mod violation;
 
 pub use event::{Cursors, Event};
 pub use node_set::NodeSet;
-pub use violation::{Violation, ViolationFlags};
+pub use violation::{Subject, Violation, ViolationFlags};
 
 use crate::scenario::fault::FaultKind;
 use model::Model;

@@ -1,5 +1,8 @@
 //! Violations of invariants, and the flags for checks that failed when a frame or an API response left a shard.
 
+use super::{ConnIx, IntentIx};
+use wukong_proto::Text;
+
 /// A bit set of the checks that failed when a frame or an API response left a shard.
 ///
 /// The simulator compares the message in the frame or response with the original SEND and with its row in the log on
@@ -71,6 +74,37 @@ pub struct Violation {
     pub at: u64,
     /// A description of what was observed.
     pub message: String,
+    /// The messages and calls that the page of the failure shows, in addition to those that `message` names.
+    pub subjects: Vec<Subject>,
+}
+
+impl Violation {
+    /// Creates a violation without subjects.
+    #[must_use]
+    pub const fn new(invariant: &'static str, at: u64, message: String) -> Self {
+        Self { invariant, at, message, subjects: Vec::new() }
+    }
+}
+
+/// Something that a violation or an event concerns.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Subject {
+    /// A message with all its retries, written `message 7` in the text of a violation.
+    Message(IntentIx),
+    /// The message with this ID, written `id 2006…`.
+    MessageId(i64),
+    /// The messages that had this seq in the channel with this stored ID, written as the ID and `seq 3`.
+    Seq(Text, u64),
+    /// The API call with this ID, written `call 5`. For the calls of the history, the ID is their index.
+    Call(u64),
+    /// A hook call, by the position of its entry in the timeline of the page.
+    HookCall(usize),
+    /// A client connection, written `connection 2`.
+    Conn(ConnIx),
+    /// The channel with this stored ID.
+    Channel(Text),
+    /// The user with this uid.
+    User(Text),
 }
 
 impl std::fmt::Display for Violation {

@@ -86,7 +86,7 @@ pub use hooks::interceptors::InterceptorCalls;
 pub use registry::{ALL, Cases, Oracle};
 
 use crate::history::model::Maybe;
-use crate::history::{ConnIx, Event, History, IntentIx, UserIx, Violation};
+use crate::history::{ConnIx, Event, History, IntentIx, Subject, UserIx, Violation};
 use std::collections::BTreeMap;
 use wukong_api::api::{ApiRequest, ApiResponse};
 use wukong_api::store::Record;
@@ -125,7 +125,12 @@ pub fn check_all(history: &History, logs: &Logs) -> (Vec<Violation>, Vec<(&'stat
 
 /// Returns a violation of `invariant` as an error. `at` is `u64::MAX` for a violation in the final state.
 fn violation<T>(invariant: &'static str, at: u64, message: String) -> Result<T, Violation> {
-    Err(Violation { invariant, at, message })
+    Err(Violation::new(invariant, at, message))
+}
+
+/// Like [`violation`], with the messages or calls that explain it.
+fn violation_about<T>(invariant: &'static str, at: u64, message: String, subjects: &[Subject]) -> Result<T, Violation> {
+    Err(Violation { subjects: subjects.to_vec(), ..Violation::new(invariant, at, message) })
 }
 
 /// One attempt to send a message, by a SEND frame or an API call, together with its result.

@@ -1,8 +1,8 @@
 //! Checks INV-17: on one connection, the RECVs of a channel have strictly increasing seqs, not counting
 //! retransmissions.
 
-use super::{Logs, violation};
-use crate::history::{Event, History, Violation};
+use super::{Logs, violation_about};
+use crate::history::{Event, History, Subject, Violation};
 use std::collections::BTreeMap;
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
@@ -19,7 +19,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         if seq <= *previous {
             let message =
                 format!("{} on {}: RECV seq {seq} after {previous}", h.show_channel(channel), h.show_conn(conn));
-            return violation("INV-17", *at, message);
+            let earlier = Subject::Seq(h.channels[channel as usize].key.id.clone(), *previous);
+            return violation_about("INV-17", *at, message, &[earlier]);
         }
         *previous = seq;
     }

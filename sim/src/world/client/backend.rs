@@ -158,8 +158,10 @@ impl<M: SimStateMachine> World<M> {
     /// Changes the members of a random group. After injecting a storage read error, the simulator may schedule this
     /// call so that the members change before the server retries the read.
     pub(crate) fn change_random_members(&mut self) {
-        if self.phase == Phase::Active && !self.backends.is_empty() {
-            let index = self.rng.clients.index(self.backends.len());
+        let is_possible = self.phase == Phase::Active && !self.backends.is_empty();
+        if let Some(mut rng) = self.next_action("change-after-read-error", is_possible) {
+            let index = rng.index(self.backends.len());
+            self.backends[index].rng = rng;
             self.change_list(index, ListKind::Members);
         }
     }

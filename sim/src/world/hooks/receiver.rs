@@ -29,6 +29,7 @@ impl<M: SimStateMachine> World<M> {
     /// Handles a hook call from a shard. The receiver processes the call immediately, and its response arrives after a
     /// delay.
     pub(crate) fn on_hook_call(&mut self, n: usize, shard: u8, id: HookId, call: HookCall) {
+        self.trace_hook_call(n, shard, id, &call);
         if self.try_take_register_hook(n, shard, id, &call)
             || self.try_take_jwt_hook(n, shard, id, &call)
             || self.try_take_chat_hook(n, shard, id, &call)

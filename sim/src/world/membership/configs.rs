@@ -7,6 +7,7 @@
 use super::hosts_of;
 use crate::state_machine::SimStateMachine;
 use crate::world::World;
+use crate::world::timeline::Kind;
 use crate::world::triggers::{PhaseSite, slot_of_key};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -236,7 +237,7 @@ impl<M: SimStateMachine> World<M> {
     /// Checks the slot's newly committed configuration, which the disk of node `n` has shown.
     fn on_config_committed(&mut self, n: usize, slot: SlotId, previous: SlotConfig) {
         let config = self.slot_config(slot);
-        self.log_event(format_args!("slot {slot} has committed {config:?}"));
+        self.log_notable(Kind::Status, None, format_args!("slot {slot} has committed {config:?}"));
         self.coverage.hit("configurations checked");
         self.record_cluster_status();
         if config.version != previous.version + 1 || !config.may_follow(previous) {

@@ -8,6 +8,7 @@ use super::stores::StoreStage;
 use super::{host_of, hosts_of};
 use crate::state_machine::SimStateMachine;
 use crate::world::cluster::node_index;
+use crate::world::timeline::Kind;
 use crate::world::{Phase, World};
 use wukong_check::history::NodeSet;
 use wukong_check::scenario::change::{Change, ChangeFields, ChangeKind, Failure};
@@ -75,7 +76,8 @@ impl<M: SimStateMachine> World<M> {
         }
         let is_started = self.try_start_change(&change);
         if is_started || now >= due_at + change.fields.timeout.0 {
-            self.log_event(format_args!("{} {}", change.line(), if is_started { "starts" } else { "is skipped" }));
+            let verb = if is_started { "starts" } else { "is skipped" };
+            self.log_notable(Kind::Fault, None, format_args!("{} {verb}", change.line()));
             self.coverage.hit(if is_started { "change started" } else { "change skipped" });
             self.membership.operator = ChangeOperator { next: next + 1, is_busy: is_started, idle_since: now };
         }

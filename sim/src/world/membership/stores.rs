@@ -8,6 +8,7 @@
 use super::{TICK, host_of, state_of, sufficient_sets};
 use crate::state_machine::SimStateMachine;
 use crate::world::cluster::node_index;
+use crate::world::timeline::Kind;
 use crate::world::triggers::PhaseSite;
 use crate::world::{Event, Phase, World};
 use std::sync::Arc;
@@ -236,7 +237,7 @@ impl<M: SimStateMachine> World<M> {
     /// Starts the `failure` of node `n`. For the failures that end, `duration` is the time from the store's retirement
     /// to its return.
     pub(super) fn fail_store(&mut self, n: usize, failure: Failure, duration: u64) {
-        self.log_event(format_args!("n{n} fails: {failure:?}"));
+        self.log_notable(Kind::Fault, Some(n), format_args!("fails: {failure:?}"));
         let store = &mut self.membership.stores[n];
         store.failure = failure;
         store.returns_after = matches!(failure, Failure::Returns | Failure::Isolated).then_some(duration);
