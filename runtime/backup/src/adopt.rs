@@ -18,18 +18,8 @@ use wukong_api::store::keys::{self, table};
 use wukong_api::store::levels::FEATURE_LEVEL;
 use wukong_api::store::rows::{AppliedIndex, GenerationRow, Replica, RowFormat};
 use wukong_api::store::topology::Topology;
-use wukong_storage::{BulkDb, DataDir, RESTORED_FILE, file};
+use wukong_storage::{BulkDb, DataDir, RESTORED_FILE, file, restored_from};
 use wukong_util::limits::SLOTS;
-
-/// Returns the identity (name and hash) of the backup that was restored into `dir`.
-///
-/// Returns `None` if `dir` is not a restored directory, or if a server has already adopted it.
-///
-/// # Errors
-/// Fails if the `RESTORED` file is unreadable or corrupt.
-pub fn restored_from(dir: &Path) -> Result<Option<String>> {
-    Ok(file::read_checksummed(&dir.join(RESTORED_FILE))?.map(|backup| backup.trim().to_owned()))
-}
 
 /// Assigns a restored directory to this node, unless the directory was not restored or is already adopted. Returns the
 /// directory's [`RestoreInfo`] in either case.

@@ -44,7 +44,7 @@ mod source;
 mod verify;
 mod workers;
 
-pub use adopt::{adopt, restored_from};
+pub use adopt::adopt;
 pub use cluster_snapshot::{begin_snapshot, end_snapshot};
 pub use create::create_backup;
 pub use error::Error;

@@ -1,7 +1,6 @@
 //! Implements `wukongim verify`: checks that a backup is complete and valid, and optionally that a restored directory
 //! contains exactly the backup's rows.
 
-use crate::adopt::restored_from;
 use crate::expand::{expand_slot, is_superseded};
 use crate::repository::{FileCheck, Manifest, Repository};
 use crate::workers::for_each_slot;
@@ -11,6 +10,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
 use wukong_api::ids::SlotId;
 use wukong_api::store::Family;
+use wukong_storage::restored_from;
 use wukong_storage::{BulkDb, PLUGINS_FILE, file};
 
 /// Verifies a backup and, if `dir` is given, compares the restored directory with it.

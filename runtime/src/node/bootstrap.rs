@@ -23,11 +23,11 @@ use wukong_api::bootstrap::{
 use wukong_api::ids::NodeId;
 use wukong_api::store::cluster::ClusterState;
 use wukong_api::store::topology::Topology;
-use wukong_backup::{RestoreInfo, restored_from};
+use wukong_backup::RestoreInfo;
 use wukong_http::api as http;
 use wukong_net::peers::{IncomingRpcs, RpcTransport, fingerprint};
 use wukong_net::tls::{HttpPort, Tls};
-use wukong_storage::DataDir;
+use wukong_storage::{DataDir, restored_from};
 use wukong_util::limits::SLOTS;
 
 /// Maximum number of HTTP API connections during bootstrap.
@@ -59,7 +59,7 @@ pub(super) fn check_directory(dir: &DataDir, peers: Option<&PeerOptions>) -> Res
     dir.check_not_second_cluster()?;
     let path = dir.path().display();
     // A newly restored directory has a database too, but all nodes of the new cluster restore the same one.
-    let was_used = dir.has_database() && restored_from(dir.path()).map_err(StartError::Restore)?.is_none();
+    let was_used = dir.has_database() && restored_from(dir.path())?.is_none();
     // A node that names no peers waits for `wukongim init` instead.
     let needs_init = |peers: &PeerOptions| peers.plan != BootstrapPlan::Count(1) && !dir.is_init_requested();
     match (*dir.bootstrap_state() == BootstrapState::Free, peers) {
@@ -203,7 +203,7 @@ async fn local_info(
     let skipped_seqs = RestoreInfo::read(dir.path()).map_err(StartError::Restore)?.skip_setting();
     settings.insert(SKIPPED_SEQS_KEY.to_owned(), skipped_seqs);
     if !matches!(dir.bootstrap_state(), BootstrapState::Bootstrapped(_)) {
-        let backup = restored_from(dir.path()).map_err(StartError::Restore)?;
+        let backup = restored_from(dir.path())?;
         settings.insert(BACKUP_KEY.to_owned(), backup.map_or("no data".to_owned(), |name| format!("backup {name}")));
     }
     let member = Member { node: config.node_id, store: dir.identity().store, addr };

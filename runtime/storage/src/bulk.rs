@@ -1,9 +1,9 @@
 //! Bulk access for backup and restore: range scans over a RocksDB snapshot, and SST file ingestion into a data
 //! directory that no server is using.
 
+use crate::OpenError;
 use crate::corruption::classify_error;
 use crate::dir::{self, DB_DIR, DirLock, SYNCED_SEQ_FILE};
-use crate::error::OpenError;
 use crate::family_options::{Filters, cf_options};
 use crate::options::StorageOptions;
 use crate::precheck::{self, to_open_error};

@@ -1,7 +1,7 @@
 //! Classifies RocksDB errors, and logs data corruption that is detected while the server is running.
 
+use crate::DATA_LOSS_REMEDY;
 use crate::blobs;
-use crate::error::DATA_LOSS_REMEDY;
 use crate::stats::Counter;
 use bytes::Bytes;
 use rocksdb::ErrorKind;

@@ -1,6 +1,6 @@
 //! Checks the feature level of a database, so that no row of a newer version is mistaken for corruption.
 
-use crate::error::OpenError;
+use crate::OpenError;
 use crate::rocks::Rocks;
 use rocksdb::ReadOptions;
 use std::path::Path;

@@ -13,23 +13,18 @@
 
 mod blobs;
 mod bulk;
-mod cluster_id;
 mod compaction_control;
 mod compaction_options;
 mod compaction_steps;
 mod compactions;
 mod corruption;
-mod dir;
 mod engine;
-mod error;
 mod family_options;
-pub mod file;
 mod file_checksums;
 mod level;
 mod listener;
 mod options;
 mod perf_context;
-mod permissions;
 mod precheck;
 mod priority;
 mod queue;
@@ -49,19 +44,19 @@ mod wal;
 #[cfg(test)]
 mod tests;
 
+use wukong_dir::dir;
+
 pub use bulk::{BulkDb, BulkError, DbSnapshot};
-pub use cluster_id::ClusterId;
 pub use compaction_steps::CompactionError;
 pub use corruption::OnCorruption;
 pub use dir::{DataDir, Identity, InitOutcome};
 pub use dir::{
     HOOKS_FILE, JWKS_FILE, PLUGINS_FILE, RESTORE_FORMAT, RESTORE_INFO_FILE, RESTORED_FILE, RESTORING_FILE,
-    SYSTEM_UIDS_FILE, store_created_ms,
+    SYSTEM_UIDS_FILE, restored_from, store_created_ms,
 };
 pub use engine::compact::CompactionSummary;
 pub use engine::shard::ShardStore;
 pub use engine::{CompletionSink, Storage};
-pub use error::{DATA_LOSS_REMEDY, OpenError};
 pub use options::{FaultInjection, StorageOptions};
 pub use reserve::{RESERVE_BYTES_MIN, RESERVE_UNITS_MAX, reserve_units};
 pub use rocks::RocksGauges;
@@ -71,6 +66,7 @@ pub use stats::{Counter, LATENCY_BUCKETS, LatencyHistogram, Stats};
 pub use stopped::StoppedStore;
 pub use synced_seq::SyncedSeqFile;
 pub use verify::{CheckProgress, CheckReport, check_data};
+pub use wukong_dir::{ClusterId, DATA_LOSS_REMEDY, OpenError, file};
 
 /// The cargo profile of this build and the origin of its RocksDB library, such as `dev build, prebuilt RocksDB`.
 pub const BUILD: &str = env!("WUKONG_BUILD");

@@ -5,8 +5,8 @@
 //! The checks use the *synced sequence number*: the highest RocksDB sequence number that is known to be durable. It is
 //! stored in a separate file (see `synced_seq.rs`). A database that ends below it has lost acknowledged writes.
 
+use crate::OpenError;
 use crate::corruption::{self, RAISE_FD_LIMIT_HINT, classify_error_text};
-use crate::error::OpenError;
 use crate::family_options::Filters;
 use crate::options::StorageOptions;
 use crate::rocks::Rocks;

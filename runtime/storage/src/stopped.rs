@@ -1,8 +1,8 @@
 //! Read-only access to the data directory of a stopped node, for `wukongim backup --data-dir`.
 
+use crate::OpenError;
 use crate::bulk::DbSnapshot;
 use crate::dir::{Identity, ReadOnlyDataDir};
-use crate::error::OpenError;
 use crate::family_options::Filters;
 use crate::precheck;
 use crate::rocks::Rocks;

@@ -12,7 +12,7 @@
 //! The file holds two copies of the number. They are 4 KiB apart and written alternately, so one copy survives a torn
 //! write.
 
-use crate::error::OpenError;
+use crate::OpenError;
 use crate::file::sync_dir;
 use std::fs::File;
 use std::io;

@@ -15,7 +15,7 @@
 //!
 //! A torn tail was never acknowledged, so it is truncated. Any other invalid record is corruption.
 
-use crate::error::OpenError;
+use crate::OpenError;
 use crate::synced_seq::accept_loss_hint;
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read};

@@ -19,10 +19,10 @@ mod scrub;
 pub(crate) mod shard;
 mod writers;
 
+use crate::OpenError;
 use crate::bulk::DbSnapshot;
 use crate::corruption::{CorruptionReporter, OnCorruption, classify_error, classify_error_text};
 use crate::dir::DataDir;
-use crate::error::OpenError;
 use crate::family_options::Filters;
 use crate::listener::OnCompactionError;
 use crate::options::StorageOptions;

@@ -7,9 +7,9 @@
 mod log;
 mod rows;
 
+use crate::OpenError;
 use crate::corruption;
 use crate::dir::{Identity, ReadOnlyDataDir};
-use crate::error::OpenError;
 use crate::family_options::Filters;
 use crate::precheck;
 use crate::rocks::Rocks;

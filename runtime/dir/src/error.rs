@@ -190,7 +190,7 @@ pub enum OpenError {
 
 impl OpenError {
     /// Returns a closure for `map_err` that wraps an I/O error together with the failed `operation`.
-    pub(crate) fn io(operation: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
+    pub fn io(operation: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
         let operation = operation.into();
         move |error| Self::Io { operation, error }
     }

@@ -6,7 +6,7 @@
 //! IDENTITY       format version, cluster id, node id, store id; on a cluster node, bootstrap state and topology
 //! IDENTITY.copy  a second copy of IDENTITY
 //! INCARNATION    the incarnation; incremented durably before the node does anything else (cluster-and-raft P8)
-//! floor          the highest RocksDB sequence number that is known to be synced (synced_seq.rs)
+//! floor          the highest RocksDB sequence number that is known to be synced (`wukong-storage`)
 //! PLUGINS        plugin configuration and bindings, if there are any
 //! HOOKS          the hooks with which a cluster node has run, if there are any
 //! DEFAULTS       a cache that says that the node keeps no default of an earlier version
@@ -17,7 +17,7 @@
 //! ADDRESS        the peer address at which a cluster node has last served (dir/confirmation.rs)
 //! UNCONFIRMED    exists while a cluster node waits for `wukongim init`
 //! INIT           created by `wukongim init`; removed before the node serves
-//! SCRUB          the progress of the background check of all files (engine/scrub.rs)
+//! SCRUB          the progress of the background check of all files (`wukong-storage`)
 //! SECOND_CLUSTER exists if this node has bootstrapped a second cluster by mistake; blocks the start
 //! retired-STORE/ the data of the previous store, after a repair (dir/member.rs)
 //! db/            RocksDB
@@ -74,10 +74,13 @@ pub const RESTORE_INFO_FILE: &str = "RESTORE_INFO";
 const ACCEPT_ROLLBACK_FILE: &str = "ACCEPT_ROLLBACK";
 /// The number of random bits at the end of a store id. The bits above them hold the creation time.
 const STORE_RANDOM_BITS: u32 = 80;
-pub(crate) const SCRUB_FILE: &str = "SCRUB";
-pub(crate) const DB_DIR: &str = "db";
+/// The name of the file with the progress of the background check of all files.
+pub const SCRUB_FILE: &str = "SCRUB";
+/// The name of the RocksDB directory.
+pub const DB_DIR: &str = "db";
 const SEARCH_DIR: &str = "search";
-pub(crate) const SYNCED_SEQ_FILE: &str = "floor";
+/// The name of the file with the highest RocksDB sequence number that is known to be synced.
+pub const SYNCED_SEQ_FILE: &str = "floor";
 /// The database directories of upstream WuKongIM v2, relative to its data directory.
 const UPSTREAM_DB_DIRS: [&str; 2] = ["db/wukongimdb", "cluster/logdb"];
 /// The directories that every backup repository has (`wukong-backup`).
@@ -244,7 +247,8 @@ impl DataDir {
         self.incarnation
     }
 
-    pub(crate) fn db_path(&self) -> PathBuf {
+    /// Returns the path of [`DB_DIR`].
+    pub fn db_path(&self) -> PathBuf {
         self.path.join(DB_DIR)
     }
 
@@ -254,7 +258,8 @@ impl DataDir {
         self.path.join(SEARCH_DIR)
     }
 
-    pub(crate) fn synced_seq_path(&self) -> PathBuf {
+    /// Returns the path of [`SYNCED_SEQ_FILE`].
+    pub fn synced_seq_path(&self) -> PathBuf {
         self.path.join(SYNCED_SEQ_FILE)
     }
 }
@@ -379,6 +384,7 @@ impl ReadOnlyDataDir {
         Ok(Self { path: path.to_path_buf(), metadata, _lock: lock })
     }
 
+    /// Returns the value of [`DataDir::identity`].
     pub const fn identity(&self) -> Identity {
         self.metadata.identity
     }
@@ -393,13 +399,25 @@ impl ReadOnlyDataDir {
         &self.metadata.repairs
     }
 
+    /// Returns the path of [`DB_DIR`].
     pub fn db_path(&self) -> PathBuf {
         self.path.join(DB_DIR)
     }
 
+    /// Returns the path of [`SYNCED_SEQ_FILE`].
     pub fn synced_seq_path(&self) -> PathBuf {
         self.path.join(SYNCED_SEQ_FILE)
     }
+}
+
+/// Returns the identity (name and hash) of the backup that was restored into `dir`.
+///
+/// Returns `None` if `dir` is not a restored directory, or if a server has already adopted it.
+///
+/// # Errors
+/// Fails if the `RESTORED` file is unreadable or corrupt.
+pub fn restored_from(dir: &Path) -> Result<Option<String>, OpenError> {
+    Ok(file::read_checksummed(&dir.join(RESTORED_FILE))?.map(|backup| backup.trim().to_owned()))
 }
 
 fn check_cluster(path: &Path, identity: Identity, requested: Option<ClusterId>) -> Result<(), OpenError> {
@@ -409,7 +427,11 @@ fn check_cluster(path: &Path, identity: Identity, requested: Option<ClusterId>) 
     })
 }
 
-pub(crate) fn create_dir(path: &Path) -> Result<(), OpenError> {
+/// Durably creates the directory `path` for its owner only, unless it exists.
+///
+/// # Errors
+/// Fails if the directory cannot be created or synced.
+pub fn create_dir(path: &Path) -> Result<(), OpenError> {
     if path.is_dir() {
         return Ok(());
     }
@@ -460,7 +482,11 @@ impl Drop for DirLock {
     }
 }
 
-pub(crate) fn lock(dir: &Path) -> Result<DirLock, OpenError> {
+/// Locks the data directory `dir`, and writes the pid of this process to its `LOCK` file.
+///
+/// # Errors
+/// Fails if another process holds the lock, or if the file cannot be written.
+pub fn lock(dir: &Path) -> Result<DirLock, OpenError> {
     let path = dir.join("LOCK");
     let operation = || format!("lock {}", path.display());
     let mut options = File::options();
