@@ -32,7 +32,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, Semaphore, watch};
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use wukong_api::api::ChangeCluster;
 use wukong_api::bootstrap::{ClusterJoinError, JoinRequest, NodeInfo};
@@ -418,11 +417,9 @@ impl Cluster {
         F: Future<Output = Bytes> + Send + 'static,
     {
         tokio::spawn(self.clone().announce_to_unlinked_nodes());
-        let mut in_flight = JoinSet::new();
+        let permits = Arc::new(Semaphore::new(INBOUND_RPCS_MAX));
         while let Some((request, reply_to)) = requests.recv().await {
-            if in_flight.len() >= INBOUND_RPCS_MAX {
-                in_flight.join_next().await;
-            }
+            let permit = permits.clone().acquire_owned().await;
             let response = match rpc_access::authorize(&request, self.id, self.info.member.replica(), &self.topology())
             {
                 Ok(request) => handler(request),
@@ -432,7 +429,29 @@ impl Cluster {
                     continue;
                 }
             };
-            in_flight.spawn(async move { reply_to.send(response.await).is_ok() });
+            tokio::spawn(async move {
+                let _ = reply_to.send(response.await);
+                drop(permit);
+            });
+        }
+    }
+
+    /// Returns the encoded response to `request`. `process_info` is awaited only for [`ClusterRpc::ProcessInfo`], and
+    /// `plugin_records` is called only once a joining store is admitted.
+    pub async fn handle_rpc(
+        &self,
+        request: ClusterRpc,
+        process_info: impl Future<Output = ProcessInfo>,
+        plugin_records: impl FnOnce() -> serde_json::Value + Send,
+    ) -> Bytes {
+        match request {
+            ClusterRpc::NodeInfo(info) => {
+                self.on_node_info(*info);
+                rpc::encode_response(Ok(self.current_info().await))
+            }
+            ClusterRpc::ProcessInfo => rpc::encode_response(Ok(process_info.await)),
+            ClusterRpc::ChangeCluster(request) => rpc::encode_response(self.change_locally(request).await),
+            ClusterRpc::Join(request) => rpc::encode_response(Ok(self.admit(*request, plugin_records).await)),
         }
     }
 }
@@ -454,7 +473,7 @@ async fn wait_for_leaders<F: Future<Output = Option<Vec<Route>>>>(
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, not(madsim)))]
 mod tests {
     use super::*;
     use wukong_api::ids::{Epoch, ShardId};

@@ -9,16 +9,14 @@
 //! - [`rpc`] and [`cluster`]: node RPC, which sends requests to the processes of other nodes.
 //! - [`concurrent`]: requests to many slots, channels or nodes, with bounded concurrency.
 //!
-//! The simulator runs this crate under `--cfg madsim`, without TLS and node RPC.
+//! The simulator runs this crate under `--cfg madsim`, without TLS and HTTP/2.
 
 // Under madsim, `tokio` uses the simulated clock and network.
 #[cfg(madsim)]
 extern crate madsim_tokio as tokio;
 
-#[cfg(not(madsim))]
 pub mod cluster;
 pub mod concurrent;
-#[cfg(not(madsim))]
 pub mod formats;
 #[cfg(not(madsim))]
 pub mod grpc;
@@ -27,7 +25,6 @@ pub mod io_threads;
 pub mod peers;
 pub mod reactor;
 pub mod ready;
-#[cfg(not(madsim))]
 pub mod rpc;
 #[cfg(not(madsim))]
 pub mod setting_group;

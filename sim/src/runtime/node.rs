@@ -108,7 +108,7 @@ pub async fn run_process(cluster: Arc<Cluster>, index: usize) {
     if cluster.hosts.len() > 1 {
         let listener = TcpListener::bind((host.ip(), PEER_PORT)).await.expect("the port is free");
         let links = Peers::new(peers_config(&cluster, index, incarnation, secret_rng.bytes32()), inboxes.clone());
-        tokio::spawn(peers::run(links.clone(), listener, IoThreads::default(), shutdown_rx));
+        tokio::spawn(peers::run(links.clone(), Arc::new(listener), IoThreads::default(), shutdown_rx));
         peers = Some(links);
     }
 

@@ -96,7 +96,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if the controller is busy or does not respond in time.
-    pub async fn change_locally(&self, request: ChangeCluster) -> Result<ChangeResponse, RpcError> {
+    pub(super) async fn change_locally(&self, request: ChangeCluster) -> Result<ChangeResponse, RpcError> {
         let (reply_to, response) = oneshot::channel();
         // A rejected call drops `reply_to`, which ends the wait for the response.
         let _ = self.inbox.push_call(PendingCall { request: request.into(), reply_to });
@@ -107,7 +107,7 @@ impl Cluster {
 
     /// Handles the request of an empty store. The cluster stores nothing unless the sender's settings and feature level
     /// fit and this node can reach it. `plugin_records` is called once the store is admitted.
-    pub async fn admit(
+    pub(super) async fn admit(
         &self,
         request: JoinRequest,
         plugin_records: impl FnOnce() -> serde_json::Value + Send,

@@ -31,7 +31,7 @@ pub enum TlsError {
     #[error("the certificate is not configured for use between nodes")]
     NotMutual,
     /// The handshake with another node failed.
-    #[error("{}{}", explain::PREFIX, explain::node_error(.0))]
+    #[error("{}{}", super::ERROR_PREFIX, explain::node_error(.0))]
     Handshake(rustls::Error),
     /// The connection to another node failed.
     #[error("{0}")]

@@ -6,13 +6,11 @@
 use rustls::{AlertDescription as Alert, CertificateError as Certificate, Error, InvalidMessage};
 use wukong_client::tls::certificate_problem;
 
-/// The prefix of every message about a failed TLS connection.
-pub const PREFIX: &str = "TLS: ";
 /// The message that a node without TLS reports about a peer that uses TLS.
 pub const TLS_ONLY_REMOTE: &str = "TLS: the peer uses TLS, but this node does not. Set cluster.certFile, \
     cluster.keyFile and cluster.caFile on all nodes or on none. To switch one node at a time, set \
     cluster.allowPlaintext";
-/// The message that a node with TLS reports about a peer without TLS. The caller adds [`PREFIX`].
+/// The message that a node with TLS reports about a peer without TLS. The caller adds [`ERROR_PREFIX`](super::ERROR_PREFIX).
 const TLS_ONLY_LOCAL: &str = "this node uses TLS, but the peer does not. Set cluster.certFile, cluster.keyFile and \
     cluster.caFile on all nodes or on none. To switch one node at a time, set cluster.allowPlaintext";
 

@@ -39,6 +39,9 @@ pub use {
     stream::starts_with_tls,
 };
 
+/// The prefix of every message about a failed TLS connection.
+pub const ERROR_PREFIX: &str = "TLS: ";
+
 /// An uninhabited placeholder, because the simulator does not support TLS.
 #[cfg(madsim)]
 pub enum Credentials {}

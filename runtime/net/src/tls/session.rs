@@ -148,7 +148,7 @@ impl TlsSession {
         // Send the pending alert if the socket accepts it without blocking.
         let _ = self.poll_flush(cx);
         self.state = State::Failed;
-        io::Error::new(ErrorKind::InvalidData, format!("{}{reason}", explain::PREFIX))
+        io::Error::new(ErrorKind::InvalidData, format!("{}{reason}", super::ERROR_PREFIX))
     }
 
     /// Moves decrypted bytes into `buf`. Returns `false` if none are available yet. At the end of the stream, returns

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::path::{self, Path};
 use wukong_api::bootstrap::{BootstrapPlan, NodeInfo, StartObstacle};
 use wukong_net::peers::RpcTransportError;
-use wukong_net::tls::explain;
+use wukong_net::tls;
 
 /// The last response or error from each address.
 pub(super) type Responses = BTreeMap<String, Result<NodeInfo, RpcTransportError>>;
@@ -66,7 +66,7 @@ pub(super) fn list_errors(responses: &Responses, is_shown: impl Fn(&str) -> bool
 fn remedy(error: &RpcTransportError) -> &'static str {
     match error {
         RpcTransportError::SecretMismatch => "",
-        RpcTransportError::Failed(error) if error.starts_with(explain::PREFIX) => "",
+        RpcTransportError::Failed(error) if error.starts_with(tls::ERROR_PREFIX) => "",
         RpcTransportError::Failed(_) => {
             " (check that the node is running and that this is its peer port, 11110 by default)"
         }

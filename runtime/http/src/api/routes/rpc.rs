@@ -110,18 +110,10 @@ async fn dispatch(api: &Api, cluster: &Cluster, request: &[u8]) -> Result<Bytes,
         NodeRequest::Backup(BackupRpc::Backup(request)) => {
             encode_ok(Base64Bytes::encode(&backup::snapshots(api)?.handle(request).await.map_err(HttpError::new)?))
         }
-        NodeRequest::Cluster(ClusterRpc::NodeInfo(info)) => {
-            cluster.on_node_info(*info);
-            encode_ok(cluster.current_info().await)
+        NodeRequest::Cluster(request) => {
+            let plugin_records = || api.plugins.as_ref().map(|p| p.records_for_new_node()).unwrap_or_default();
+            cluster.handle_rpc(request, cluster::process_info(api), plugin_records).await
         }
-        NodeRequest::Cluster(ClusterRpc::ChangeCluster(request)) => {
-            rpc::encode_response(cluster.change_locally(request).await)
-        }
-        NodeRequest::Cluster(ClusterRpc::Join(request)) => {
-            let plugins = plugins::plugins(api)?;
-            encode_ok(cluster.admit(*request, || plugins.records_for_new_node()).await)
-        }
-        NodeRequest::Cluster(ClusterRpc::ProcessInfo) => encode_ok(cluster::process_info(api).await),
         NodeRequest::Plugin(PluginRpc::PluginCache) => encode_ok(plugins::plugins(api)?.cached_state()),
         NodeRequest::Plugin(PluginRpc::PluginRefresh) => {
             plugins::plugins(api)?.refresh().await.map(encode_ok).map_err(HttpError::new)?

@@ -28,9 +28,9 @@ use std::sync::Arc;
 /// The listening socket of the peer port.
 #[cfg(not(madsim))]
 pub type Listener = std::net::TcpListener;
-/// The simulated listening socket of the peer port.
+/// The simulated listening socket of the peer port. It is shared, because it has no `try_clone`.
 #[cfg(madsim)]
-pub type Listener = ::tokio::net::TcpListener;
+pub type Listener = Arc<::tokio::net::TcpListener>;
 
 /// A callback that receives each inbound stream and the connection that carries it.
 pub(super) type StreamHandler = Arc<dyn Fn(PeerStream, Arc<InboundConn>) + Send + Sync>;
