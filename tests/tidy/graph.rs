@@ -23,6 +23,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("dir", &["util"]),
     ("storage", &["dir"]),
     ("net", &["util", "link", "client"]),
+    ("member", &["net", "dir"]),
     ("hooks", &["net", "storage"]),
     ("search", &["hooks"]),
     ("services", &["search"]),
@@ -32,7 +33,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("git-hash", &[]),
     // The end-to-end tests are targets of the runtime package, so that cargo builds the server for them. The package
     // therefore depends on `tests`, the crate with the test helpers.
-    ("runtime", &["flight", "http", "tools", "git-hash", "tests"]),
+    ("runtime", &["flight", "http", "member", "tools", "git-hash", "tests"]),
     ("check", &["api"]),
     ("sim", &["flight", "check", "client"]),
     ("mutants", &[]),

@@ -264,6 +264,12 @@ impl DataDir {
     }
 }
 
+impl AsRef<Self> for DataDir {
+    fn as_ref(&self) -> &Self {
+        self
+    }
+}
+
 /// The contents of the `IDENTITY` and `INCARNATION` files. Used by both server startup and `check-data`.
 #[derive(Debug)]
 struct DirMetadata {

@@ -4,7 +4,8 @@
 //! addresses and the host's LAN address.
 
 use super::{ExternalAddrs, ListenAddrs};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{Ipv6Addr, SocketAddr};
+use wukong_member::address::lan_address;
 use wukong_net::cluster::Addresses;
 use wukong_util::access::Host;
 
@@ -36,22 +37,6 @@ pub(super) fn client_addresses(external: &ExternalAddrs, listen_addrs: ListenAdd
     }
 }
 
-/// Returns the address at which other hosts can most likely reach a listener bound to `bound`: the LAN address if the
-/// listener is bound to all interfaces, and otherwise `bound` itself.
-pub(super) fn reachable_addr(bound: SocketAddr) -> SocketAddr {
-    if bound.ip().is_unspecified() { SocketAddr::new(lan_address(), bound.port()) } else { bound }
-}
-
-/// Like [`reachable_addr`], but uses the network interface through which this host reaches `seed` (a
-/// `host:port` from `--join` or `--peer`). That interface may differ from the interface of the default route.
-pub(super) async fn reachable_addr_via(seed: &str, bound: SocketAddr) -> SocketAddr {
-    let resolved = tokio::net::lookup_host(seed).await.into_iter().flatten();
-    // Skip loopback addresses. If the seed is on this host, the route to it does not show which interface
-    // remote nodes can reach.
-    let source = resolved.filter_map(source_ip_for).find(|ip| !ip.is_loopback() && bound.ip().is_unspecified());
-    source.map_or_else(|| reachable_addr(bound), |ip| SocketAddr::new(ip, bound.port()))
-}
-
 /// Normalizes `text` to `host:port`, using `port` if `text` has no port.
 ///
 /// The client SDKs split the address at its last colon. The address must therefore have a port and no scheme, and an
@@ -77,20 +62,6 @@ fn websocket_url(scheme: &str, text: &str) -> String {
 /// Adds brackets if `text` is a bare IPv6 address.
 fn bracket_ipv6(text: &str) -> String {
     text.parse::<Ipv6Addr>().map_or_else(|_| text.to_owned(), |ip| format!("[{ip}]"))
-}
-
-/// Returns the source address of the default route, or 127.0.0.1 if there is no such route.
-fn lan_address() -> IpAddr {
-    // Any non-local destination works. This one is reserved for documentation (RFC 5737).
-    source_ip_for((Ipv4Addr::new(192, 0, 2, 1), 9).into()).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
-}
-
-/// Returns the source address that the kernel would use to reach `destination`. Sends no packets. Returns `None` if
-/// there is no route, or if `destination` is an IPv6 address.
-fn source_ip_for(destination: SocketAddr) -> Option<IpAddr> {
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
-    socket.connect(destination).ok()?;
-    socket.local_addr().ok().map(|addr| addr.ip())
 }
 
 #[cfg(test)]

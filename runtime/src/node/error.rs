@@ -3,11 +3,11 @@
 use super::file_budget::FileLimitError;
 use std::io;
 use std::net::SocketAddr;
-use wukong_api::bootstrap::ClusterJoinError;
 use wukong_api::error::BootError;
 use wukong_api::ids::NodeId;
 use wukong_api::store::defaults::DefaultsChoice;
 use wukong_http::auth::SessionError;
+use wukong_member::MemberError;
 use wukong_net::tls::TlsError;
 use wukong_services::monitor::MonitorError;
 use wukong_storage::OpenError;
@@ -106,9 +106,13 @@ impl StartError {
     }
 }
 
-impl From<ClusterJoinError> for StartError {
-    fn from(error: ClusterJoinError) -> Self {
-        Self::Cluster(error.to_string())
+impl From<MemberError> for StartError {
+    fn from(error: MemberError) -> Self {
+        match error {
+            MemberError::Storage(error) => Self::Storage(error),
+            MemberError::Cluster(message) => Self::Cluster(message),
+            MemberError::OtherDefaults(defaults) => Self::OtherDefaults(defaults),
+        }
     }
 }
 

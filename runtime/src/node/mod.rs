@@ -3,7 +3,6 @@
 //! [`Node::start`] assembles these parts from a [`NodeConfig`], and [`Node::shutdown`] stops them in order.
 
 mod advertise;
-mod bootstrap;
 mod chat_page;
 mod client_api;
 mod console;
@@ -12,7 +11,7 @@ mod drain;
 mod error;
 mod file_budget;
 mod hook_history;
-mod links;
+mod membership;
 mod metrics;
 mod reload;
 mod rollback;
@@ -27,9 +26,8 @@ pub use error::StartError;
 pub use file_budget::FileBudget;
 pub use reload::ReloadHandle;
 pub use timeouts::Timeouts;
+pub use wukong_member::PeerOptions;
 
-use links::Links;
-use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -37,24 +35,24 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
-use wukong_api::bootstrap::{BootstrapPlan, ClusterJoinError};
+use wukong_api::bootstrap::ClusterJoinError;
 use wukong_api::config::{AddressLimits, AnonymousLimits, UserLimits};
 use wukong_api::error::StoreFault;
-use wukong_api::ids::{Incarnation, NodeId, SlotId, shard_of};
+use wukong_api::ids::{Incarnation, NodeId};
 use wukong_api::limits;
 use wukong_api::state_machine::LifecycleState;
 use wukong_api::store::topology::Topology;
 use wukong_hooks::Hub;
 use wukong_hooks::plugins::{PluginOptions, Plugins};
 use wukong_http::api::Settings;
-use wukong_net::cluster::{AddrOverrides, Addresses};
+use wukong_member::links::Links;
+use wukong_net::cluster::Addresses;
 use wukong_net::inbox::{Control, Inbox};
-use wukong_net::peers::{ClusterSecrets, PeerStatus};
+use wukong_net::peers::PeerStatus;
 use wukong_net::reactor::HaltCallback;
 use wukong_services::retention::RetentionOptions;
 use wukong_storage::{ClusterId, Identity, Storage, StorageOptions};
 use wukong_util::access::AccessConfig;
-use wukong_util::limits::SLOTS;
 
 /// Time that a shutdown waits in addition to `limits::SHUTDOWN_GRACE`, so that connections can close and the last
 /// writes can be synced.
@@ -186,58 +184,6 @@ impl NodeConfig {
     }
 }
 
-/// The options for finding and connecting to the other nodes of a cluster.
-#[derive(Clone)]
-pub struct PeerOptions {
-    /// The listen address of the peer port.
-    pub listen: SocketAddr,
-    /// The secrets with which nodes authenticate each other.
-    pub secrets: ClusterSecrets,
-    /// The `host:port` at which other nodes reach this node. If it is `None`, a member keeps its address, and a new
-    /// node derives it from `listen` and the LAN address.
-    pub addr: Option<String>,
-    /// The way in which the cluster's initial members are determined: by `--peer`, `--nodes` or `--join`.
-    pub plan: BootstrapPlan,
-    /// Whether the node names no peers and has `cluster.autoInit`. It then creates a cluster without `wukongim init`.
-    pub bootstraps_without_init: bool,
-    /// The ID and `host:port` of each node in the `--peer` list, without this node.
-    pub nodes: AddrOverrides,
-    /// The addresses from `--join`, at which this node looks for a member or for the bootstrap node.
-    pub join: Vec<String>,
-    /// The failure domain of this node. Empty if it has none.
-    pub zone: String,
-    /// The number of replicas of each slot, if this node bootstraps the cluster: 1, 3 or 5.
-    pub replication_factor: u8,
-    /// The time after which an empty node replaces the unreachable store that has its node ID. `None` waits for an
-    /// operator.
-    pub auto_replace_after: Option<Duration>,
-}
-
-impl PeerOptions {
-    /// Returns the addresses of the other nodes in `--join` and `--peer`.
-    fn named_addrs(&self) -> impl Iterator<Item = &String> {
-        self.join.iter().chain(self.nodes.0.values())
-    }
-
-    /// Returns whether the node in `dir` may create a cluster on its own.
-    fn may_bootstrap_alone(&self, dir: &wukong_storage::DataDir) -> bool {
-        self.bootstraps_without_init || dir.is_init_requested()
-    }
-
-    /// Returns the address at which this node reaches each admitted node of `topology` except `local_node`.
-    fn remote_addrs(&self, topology: &Topology, local_node: NodeId) -> impl Iterator<Item = String> {
-        let others = topology.admitted_nodes().filter(move |record| record.replica.node != local_node);
-        others.map(|record| self.nodes.resolve(record.replica.node, &record.addr).to_owned())
-    }
-}
-
-impl fmt::Debug for PeerOptions {
-    /// Omits the secrets.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PeerOptions").field("listen", &self.listen).field("nodes", &self.nodes).finish_non_exhaustive()
-    }
-}
-
 /// The configured addresses that `GET /route` returns to clients. Unless stated otherwise, a field that is `None` is
 /// derived from the listen addresses.
 #[derive(Clone, Debug, Default)]
@@ -300,6 +246,8 @@ pub struct Node {
     http_thread: JoinHandle<io::Result<()>>,
     /// `None` for a standalone node.
     links: Option<Links>,
+    /// The first of the threads that run the links. `None` for a standalone node.
+    link_thread: Option<JoinHandle<io::Result<()>>>,
     plugins: Arc<Plugins>,
     hub: Arc<Hub>,
     jwt: Arc<wukong_http::jwt::JwtVerifier>,
@@ -336,37 +284,12 @@ impl Node {
         }
     }
 
-    /// Waits until the node must leave its cluster, and returns the reason: its configuration conflicts with the stored
-    /// cluster state, its store is retired, its cluster is a mistaken second one, or it must yield to a clone. The
+    /// Waits until the node must leave its cluster, and returns the reason (see [`Links::wait_for_error`]). The
     /// caller must then shut the node down. After [`ClusterJoinError::Repaired`], the next start joins the cluster
     /// again. After [`ClusterJoinError::CloneLinked`], it waits for the end of the clone's links.
     pub async fn wait_for_cluster_error(&self) -> ClusterJoinError {
         let Some(links) = &self.links else { return std::future::pending().await };
-        tokio::select! {
-            error = links.wait_until_retired() => error,
-            error = self.wait_for_state_mismatch(links) => error,
-            error = links.cluster.wait_for_conflict() => {
-                if matches!(error, ClusterJoinError::CloneLinked(_)) {
-                    // The shards would begin to use the links during the shutdown.
-                    links.shutdown.send_replace(true);
-                } else if let Err(error) = self.storage.dir().mark_second_cluster(&error.to_string()) {
-                    // Without the mark, a service manager restarts the node, and it accepts messages again.
-                    tracing::error!(%error, "failed to mark the data directory; do not start this node again");
-                }
-                error
-            }
-        }
-    }
-
-    /// Waits until the node's configuration conflicts with the stored cluster state, and returns the conflict.
-    async fn wait_for_state_mismatch(&self, links: &Links) -> ClusterJoinError {
-        let mut state = for_cluster_slot(&self.states).clone();
-        while state.wait_for(|s| s.cluster_mismatch).await.is_ok() {
-            if let Some(error) = links.cluster.cluster_report().await.and_then(|report| report.join_error) {
-                return error;
-            }
-        }
-        std::future::pending().await
+        links.wait_for_error(&self.states, self.storage.dir()).await
     }
 
     /// Returns the latest stored topology, or `None` for a standalone node.
@@ -435,9 +358,9 @@ impl Node {
             join_thread(name, thread);
         }
         // Stop the links last, because shards still send pending messages to other nodes while they shut down.
-        if let Some(links) = self.links {
+        if let Some((links, thread)) = self.links.zip(self.link_thread) {
             links.shutdown.send_replace(true);
-            join_thread("peer", links.thread);
+            join_thread("peer", thread);
         }
         // This is the last reference to the storage, because the threads that held the other references have exited.
         Arc::try_unwrap(self.storage).map_or(Ok(()), Storage::close)
@@ -453,12 +376,6 @@ pub enum ShutdownOutcome {
     Incomplete,
     /// The storage did not close in time, because the disk did not respond.
     DiskTimeout,
-}
-
-/// Returns the element of `by_shard` for the shard that hosts the cluster slot. The cluster slot is the additional slot
-/// that replicates the cluster's identity and shared settings.
-fn for_cluster_slot<T>(by_shard: &[T]) -> &T {
-    &by_shard[usize::from(shard_of(SlotId(SLOTS), by_shard.len() as u8).0)]
 }
 
 fn join_thread(name: &str, thread: JoinHandle<io::Result<()>>) {

@@ -6,10 +6,9 @@
 use super::client_api::ClientApiPort;
 use super::console::ConsolePort;
 use super::file_budget::FileBudget;
-use super::links::{LinkParts, Links, follow_topology};
 use super::tls_ports::TlsPorts;
 use super::{
-    ExternalAddrs, ListenAddrs, Node, NodeConfig, StartError, advertise, bootstrap, chat_page, defaults, hook_history,
+    ExternalAddrs, ListenAddrs, Node, NodeConfig, StartError, advertise, chat_page, defaults, hook_history, membership,
     metrics, rollback, shard_caches,
 };
 use crate::recorder::{Recorder, RecordingStateMachine};
@@ -35,10 +34,12 @@ use wukong_hooks::webhook;
 use wukong_http::api as http;
 use wukong_http::api::Api;
 use wukong_http::jwt::JwtVerifier;
+use wukong_member::links::{LinkParts, Links, follow_topology};
+use wukong_member::{address, bootstrap};
 use wukong_net::cluster::Cluster;
 use wukong_net::inbox::{Control, Inbox};
 use wukong_net::io_threads::IoThreads;
-use wukong_net::peers::{IncomingRpcs, LocalProcess, PeerLimits};
+use wukong_net::peers::{self, IncomingRpcs, LocalProcess, PeerLimits};
 use wukong_net::reactor::keepalive::KEEPALIVE_INTERVAL;
 use wukong_net::reactor::listen::{Acceptor, Port, bind};
 use wukong_net::reactor::refusals::RefusalLog;
@@ -120,9 +121,16 @@ pub(super) async fn start(
     let mut membership = None;
     if let (Some(options), Some((mut listeners, _))) = (&config.peers, peer_socket) {
         let ports = [&listeners[0], &http_listeners[0]];
-        let bootstrapped =
-            bootstrap::run(&config, options, &mut dir, ports, &tls, file_budget.unauthenticated, random_seed()?)
-                .await?;
+        let bootstrapped = membership::become_member(
+            &config,
+            options,
+            &mut dir,
+            ports,
+            &tls,
+            file_budget.unauthenticated,
+            random_seed()?,
+        )
+        .await?;
         membership = Some((options, listeners.remove(0), bootstrapped));
     }
     config.check_api_access()?;
@@ -191,18 +199,21 @@ pub(super) async fn start(
         let parts = LinkParts {
             local,
             options,
-            listener,
             limits: peer_limits,
-            threads: config.peer_threads,
-            http: http_addr,
-            restore_info: &restore_info,
+            api_addr: address::reachable_addr(http_addr).to_string(),
+            restore_info: serde_json::json!(restore_info),
+            restore_epoch: restore_history.epoch,
             inboxes: &inboxes,
             adopted_topologies: adopted_topologies.clone(),
             seed: random_seed()?,
         };
-        Links::start(parts, bootstrapped)
+        let (links, incoming_rpcs) = Links::new(parts, bootstrapped);
+        let thread =
+            peers::thread::spawn(links.peers.clone(), listener, config.peer_threads, links.shutdown.subscribe());
+        Ok::<_, StartError>(((links, incoming_rpcs), thread.map_err(StartError::Threads)?))
     });
-    let (links, incoming_rpcs) = linked.transpose()?.unzip();
+    let (linked, link_thread) = linked.transpose()?.unzip();
+    let (links, incoming_rpcs) = linked.unzip();
     let cluster = links.as_ref().map(|links| links.cluster.clone());
     let peers = || links.as_ref().map(|links| links.peers.clone());
 
@@ -438,6 +449,7 @@ pub(super) async fn start(
         http_shutdown,
         http_thread,
         links,
+        link_thread,
         plugins,
         hub,
         jwt,

@@ -93,6 +93,12 @@ pub struct Storage {
     scrubber: Option<Scrubber>,
 }
 
+impl AsRef<DataDir> for Storage {
+    fn as_ref(&self) -> &DataDir {
+        self.dir()
+    }
+}
+
 impl Storage {
     /// Checks and opens the database, and starts the storage threads. Also returns one [`ShardStore`] per shard, in
     /// shard order.

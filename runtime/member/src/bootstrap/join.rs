@@ -2,19 +2,19 @@
 //! "Joining").
 
 use super::status::Responses;
-use crate::node::{NodeConfig, PeerOptions, StartError};
+use crate::{MemberConfig, MemberError, PeerOptions};
+use futures_util::future::BoxFuture;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use serde_json::Value;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::task::JoinSet;
 use wukong_api::bootstrap::{Bootstrap, ClusterIdentity, JoinRequest, NodeInfo};
 use wukong_api::ids::NodeId;
 use wukong_api::store::topology::Topology;
-use wukong_backup::RestoreInfo;
-use wukong_hooks::plugins::PluginRecords;
+use wukong_dir::ClusterId;
 use wukong_net::cluster::{ClusterRpc, JoinResponse};
 use wukong_net::peers::{RPC_TIMEOUT, RpcTransport, RpcTransportError};
 use wukong_net::rpc;
-use wukong_storage::ClusterId;
 
 /// Minimum interval between two requests.
 pub(super) const JOIN_INTERVAL: Duration = Duration::from_millis(500);
@@ -40,9 +40,9 @@ pub(super) struct Admitted {
     /// A committed topology that admits the store.
     pub topology: Topology,
     /// The cluster's restore history.
-    pub restore_info: RestoreInfo,
+    pub restore_info: Value,
     /// The plugin records of the member that has responded.
-    pub plugin_records: PluginRecords,
+    pub plugin_records: Value,
 }
 
 /// Measures for how long the members have reported that an unreachable store has this node's id.
@@ -73,7 +73,7 @@ impl ReplaceTimer {
 /// The state of the requests of one store.
 pub(super) struct JoinAttempts {
     /// The request in flight, if any. Its result includes the cluster that was asked.
-    in_flight: JoinSet<(ClusterIdentity, JoinResult)>,
+    in_flight: FuturesUnordered<BoxFuture<'static, (ClusterIdentity, JoinResult)>>,
     sent: usize,
     next_at: Instant,
     replace_timer: ReplaceTimer,
@@ -83,7 +83,7 @@ pub(super) struct JoinAttempts {
 impl JoinAttempts {
     pub fn new() -> Self {
         Self {
-            in_flight: JoinSet::new(),
+            in_flight: FuturesUnordered::new(),
             sent: 0,
             next_at: Instant::now(),
             replace_timer: ReplaceTimer::default(),
@@ -101,10 +101,10 @@ impl JoinAttempts {
         &mut self,
         bootstrap: &Bootstrap,
         responses: &Responses,
-        config: &NodeConfig,
-        options: &PeerOptions,
+        config: &MemberConfig<'_>,
         rpc_transport: &Arc<RpcTransport>,
-    ) -> Result<(), StartError> {
+    ) -> Result<(), MemberError> {
+        let options = config.peers;
         if !self.in_flight.is_empty() || Instant::now() < self.next_at {
             return Ok(());
         }
@@ -122,7 +122,7 @@ impl JoinAttempts {
         let node = member.node;
         let identity = member.identity.clone();
         if let Some(configured) = config.cluster.filter(|id| id.0 != identity.cluster) {
-            return Err(StartError::Cluster(format!(
+            return Err(MemberError::Cluster(format!(
                 "this node is configured for cluster {configured}, but node {node} at {addr} belongs to cluster {}. \
                  Correct --cluster-id or the peer addresses.",
                 ClusterId(identity.cluster)
@@ -135,9 +135,9 @@ impl JoinAttempts {
             may_replace: options.auto_replace_after.is_some_and(|delay| self.replace_timer.has_reached(delay)),
         }));
         let rpc_transport = rpc_transport.clone();
-        self.in_flight.spawn(async move {
+        self.in_flight.push(Box::pin(async move {
             (identity, rpc::call::<JoinResponse>(&request, &rpc_transport, &addr, Some(node), RPC_TIMEOUT).await)
-        });
+        }));
         self.sent += 1;
         self.next_at = Instant::now() + JOIN_INTERVAL;
         Ok(())
@@ -145,23 +145,17 @@ impl JoinAttempts {
 
     /// Waits for the result of the request in flight. Returns `None` at once if there is none.
     pub async fn next_response(&mut self) -> Option<(ClusterIdentity, JoinResult)> {
-        self.in_flight.join_next().await?.ok()
+        self.in_flight.next().await
     }
 
     /// Handles the result of a request. Returns `None` if the request must be repeated.
-    pub fn on_response(&mut self, response: JoinResult) -> Result<Option<Admitted>, StartError> {
+    pub fn on_response(&mut self, response: JoinResult) -> Result<Option<Admitted>, MemberError> {
         self.replace_timer.on_response(&response, Instant::now());
         let obstacle = match response {
             Ok(JoinResponse::Admitted { topology, restore_info, plugin_records }) => {
-                let restore_info = serde_json::from_value(restore_info).map_err(|error| {
-                    StartError::Cluster(format!(
-                        "the cluster's restore history is unreadable ({error}). Use the version of the other nodes."
-                    ))
-                })?;
-                let plugin_records = PluginRecords::from_member(plugin_records).map_err(StartError::Plugins)?;
                 return Ok(Some(Admitted { topology: *topology, restore_info, plugin_records }));
             }
-            Ok(JoinResponse::Rejected(error)) => return Err(StartError::Cluster(error)),
+            Ok(JoinResponse::Rejected(error)) => return Err(MemberError::Cluster(error)),
             Ok(JoinResponse::AwaitsReplace(text) | JoinResponse::IdInUse(text) | JoinResponse::Deferred(text)) => text,
             Ok(JoinResponse::Replaced) => "the node's lost store is now retired (cluster.autoReplaceAfter).".to_owned(),
             Err(error) => format!("the request has failed: {error}"),

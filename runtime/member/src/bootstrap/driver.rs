@@ -1,16 +1,15 @@
 //! Performs the I/O for the [`Bootstrap`] state machine: node RPCs, timer ticks and writes to the data directory.
 
-use super::address::StartAddrs;
 use super::join::{Admitted, JOIN_INTERVAL, JoinAttempts};
 use super::status::{self, Responses};
-use crate::logging::print_line;
-use crate::node::{NodeConfig, PeerOptions, StartError};
+use crate::address::StartAddrs;
+use crate::{MemberConfig, MemberError, PeerOptions};
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 use wukong_api::bootstrap::{
     AddrStatus, BACKUP_KEY, Bootstrap, BootstrapOptions, BootstrapState, ClusterIdentity, ClusterJoinError, NodeInfo,
@@ -18,13 +17,11 @@ use wukong_api::bootstrap::{
 };
 use wukong_api::ids::NodeId;
 use wukong_api::store::topology::Topology;
-use wukong_backup::RestoreInfo;
+use wukong_dir::DataDir;
 use wukong_net::cluster::ClusterRpc;
 use wukong_net::peers::{IncomingRpcs, RpcTransport, RpcTransportError};
 use wukong_net::rpc;
-use wukong_storage::DataDir;
 use wukong_util::clock::Clock;
-use wukong_util::limits::SLOTS;
 
 /// Interval between `NodeInfo` requests to one node. A node that waits to join uses [`JOIN_INTERVAL`] instead.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -36,7 +33,7 @@ const CONTACTS_MAX: usize = 64;
 /// One run of the state machine, for one store.
 pub(super) struct BootstrapDriver<'a> {
     bootstrap: Bootstrap,
-    config: &'a NodeConfig,
+    config: &'a MemberConfig<'a>,
     options: &'a PeerOptions,
     dir: &'a mut DataDir,
     clock: Clock,
@@ -69,13 +66,13 @@ pub(super) struct Membership {
 impl<'a> BootstrapDriver<'a> {
     /// Creates the driver for the node that `info` describes.
     pub fn new(
-        config: &'a NodeConfig,
-        options: &'a PeerOptions,
+        config: &'a MemberConfig<'a>,
         dir: &'a mut DataDir,
         info: NodeInfo,
         addrs: StartAddrs<'a>,
         status: &'a watch::Sender<String>,
-    ) -> Result<Self, StartError> {
+    ) -> Result<Self, MemberError> {
+        let options = config.peers;
         let mut contacts: BTreeSet<String> = options.named_addrs().cloned().collect();
         contacts.extend(info.topology.iter().flat_map(|topology| options.remote_addrs(topology, config.node_id)));
         if let BootstrapState::Rejoining(addrs) = &info.state {
@@ -87,7 +84,7 @@ impl<'a> BootstrapDriver<'a> {
         }
         let bootstrap_options = BootstrapOptions {
             cluster: dir.identity().cluster.0,
-            slots: SLOTS,
+            slots: config.slots,
             replication_factor: options.replication_factor,
             has_data: dir.has_database(),
             may_bootstrap_alone: options.may_bootstrap_alone(dir),
@@ -121,13 +118,15 @@ impl<'a> BootstrapDriver<'a> {
         mut self,
         rpc_transport: &Arc<RpcTransport>,
         incoming_rpcs: &mut IncomingRpcs,
-    ) -> Result<Option<Membership>, StartError> {
+    ) -> Result<Option<Membership>, MemberError> {
         // `busy_addrs` holds the addresses that have a request in flight.
         let mut busy_addrs = BTreeSet::new();
-        let mut in_flight = JoinSet::new();
+        let mut in_flight = FuturesUnordered::new();
         let mut ticker = interval(POLL_INTERVAL);
         loop {
+            // Inbound requests come last, because only their rate has no limit.
             tokio::select! {
+                biased;
                 _ = ticker.tick() => {
                     if self.awaits_confirmation && self.dir.confirmed_addr().as_deref() == Some(self.addrs.current) {
                         return Ok(None);
@@ -139,14 +138,19 @@ impl<'a> BootstrapDriver<'a> {
                         let request = ClusterRpc::NodeInfo(Box::new(self.bootstrap.info().clone()));
                         let rpc_transport = rpc_transport.clone();
                         let addr = addr.clone();
-                        in_flight.spawn(async move {
+                        in_flight.push(async move {
                             (rpc::call::<NodeInfo>(&request, &rpc_transport, &addr, None, RPC_TIMEOUT).await, addr)
                         });
                     }
                 }
-                Some(Ok((response, addr))) = in_flight.join_next() => {
+                Some((response, addr)) = in_flight.next() => {
                     self.on_response(&addr, response)?;
                     busy_addrs.remove(&addr);
+                }
+                Some((identity, response)) = self.join.next_response() => {
+                    if let Some(admitted) = self.join.on_response(response)? {
+                        self.on_admitted(identity, admitted)?;
+                    }
                 }
                 Some((request, reply_to)) = incoming_rpcs.recv() => {
                     if let Some(ClusterRpc::NodeInfo(info)) = rpc::decode(&request) {
@@ -155,18 +159,13 @@ impl<'a> BootstrapDriver<'a> {
                         let _ = reply_to.send(rpc::encode_response(Ok(self.bootstrap.info())));
                     }
                 }
-                Some((identity, response)) = self.join.next_response() => {
-                    if let Some(admitted) = self.join.on_response(response)? {
-                        self.on_admitted(identity, admitted)?;
-                    }
-                }
             }
             if self.bootstrap.must_join() {
                 if ticker.period() != JOIN_INTERVAL {
                     ticker = interval(JOIN_INTERVAL);
                     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
                 }
-                self.join.send_if_due(&self.bootstrap, &self.responses, self.config, self.options, rpc_transport)?;
+                self.join.send_if_due(&self.bootstrap, &self.responses, self.config, rpc_transport)?;
             }
             let obstacle = self.bootstrap.obstacle(self.clock.now().mono);
             self.update_confirmation_request(obstacle)?;
@@ -193,7 +192,7 @@ impl<'a> BootstrapDriver<'a> {
     }
 
     /// Lets `wukongim init` confirm the start exactly as long as `obstacle` needs that.
-    fn update_confirmation_request(&mut self, obstacle: Option<StartObstacle>) -> Result<(), StartError> {
+    fn update_confirmation_request(&mut self, obstacle: Option<StartObstacle>) -> Result<(), MemberError> {
         let is_needed = obstacle.is_some_and(StartObstacle::needs_confirmation);
         match (std::mem::replace(&mut self.awaits_confirmation, is_needed), is_needed) {
             (false, true) => Ok(self.dir.ask_for_confirmation(self.addrs.current)?),
@@ -221,12 +220,12 @@ impl<'a> BootstrapDriver<'a> {
     /// bootstrapped peers responded, all of them have the same cluster ID, and that ID differs from the local one. A
     /// single such peer is not enough, because that peer may be the misconfigured one. Only the nodes of `topology`
     /// count, because the configuration may still name former members.
-    fn check_cluster_id(&self, local: &ClusterIdentity, topology: &Topology) -> Result<(), StartError> {
+    fn check_cluster_id(&self, local: &ClusterIdentity, topology: &Topology) -> Result<(), MemberError> {
         let members = self.responses.values().flatten().filter(|info| topology.node(info.member.node).is_some());
         let bootstrapped = members.filter_map(|info| Some((info.member.node.0, info.cluster()?.0.cluster)));
         let (nodes, clusters): (BTreeSet<u16>, BTreeSet<u128>) = bootstrapped.unzip();
         match Vec::from_iter(clusters)[..] {
-            [remote_id] if remote_id != local.cluster && nodes.len() > 1 => Err(StartError::Cluster(format!(
+            [remote_id] if remote_id != local.cluster && nodes.len() > 1 => Err(MemberError::Cluster(format!(
                 "the data directory {} belongs to another cluster ({:032x}) than nodes {:?} ({remote_id:032x}). \
                  Start this node with its data directory for that cluster, or correct the peer addresses.",
                 self.dir.path().display(),
@@ -241,7 +240,7 @@ impl<'a> BootstrapDriver<'a> {
     ///
     /// Fails only if this node has bootstrapped a cluster that has no other node. In all other cases, `--join` may be
     /// outdated while the cluster is intended, so this function logs a warning.
-    fn check_join_addrs(&self, local: &ClusterIdentity, topology: &Topology) -> Result<(), StartError> {
+    fn check_join_addrs(&self, local: &ClusterIdentity, topology: &Topology) -> Result<(), MemberError> {
         for addr in &self.options.join {
             let Some(Ok(info)) = self.responses.get(addr) else { continue };
             if info.cluster().is_none_or(|(remote, _)| remote == local) {
@@ -257,9 +256,9 @@ impl<'a> BootstrapDriver<'a> {
             let is_only_node = topology.nodes.len() == 1
                 && matches!(&local.members[..], [member] if member.replica() == self.dir.identity().replica());
             // A restored cluster succeeds the old one, whose nodes may still respond.
-            let restore_info = RestoreInfo::read(self.dir.path()).map_err(StartError::Restore)?;
-            if is_only_node && restore_info == RestoreInfo::default() && info.running && !may_be_stale(addr) {
-                return Err(StartError::Cluster(message));
+            let is_restored = self.config.files.read_restore_summary(self.dir.path())?.is_restored;
+            if is_only_node && !is_restored && info.running && !may_be_stale(addr) {
+                return Err(MemberError::Cluster(message));
             }
             tracing::warn!("{message}");
         }
@@ -267,14 +266,14 @@ impl<'a> BootstrapDriver<'a> {
     }
 
     /// Durably stores the bootstrap state and the topology of the state machine.
-    fn persist(&mut self) -> Result<(), StartError> {
+    fn persist(&mut self) -> Result<(), MemberError> {
         let NodeInfo { state, topology, .. } = self.bootstrap.info();
         Ok(self.dir.set_bootstrap_state(state.clone(), topology.clone())?)
     }
 
     /// Passes a peer's `NodeInfo` to the state machine. If this node must join that peer's cluster, adds the members to
     /// its contacts.
-    fn on_node_info(&mut self, info: &NodeInfo) -> Result<(), StartError> {
+    fn on_node_info(&mut self, info: &NodeInfo) -> Result<(), MemberError> {
         self.check_defaults(info)?;
         if self.bootstrap.on_node_info(self.clock.now().mono, info).map_err(to_start_error)? {
             self.persist()?;
@@ -287,35 +286,33 @@ impl<'a> BootstrapDriver<'a> {
     }
 
     /// Fails if `other` is a member of this node's cluster that shows that this node has chosen the wrong defaults.
-    fn check_defaults(&self, other: &NodeInfo) -> Result<(), StartError> {
+    fn check_defaults(&self, other: &NodeInfo) -> Result<(), MemberError> {
         let cluster = self.bootstrap.joinable_cluster(other).map(|(identity, _)| identity);
         let is_member = cluster.is_some_and(|cluster| self.bootstrap.identity().is_none_or(|own| own == cluster));
         match self.config.defaults.revised_by(other) {
-            Some(defaults) if is_member => Err(StartError::OtherDefaults(Box::new(defaults))),
+            Some(defaults) if is_member => Err(MemberError::OtherDefaults(Box::new(defaults))),
             _ => Ok(()),
         }
     }
 
     /// Stores the membership of this node in a running cluster. After a crash before the last write, the next process
     /// repeats the request, and gets the same response.
-    fn on_admitted(&mut self, identity: ClusterIdentity, admitted: Admitted) -> Result<(), StartError> {
+    fn on_admitted(&mut self, identity: ClusterIdentity, admitted: Admitted) -> Result<(), MemberError> {
         let Admitted { topology, restore_info, plugin_records } = admitted;
-        if !self.bootstrap.on_admitted(identity, topology, &restore_info.skip_setting()) {
+        let skip_setting = self.config.files.decode_restore_summary(&restore_info)?.skip_setting;
+        if !self.bootstrap.on_admitted(identity, topology, &skip_setting) {
             return Ok(());
         }
-        if restore_info != RestoreInfo::read(self.dir.path()).map_err(StartError::Restore)? {
-            restore_info.write(self.dir.path()).map_err(StartError::Restore)?;
-        }
-        plugin_records.write(self.dir.path()).map_err(StartError::Plugins)?;
+        self.config.files.write(self.dir.path(), &restore_info, plugin_records)?;
         self.responses.values().flatten().try_for_each(|info| self.bootstrap.learn_level(info))?;
         self.persist()?;
-        print_line("cluster     this node has joined the cluster");
+        (self.config.print_line)("cluster     this node has joined the cluster");
         Ok(())
     }
 
     /// Handles the response or error from the peer at `addr`. Fails if the response shows that this node is
     /// misconfigured.
-    fn on_response(&mut self, addr: &str, response: Result<NodeInfo, RpcTransportError>) -> Result<(), StartError> {
+    fn on_response(&mut self, addr: &str, response: Result<NodeInfo, RpcTransportError>) -> Result<(), MemberError> {
         let lowest_id_addr = self.options.nodes.0.values().next();
         let is_from_bootstrap_node = !self.bootstrap.info().is_bootstrap_node()
             && self.options.join.iter().chain(lowest_id_addr).any(|candidate| candidate == addr);
@@ -331,7 +328,7 @@ impl<'a> BootstrapDriver<'a> {
                 let local_id = info.member.node;
                 let listed = listed.map_or(0, |(id, _)| id.0);
                 if !may_be_stale(addr) {
-                    return Err(StartError::Cluster(format!(
+                    return Err(MemberError::Cluster(format!(
                         "this is node {local_id}, but the peer list assigns its address {addr} to node {listed}. \
                          Start it with --node-id {listed}, or correct the list."
                     )));
@@ -346,7 +343,7 @@ impl<'a> BootstrapDriver<'a> {
             Err(error @ RpcTransportError::SecretMismatch)
                 if is_from_bootstrap_node && self.bootstrap.identity().is_none() && !may_be_stale(addr) =>
             {
-                return Err(StartError::Cluster(format!("cannot join the node at {addr}: {error}.")));
+                return Err(MemberError::Cluster(format!("cannot join the node at {addr}: {error}.")));
             }
             // Other errors are retried at the next tick, and the status shows them.
             Err(_) => {}
@@ -373,24 +370,24 @@ impl<'a> BootstrapDriver<'a> {
             status::describe_bootstrap(self.bootstrap.info(), self.options, &self.responses)
         };
         if *self.status.borrow() != message {
-            print_line(&format!("cluster     {message}"));
+            (self.config.print_line)(&format!("cluster     {message}"));
             self.status.send_replace(message);
         }
     }
 }
 
-/// Converts `error` to a `StartError`. Two setting mismatches get their own messages: a different backup and a
+/// Converts `error` to a `MemberError`. Two setting mismatches get their own messages: a different backup and a
 /// different number of skipped seqs.
-fn to_start_error(error: ClusterJoinError) -> StartError {
+fn to_start_error(error: ClusterJoinError) -> MemberError {
     match error {
         ClusterJoinError::SettingMismatch { node, key, local, remote } if key == BACKUP_KEY => {
-            StartError::Cluster(format!(
+            MemberError::Cluster(format!(
                 "this node begins with {local}, and node {node} with {remote}. Restore the same backup into an empty \
                  data directory for every node of the new cluster."
             ))
         }
         ClusterJoinError::SettingMismatch { node, key, local, remote } if key == SKIPPED_SEQS_KEY => {
-            StartError::Cluster(format!(
+            MemberError::Cluster(format!(
                 "the number of skipped seqs is {local} on this node, and {remote} on node {node}. Restore the backup \
                  with the same --seq-skip for every node of the new cluster."
             ))

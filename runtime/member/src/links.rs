@@ -1,21 +1,19 @@
-//! Starts the links of a cluster node, and makes them follow the topology.
+//! Creates the links of a member, makes them follow the topology, and detects when the node must leave its cluster.
 
-use super::bootstrap::BootstrapResult;
-use super::{PeerOptions, StartError, advertise, for_cluster_slot};
+use crate::PeerOptions;
+use crate::bootstrap::BootstrapResult;
 use std::collections::BTreeMap;
-use std::io;
-use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
-use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::watch;
 use wukong_api::bootstrap::{ClusterJoinError, NodeInfo};
+use wukong_api::ids::{SlotId, shard_of};
+use wukong_api::state_machine::LifecycleState;
 use wukong_api::store::topology::Topology;
-use wukong_backup::RestoreInfo;
+use wukong_dir::DataDir;
 use wukong_net::cluster::{Cluster, ClusterParts};
 use wukong_net::inbox::Inbox;
-use wukong_net::peers::{Admission, IncomingRpcs, LocalProcess, PeerLimits, Peers, PeersConfig, thread};
-use wukong_storage::Storage;
+use wukong_net::peers::{Admission, IncomingRpcs, LocalProcess, PeerLimits, Peers, PeersConfig};
 
 /// Delay before a failed write of the topology is retried.
 const STORE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -25,27 +23,31 @@ const PLACEMENT_WRITE_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum time that a retired node waits for the write of the topology that has retired it.
 const RETIREMENT_WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The links to the other nodes, and the first of the threads that run them.
-pub(super) struct Links {
+/// The links to the other nodes.
+pub struct Links {
+    /// The handle through which the shards use the links.
     pub peers: Peers,
+    /// The view of the cluster, and the node RPC client.
     pub cluster: Arc<Cluster>,
+    /// Closes all links when it is set to `true`.
     pub shutdown: watch::Sender<bool>,
-    pub thread: JoinHandle<io::Result<()>>,
     adopted_topologies: watch::Receiver<Option<Arc<Topology>>>,
 }
 
-/// The inputs of [`Links::start`] that do not come from the bootstrap.
-pub(super) struct LinkParts<'a> {
+/// The inputs of [`Links::new`] that do not come from the bootstrap.
+pub struct LinkParts<'a> {
+    /// The identity of this process.
     pub local: LocalProcess,
+    /// The cluster options.
     pub options: &'a PeerOptions,
-    /// The peer port.
-    pub listener: TcpListener,
+    /// The limits of the queues and of unauthenticated connections.
     pub limits: PeerLimits,
-    /// The number of threads that serve the links.
-    pub threads: u8,
-    /// The address to which the HTTP API is bound.
-    pub http: SocketAddr,
-    pub restore_info: &'a RestoreInfo,
+    /// The address at which backends reach the HTTP API.
+    pub api_addr: String,
+    /// The restore history, which a joining node copies.
+    pub restore_info: serde_json::Value,
+    /// The restore epoch of the data. 0 if it was never restored.
+    pub restore_epoch: u64,
     /// The inboxes of all shards, indexed by shard id.
     pub inboxes: &'a [Arc<Inbox>],
     /// The latest topology that the shards have adopted. It may not be stored yet.
@@ -55,16 +57,17 @@ pub(super) struct LinkParts<'a> {
 }
 
 impl Links {
-    /// Starts the threads that maintain the links to the other members of the cluster.
-    pub fn start(parts: LinkParts<'_>, membership: BootstrapResult) -> Result<(Self, IncomingRpcs), StartError> {
+    /// Creates the links to the other members. The caller must run them with [`wukong_net::peers::run`], pass the
+    /// returned requests to [`Cluster::serve_rpc`], and run [`follow_topology`].
+    #[must_use]
+    pub fn new(parts: LinkParts<'_>, membership: BootstrapResult) -> (Self, IncomingRpcs) {
         let LinkParts {
             local,
             options,
-            listener,
             limits,
-            threads,
-            http,
+            api_addr,
             restore_info,
+            restore_epoch,
             inboxes,
             adopted_topologies,
             seed,
@@ -85,27 +88,58 @@ impl Links {
             },
         };
         let peers = Peers::new(config, inboxes.to_vec());
+        let inbox = for_cluster_slot(inboxes, topology.cluster_slot()).clone();
         let cluster = Arc::new(Cluster::new(ClusterParts {
             id: state.identity.cluster,
-            info: NodeInfo { restore_epoch: restore_info.history().epoch, ..info },
+            info: NodeInfo { restore_epoch, ..info },
             topology,
             addr_overrides: options.nodes.clone(),
-            restore_info: serde_json::json!(restore_info),
-            api_addr: advertise::reachable_addr(http).to_string(),
+            restore_info,
+            api_addr,
             peers: peers.clone(),
             rpc_transport,
-            inbox: for_cluster_slot(inboxes).clone(),
+            inbox,
         }));
-        let (shutdown, shutdown_receiver) = watch::channel(false);
-        let thread = thread::spawn(peers.clone(), listener, threads, shutdown_receiver).map_err(StartError::Threads)?;
-        Ok((Self { peers, cluster, shutdown, thread, adopted_topologies }, incoming_rpcs))
+        (Self { peers, cluster, shutdown: watch::Sender::new(false), adopted_topologies }, incoming_rpcs)
+    }
+
+    /// Waits until the node must leave its cluster, and returns the reason: its configuration conflicts with the stored
+    /// cluster state, its store is retired, its cluster is a mistaken second one, or it must yield to a clone. `states`
+    /// has the lifecycle state of each shard.
+    pub async fn wait_for_error(&self, states: &[watch::Receiver<LifecycleState>], dir: &DataDir) -> ClusterJoinError {
+        tokio::select! {
+            biased;
+            error = self.cluster.wait_for_conflict() => {
+                if matches!(error, ClusterJoinError::CloneLinked(_)) {
+                    // The shards would begin to use the links during the shutdown.
+                    self.shutdown.send_replace(true);
+                } else if let Err(error) = dir.mark_second_cluster(&error.to_string()) {
+                    // Without the mark, a service manager restarts the node, and it accepts messages again.
+                    tracing::error!(%error, "failed to mark the data directory; do not start this node again");
+                }
+                error
+            }
+            error = self.wait_until_retired() => error,
+            error = self.wait_for_state_mismatch(states) => error,
+        }
+    }
+
+    /// Waits until the node's configuration conflicts with the stored cluster state, and returns the conflict.
+    async fn wait_for_state_mismatch(&self, states: &[watch::Receiver<LifecycleState>]) -> ClusterJoinError {
+        let mut state = for_cluster_slot(states, self.cluster.topology().cluster_slot()).clone();
+        while state.wait_for(|s| s.cluster_mismatch).await.is_ok() {
+            if let Some(error) = self.cluster.cluster_report().await.and_then(|report| report.join_error) {
+                return error;
+            }
+        }
+        std::future::pending().await
     }
 
     /// Waits until the shards have adopted a topology that retires this node's store, and returns the reason.
     ///
     /// The disk of a retired store is often full or broken, so this returns even if the topology cannot be stored. The
     /// next process then learns of the retirement from the other nodes.
-    pub async fn wait_until_retired(&self) -> ClusterJoinError {
+    async fn wait_until_retired(&self) -> ClusterJoinError {
         let mut adopted = self.adopted_topologies.clone();
         let store = self.cluster.info.member.replica();
         let error = loop {
@@ -127,18 +161,25 @@ impl Links {
     }
 }
 
+/// Returns the element of `by_shard` for the shard that hosts `cluster_slot`, the additional slot that replicates the
+/// cluster's identity and shared settings.
+fn for_cluster_slot<T>(by_shard: &[T], cluster_slot: SlotId) -> &T {
+    &by_shard[usize::from(shard_of(cluster_slot, by_shard.len() as u8).0)]
+}
+
 /// Stores the latest topology that the shards have `adopted` in the data directory, and only then passes it to
 /// `cluster`. Returns when the shards have exited.
-pub(super) async fn follow_topology(
+#[cfg_attr(madsim, expect(deprecated, reason = "madsim runs the blocking write as an ordinary task"))]
+pub async fn follow_topology(
     mut adopted: watch::Receiver<Option<Arc<Topology>>>,
-    storage: Arc<Storage>,
+    dir: Arc<impl AsRef<DataDir> + Send + Sync + 'static>,
     cluster: Arc<Cluster>,
 ) {
     while adopted.changed().await.is_ok() {
         let Some(topology) = adopted.borrow_and_update().clone() else { continue };
-        let storage = storage.clone();
+        let dir = dir.clone();
         let stored = topology.clone();
-        match tokio::task::spawn_blocking(move || storage.dir().store_topology(&stored)).await {
+        match tokio::task::spawn_blocking(move || (*dir).as_ref().store_topology(&stored)).await {
             Ok(Ok(())) => {
                 log_member_changes(&cluster.topology(), &topology);
                 cluster.set_topology(topology.clone());

@@ -1,7 +1,7 @@
 //! The messages with which a starting node says what it is waiting for.
 
-use super::address::StartAddrs;
-use crate::node::PeerOptions;
+use crate::PeerOptions;
+use crate::address::StartAddrs;
 use std::collections::BTreeMap;
 use std::path::{self, Path};
 use wukong_api::bootstrap::{BootstrapPlan, NodeInfo, StartObstacle};
