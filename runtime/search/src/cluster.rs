@@ -10,7 +10,6 @@
 //! The indexes follow the topology (docs/internals/membership.md, "Search indexes").
 
 use crate::backlog::Backlog;
-use crate::deletions::Subject;
 use crate::entry::Document;
 use crate::{Error, Search, feed, limits};
 use serde::de::DeserializeOwned;
@@ -24,6 +23,7 @@ use wukong_api::limits::BOOTSTRAP_NODES_MAX;
 use wukong_api::store::rows::Replica;
 use wukong_api::store::topology::{NodeRecord, NodeState, Topology};
 use wukong_hooks::{ConfigSource, Hub};
+use wukong_maintenance::retention::Subject;
 use wukong_net::cluster::Cluster;
 use wukong_net::concurrent;
 use wukong_net::rpc::{Base64Bytes, Rpc, RpcClass};

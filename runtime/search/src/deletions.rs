@@ -16,8 +16,8 @@ use wukong_api::api::retention::{LogState, ReadLogStates};
 use wukong_api::ids::{ChannelKey, SlotId, kind, slot_of};
 use wukong_api::limits::LOG_STATES_MAX;
 use wukong_api::store::retention::SeqSet;
+use wukong_maintenance::retention::{Residue, Subject};
 use wukong_net::concurrent;
-use wukong_proto::Text;
 use wukong_util::sync::lock;
 
 /// The states of some channels' logs. A channel that is not listed counts as having no deleted messages.
@@ -46,26 +46,6 @@ impl LogStates {
     }
 }
 
-/// A channel or a user that is being erased.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Subject {
-    /// A channel, in stored form.
-    Channel(ChannelKey),
-    /// A user. This covers the messages that the user sent or that are addressed to the user alone, and all messages of
-    /// the channels whose id contains the uid, such as person channels.
-    User(Text),
-}
-
-/// The data of a [`Subject`] that remains in the indexes after [`Search::purge`].
-#[derive(Clone, Debug, Default)]
-pub struct Residue {
-    /// The number of index entries, summed over all nodes that were checked. Each node has one entry per message.
-    pub entries: u64,
-    /// The nodes whose index could not be checked, for example because the node is down. Such a node removes the
-    /// entries in its next retention pass.
-    pub unchecked_nodes: Vec<u16>,
-}
-
 /// The result of [`Search::purge_step`].
 #[derive(Serialize, Deserialize)]
 pub struct PurgeProgress {
@@ -84,47 +64,45 @@ struct SubjectEntries {
     next: Option<i64>,
 }
 
-impl Subject {
-    /// Returns the page of the subject's entries that starts at the rowid `from`.
-    fn read_entries(&self, db: &Connection, from: i64) -> rusqlite::Result<SubjectEntries> {
-        let db = db.unchecked_transaction()?;
-        let mut page = SubjectEntries::default();
-        let (mut candidates, uid) = match self {
-            Self::Channel(channel) => (Log::of_channel(&db, channel)?, None),
-            Self::User(uid) => (Log::page(&db, logs::log_of(from), limits::PURGE_LOGS)?, Some(uid.as_str())),
-        };
-        candidates.sort_by_key(|log| log.id);
-        let has_more_logs = uid.is_some() && candidates.len() == limits::PURGE_LOGS;
-        page.next = candidates.last().filter(|_| has_more_logs).map(|last| last.rowids().end() + 1);
-        let mut select =
-            db.prepare_cached("SELECT id, sender, audience FROM messages WHERE id BETWEEN ? AND ? ORDER BY id")?;
-        let mut scanned = 0;
-        let mut found = 0;
-        let mut stopped_at = None;
-        for log in candidates {
-            let is_named = |uid: &str| kind::names(&log.channel, uid);
-            let only_user = uid.filter(|uid| !is_named(uid)).map(name_hash);
-            let mut seqs = Vec::new();
-            let mut rows = select.query([from.max(*log.rowids().start()), *log.rowids().end()])?;
-            while let Some(row) = rows.next()? {
-                let (id, sender, viewers): (i64, i64, Option<Vec<u8>>) = row.try_into()?;
-                if scanned == limits::PURGE_SCAN_ROWS || found + seqs.len() == limits::DELETE_BATCH_ROWS {
-                    stopped_at = Some(id);
-                    break;
-                }
-                scanned += 1;
-                let recipients = viewers.iter().flat_map(|all| all.chunks(8)).filter(|v| *v != sender.to_be_bytes());
-                let is_selected = only_user.is_none_or(|user| user == sender || recipients.eq([user.to_be_bytes()]));
-                seqs.extend(is_selected.then(|| logs::seq_of(id)));
+/// Returns the page of the entries of `subject` that starts at the rowid `from`.
+fn read_entries(subject: &Subject, db: &Connection, from: i64) -> rusqlite::Result<SubjectEntries> {
+    let db = db.unchecked_transaction()?;
+    let mut page = SubjectEntries::default();
+    let (mut candidates, uid) = match subject {
+        Subject::Channel(channel) => (Log::of_channel(&db, channel)?, None),
+        Subject::User(uid) => (Log::page(&db, logs::log_of(from), limits::PURGE_LOGS)?, Some(uid.as_str())),
+    };
+    candidates.sort_by_key(|log| log.id);
+    let has_more_logs = uid.is_some() && candidates.len() == limits::PURGE_LOGS;
+    page.next = candidates.last().filter(|_| has_more_logs).map(|last| last.rowids().end() + 1);
+    let mut select =
+        db.prepare_cached("SELECT id, sender, audience FROM messages WHERE id BETWEEN ? AND ? ORDER BY id")?;
+    let mut scanned = 0;
+    let mut found = 0;
+    let mut stopped_at = None;
+    for log in candidates {
+        let is_named = |uid: &str| kind::names(&log.channel, uid);
+        let only_user = uid.filter(|uid| !is_named(uid)).map(name_hash);
+        let mut seqs = Vec::new();
+        let mut rows = select.query([from.max(*log.rowids().start()), *log.rowids().end()])?;
+        while let Some(row) = rows.next()? {
+            let (id, sender, viewers): (i64, i64, Option<Vec<u8>>) = row.try_into()?;
+            if scanned == limits::PURGE_SCAN_ROWS || found + seqs.len() == limits::DELETE_BATCH_ROWS {
+                stopped_at = Some(id);
+                break;
             }
-            found += seqs.len();
-            page.seqs.extend((!seqs.is_empty()).then_some((log, seqs)));
-            if stopped_at.is_some() {
-                return Ok(SubjectEntries { next: stopped_at, ..page });
-            }
+            scanned += 1;
+            let recipients = viewers.iter().flat_map(|all| all.chunks(8)).filter(|v| *v != sender.to_be_bytes());
+            let is_selected = only_user.is_none_or(|user| user == sender || recipients.eq([user.to_be_bytes()]));
+            seqs.extend(is_selected.then(|| logs::seq_of(id)));
         }
-        Ok(page)
+        found += seqs.len();
+        page.seqs.extend((!seqs.is_empty()).then_some((log, seqs)));
+        if stopped_at.is_some() {
+            return Ok(SubjectEntries { next: stopped_at, ..page });
+        }
     }
+    Ok(page)
 }
 
 impl Search {
@@ -240,7 +218,7 @@ impl Search {
     /// # Errors
     /// Returns an error if the index cannot be used, or if the state of a channel cannot be read.
     pub async fn purge_step(&self, subject: Subject, from: i64) -> Result<PurgeProgress, Error> {
-        let SubjectEntries { seqs, next } = self.read_index(move |db| subject.read_entries(db, from)).await?;
+        let SubjectEntries { seqs, next } = self.read_index(move |db| read_entries(&subject, db, from)).await?;
         let channels = seqs.iter().map(|(log, _)| log.channel.clone()).collect();
         let states = self.log_states(channels).await?;
         let mut kept = 0;

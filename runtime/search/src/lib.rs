@@ -26,7 +26,7 @@ mod workers;
 
 pub use backlog::Backlog;
 pub use cluster::SearchRpc;
-pub use deletions::{PurgeProgress, Residue, Subject};
+pub use deletions::PurgeProgress;
 pub use entry::CONTENT_FIELD;
 pub use error::Error;
 pub use find::{Hits, Matches};

@@ -6,11 +6,8 @@
 //! - [`inspect`]: read-only database queries for operators, such as listing channels and users.
 //! - [`retention`]: message retention and data erasure.
 
-#[cfg(test)]
-mod fake_shards;
 pub mod files;
 pub mod inspect;
 pub mod metrics;
 pub mod monitor;
-mod pacing;
 pub mod retention;

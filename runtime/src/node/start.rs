@@ -51,7 +51,7 @@ use wukong_search::{Index, Search};
 use wukong_services::files::Files;
 use wukong_services::inspect::Inspector;
 use wukong_services::monitor::{Monitor, MonitorConfig};
-use wukong_services::retention::Retention;
+use wukong_services::retention::{Retention, StoredData};
 use wukong_storage::{DataDir, Storage, StorageOptions, file_limit};
 use wukong_util::access::{CrossOriginPolicy, Host};
 use wukong_util::clock::Clock;
@@ -225,8 +225,8 @@ pub(super) async fn start(
     let (hub, hook_threads) = Hub::start(inboxes.clone(), timeouts.hook_recovery).map_err(StartError::Threads)?;
     let search = index.map(|index| Search::start(index, &hub, shards_handle.clone(), &storage, cluster.clone()));
     let search = search.transpose().map_err(StartError::Threads)?;
-    let retention =
-        Retention::new(shards_handle.clone(), SLOTS, config.shards, Arc::downgrade(&storage), search.clone());
+    let stored_data = StoredData { storage: Arc::downgrade(&storage), search: search.clone() };
+    let retention = Retention::new(shards_handle.clone(), SLOTS, config.shards, stored_data);
     hub.runtime().spawn(retention.clone().run_periodically(config.retention.interval));
     let notifier_files = file_budget.hooks * config.notifications.file_descriptors() / hook_files.max(1);
     webhook::start(&hub, &config.webhooks, file_budget.hooks - notifier_files, config.shards, &config.data_dir)

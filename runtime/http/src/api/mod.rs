@@ -58,7 +58,7 @@ use wukong_services::files::Files;
 use wukong_services::inspect::Inspector;
 use wukong_services::metrics::Metric;
 use wukong_services::monitor::Monitor;
-use wukong_services::retention::Retention;
+use wukong_services::retention::{Retention, StoredData};
 use wukong_types::restore::RestoreHistory;
 use wukong_util::access::{CrossOriginPolicy, TrustedProxies};
 
@@ -237,7 +237,7 @@ impl Api {
         let started_at = Instant::now();
         let last_cpu_sample = Mutex::new((started_at, Duration::ZERO));
         Self {
-            retention: Retention::new(core.clone(), 0, 0, std::sync::Weak::new(), None),
+            retention: Retention::new(core.clone(), 0, 0, StoredData::default()),
             core,
             auth,
             user_auth: user_auth::UserAuth::default(),

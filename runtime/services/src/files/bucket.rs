@@ -129,14 +129,6 @@ impl FileBucket {
 mod tests {
     use super::*;
 
-    impl FileBucket {
-        pub(in crate::files) fn unreachable() -> Self {
-            let bucket = parse_bucket("http://127.0.0.1:1/chat", "r".into()).unwrap();
-            let client = http::client_builder(tls::client_config(false).unwrap()).build().unwrap();
-            Self { internal: bucket.clone(), public: bucket, credentials: Credentials::new("key", "secret"), client }
-        }
-    }
-
     #[test]
     fn bucket_is_in_the_path_or_in_the_host_name() {
         let base_url = |text: &str| parse_bucket(text, "r".into()).map(|bucket| bucket.base_url().to_string());

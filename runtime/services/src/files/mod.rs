@@ -1,37 +1,27 @@
-//! Attachments (docs/guide/files.md). The core decides which files exist. This module signs their URLs, and
-//! periodically *sweeps* the slots that the node leads: it deletes the objects that the core has released.
+//! Attachments (docs/guide/files.md). The core decides which files exist. This module signs their URLs, and runs
+//! the [`FileSweep`] on the bucket.
 
 mod bucket;
 
 pub use bucket::{BucketSetupError, FileBucket};
 
 use crate::metrics::Metric;
-use crate::pacing::{BATCH_COST_MAX, Pacer, Throttle};
+use futures_util::future::BoxFuture;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::Mutex;
-use tokio::time::{Instant, sleep};
-use wukong_api::api::retention::ReadLocalStatus;
-use wukong_api::api::{CheckFile, CreateFile, FileState, FileTimeouts, RemoveFile, RequestSpec, ScanFiles, Validate};
+use tokio::time::Instant;
+use wukong_api::api::{CreateFile, FileTimeouts, Validate};
 use wukong_api::error::{ErrorCode, Refusal};
-use wukong_api::ids::SlotId;
 use wukong_api::limits::CALL_TIMEOUT;
-use wukong_net::concurrent;
-use wukong_net::shards::{ShardApi, refusal_text};
+use wukong_maintenance::file_sweep::{FileSweep, ObjectStore};
+use wukong_net::shards::ShardApi;
 use wukong_proto::Text;
 use wukong_util::limits::SLOTS;
 
 /// The time for which the result of a probe of the bucket is reused.
 const PROBE_TTL: Duration = Duration::from_secs(1);
-/// A node that restarts more often than it sweeps must still sweep.
-const FIRST_SWEEP_DELAY_MAX: Duration = Duration::from_secs(60);
-/// Maximum number of pages of a log that one sweep searches for one file. The next sweep continues.
-const SEARCH_PAGES_MAX: usize = 10_000;
-/// Maximum number of slots that a sweep works on at a time, and therefore of its connections to the bucket.
-const SWEEP_SLOTS_MAX: usize = 4;
-/// The cost of a shard call of a sweep. Each call may read a page of a log.
-const CALL_COST: u64 = BATCH_COST_MAX / SWEEP_SLOTS_MAX as u64;
 
 /// The operator's settings for attachments.
 #[derive(Clone, Debug)]
@@ -147,77 +137,17 @@ impl Files {
     pub async fn sweep_periodically(self: Arc<Self>) {
         // The probe logs wrong settings before the first user meets them.
         let _ = self.check_bucket().await;
-        sleep(self.options.sweep_interval.min(FIRST_SWEEP_DELAY_MAX)).await;
-        loop {
-            if let Err(error) = self.sweep().await {
-                tracing::warn!(%error, "some unused attachments were not deleted; the next sweep will retry them");
-            }
-            sleep(self.options.sweep_interval).await;
-        }
-    }
-
-    /// Continues after a slot that fails, and returns the error of the lowest such slot.
-    async fn sweep(&self) -> Result<(), String> {
-        let throttle = Throttle::new();
-        let pacer = Pacer::new(&throttle);
-        let results = concurrent::map(0..SLOTS, SWEEP_SLOTS_MAX, |slot| self.sweep_slot(&pacer, SlotId(slot))).await;
-        results.into_iter().collect()
-    }
-
-    async fn call<R: RequestSpec>(&self, pacer: &Pacer<'_>, request: R) -> Result<R::Response, String> {
-        let _batch = pacer.admit(CALL_COST).await;
-        self.core.request(request, CALL_TIMEOUT).await.map_err(refusal_text)
-    }
-
-    /// Continues after a file that fails, and returns the last error.
-    async fn sweep_slot(&self, pacer: &Pacer<'_>, slot: SlotId) -> Result<(), String> {
-        let mut after = None;
-        let mut result = Ok(());
-        while self.core.not_ready_reason().is_none() && self.call(pacer, ReadLocalStatus { slot }).await?.is_leader {
-            let page = self.call(pacer, ScanFiles { slot, after }).await?;
-            for id in page.ids {
-                result = self.sweep_file(pacer, id).await.and(result);
-            }
-            after = page.next;
-            if after.is_none() {
-                break;
-            }
-        }
-        result
-    }
-
-    async fn sweep_file(&self, pacer: &Pacer<'_>, id: Text) -> Result<(), String> {
-        for _ in 0..SEARCH_PAGES_MAX {
-            match self.call(pacer, CheckFile { id: id.clone(), sweep: Some(self.options.timeouts) }).await? {
-                FileState::Scanning => {}
-                FileState::Deletable { is_final } => {
-                    self.options.bucket.delete(&id).await.inspect_err(|_| self.count(Operation::BucketFailure))?;
-                    self.count(Operation::Delete);
-                    return if is_final { self.call(pacer, RemoveFile { id }).await } else { Ok(()) };
-                }
-                FileState::Available { .. } | FileState::Unlinked | FileState::Gone => break,
-            }
-        }
-        Ok(())
+        let FileOptions { timeouts, sweep_interval: interval, .. } = self.options;
+        FileSweep { core: &*self.core, slots: SLOTS, timeouts, interval, bucket: &*self }.run_periodically().await;
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::fake_shards::FakeShards;
-
-    #[tokio::test]
-    async fn sweep_works_on_several_slots_concurrently() {
-        let options = FileOptions {
-            bucket: FileBucket::unreachable(),
-            link_base: String::new(),
-            size_max: 1,
-            daily_quota: 1,
-            timeouts: FileTimeouts { upload_ms: 1, unused_ms: 1 },
-            sweep_interval: Duration::ZERO,
-        };
-        let shards = FakeShards::new(|_| None);
-        shards.assert_stalls_with(2..=SWEEP_SLOTS_MAX, Files::new(shards.clone(), options).sweep()).await;
+impl ObjectStore for Files {
+    fn delete<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            let result = self.options.bucket.delete(id).await;
+            self.count(if result.is_ok() { Operation::Delete } else { Operation::BucketFailure });
+            result
+        })
     }
 }

@@ -10,7 +10,7 @@ use wukong_api::api::{Authorize, ChannelLocator};
 use wukong_api::ids::{ChannelKey, access, channel};
 use wukong_api::store::access::Action;
 use wukong_api::store::retention::RetentionRule;
-use wukong_search::Subject;
+use wukong_services::retention::Subject;
 use wukong_types::retention::{
     CompactionReport, DeleteMessagesRequest, DeletedMessages, EraseReport, PassStats, RetentionStatus, Rule, RuleScope,
     TargetParam,

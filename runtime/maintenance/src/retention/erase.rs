@@ -3,7 +3,7 @@
 //! A dry run takes the same steps, but counts the data instead of deleting it. A dry run after an erasure therefore
 //! shows whether the erasure has left anything behind, for each kind of data in [`EraseStats`].
 
-use super::{Retention, limits};
+use super::{Retention, Subject, limits};
 use wukong_api::api::retention::{
     Deletion, EraseRows, ErasedRows, FindUserLists, RowSubject, Selection, SetRule, UserLists,
 };
@@ -15,7 +15,6 @@ use wukong_api::store::lists::ListKind;
 use wukong_api::tables::owners::Tally;
 use wukong_net::concurrent;
 use wukong_proto::Text;
-use wukong_search::{Residue, Subject};
 use wukong_types::retention::{EraseReport, EraseStats, RemainingData};
 
 pub(super) const ALL_MESSAGES: Selection = Selection::Range { from: 1, to: u64::MAX };
@@ -25,10 +24,7 @@ impl Retention {
     pub async fn erase_and_verify(&self, subject: Subject, dry_run: bool) -> Result<EraseReport, Refusal> {
         let erased = if dry_run { EraseStats::default() } else { self.erase(&subject, false).await? };
         let stored = self.erase(&subject, true).await?;
-        let residue = match &self.search {
-            Some(search) => search.purge(subject).await.map_err(|error| Refusal::Invalid(error.to_string().into()))?,
-            None => Residue { entries: 0, unchecked_nodes: Vec::new() },
-        };
+        let residue = self.node_data.purge_indexes(subject).await?;
         let search_entries = residue.entries;
         let unchecked_nodes = residue.unchecked_nodes.len();
         Ok(EraseReport { erased, left: RemainingData { stored, search_entries, unchecked_nodes } })

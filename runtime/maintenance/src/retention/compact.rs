@@ -13,7 +13,6 @@ use wukong_api::error::Refusal;
 use wukong_api::ids::SlotId;
 use wukong_net::concurrent;
 use wukong_net::shards::refusal_text;
-use wukong_storage::CompactionSummary;
 use wukong_types::retention::CompactionReport;
 
 impl Retention {
@@ -23,10 +22,7 @@ impl Retention {
         let truncated = self.truncate_slot_logs().await;
         // This node has now applied all earlier deletions, even if it was down, so the count includes them.
         let unpruned = self.count_unpruned().await?;
-        let completion = self.storage.upgrade().ok_or(Refusal::Busy)?.compact();
-        let summary = completion.await.map_err(|_| Refusal::Busy)?;
-        let CompactionSummary { bytes_before, bytes_after } =
-            summary.map_err(|e| Refusal::Invalid(e.to_string().into()))?;
+        let [bytes_before, bytes_after] = self.node_data.compact_database().await?;
         truncated.map_err(|(slot, error)| {
             let message = format!(
                 "the database was compacted, but the log of slot {slot} may still contain deleted text: {}; \
@@ -35,7 +31,7 @@ impl Retention {
             );
             Refusal::Invalid(message.into())
         })?;
-        self.prune_index(true).await.map(|()| CompactionReport { bytes_before, bytes_after, unpruned })
+        self.node_data.prune_index(true).await.map(|()| CompactionReport { bytes_before, bytes_after, unpruned })
     }
 
     /// Removes from this node's slot logs all entries that the leaders had applied when this function was called.

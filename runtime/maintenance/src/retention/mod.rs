@@ -11,13 +11,16 @@
 mod compact;
 mod erase;
 mod limits;
+mod node_data;
 mod pass;
 #[cfg(test)]
 mod tests;
 mod user_messages;
 
+pub use node_data::{NodeData, Residue, Subject};
+
 use crate::pacing::Throttle;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
@@ -29,8 +32,6 @@ use wukong_api::store::retention::RetentionRule;
 use wukong_net::concurrent;
 use wukong_net::shards::{ShardApi, refusal_text};
 use wukong_proto::{ReasonCode, Text};
-use wukong_search::Search;
-use wukong_storage::Storage;
 use wukong_types::retention::PassStats;
 use wukong_util::sync::lock;
 
@@ -76,8 +77,7 @@ pub struct Retention {
     core: Arc<dyn ShardApi>,
     slots: u16,
     shards: u8,
-    storage: Weak<Storage>,
-    search: Option<Arc<Search>>,
+    node_data: Box<dyn NodeData>,
     job_permits: Arc<Semaphore>,
     table_scan_permits: Semaphore,
     throttle: Throttle,
@@ -87,22 +87,15 @@ pub struct Retention {
 }
 
 impl Retention {
-    /// Creates the retention service. `slots` is the total number of slots, `shards` is the number of shards on this
-    /// node, and `search` is `None` if search is disabled.
+    /// Creates the retention service. `slots` is the total number of slots, and `shards` is the number of shards on
+    /// this node.
     #[must_use]
-    pub fn new(
-        core: Arc<dyn ShardApi>,
-        slots: u16,
-        shards: u8,
-        storage: Weak<Storage>,
-        search: Option<Arc<Search>>,
-    ) -> Arc<Self> {
+    pub fn new(core: Arc<dyn ShardApi>, slots: u16, shards: u8, node_data: impl NodeData + 'static) -> Arc<Self> {
         Arc::new(Self {
             core,
             slots,
             shards,
-            storage,
-            search,
+            node_data: Box::new(node_data),
             job_permits: Arc::new(Semaphore::new(limits::CONCURRENT_JOBS_MAX)),
             table_scan_permits: Semaphore::new(limits::NODE_TABLE_SCANS_MAX),
             throttle: Throttle::new(),
@@ -201,7 +194,7 @@ impl Retention {
         if dry_run {
             return PassStats { took_ms: started.elapsed().as_millis() as u64, ..stats };
         }
-        record_result(&mut stats, || "search".to_owned(), self.prune_index(false).await);
+        record_result(&mut stats, || "search".to_owned(), self.node_data.prune_index(false).await);
         stats.took_ms = started.elapsed().as_millis() as u64;
         if stats.failed > 0 {
             tracing::warn!(
@@ -227,14 +220,5 @@ impl Retention {
             tracing::info!(deleted, blocked_by_hooks, "retention pass finished");
         }
         lock(&self.last_pass).insert(stats).clone()
-    }
-
-    /// Removes deleted messages from this node's search index. If `compact` is `true`, also rewrites the index file, so
-    /// that the file no longer contains the text of those messages.
-    async fn prune_index(&self, compact: bool) -> Result<(), Refusal> {
-        let Some(search) = &self.search else { return Ok(()) };
-        let to_refusal = |error: wukong_search::Error| Refusal::Invalid(error.to_string().into());
-        search.remove_deleted().await.map_err(to_refusal)?;
-        if compact { search.compact().await.map_err(to_refusal) } else { Ok(()) }
     }
 }

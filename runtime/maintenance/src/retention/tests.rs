@@ -2,14 +2,31 @@
 
 use super::*;
 use crate::fake_shards::{FakeShards, poll_until};
+use futures_util::future::BoxFuture;
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use wukong_api::api::retention::{HookRowPage, HookRowPosition, RetentionCandidates, Selection};
 use wukong_api::api::{ApiRequest, ApiResponse};
 use wukong_api::ids::ChannelKey;
 
+struct NoData;
+
+impl NodeData for NoData {
+    fn compact_database(&self) -> BoxFuture<'_, Result<[u64; 2], Refusal>> {
+        Box::pin(async { Err(Refusal::Busy) })
+    }
+
+    fn prune_index(&self, _: bool) -> BoxFuture<'_, Result<(), Refusal>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    fn purge_indexes(&self, _: Subject) -> BoxFuture<'_, Result<Residue, Refusal>> {
+        Box::pin(async { Ok(Residue::default()) })
+    }
+}
+
 pub(super) fn retention(shards: &Arc<FakeShards>, slots: u16) -> Arc<Retention> {
-    Retention::new(shards.clone(), slots, 1, Weak::new(), None)
+    Retention::new(shards.clone(), slots, 1, NoData)
 }
 
 fn groups(count: u64) -> Vec<ChannelKey> {
