@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! LOCK           locked with flock while a process uses the directory; contains the pid of that process
-//! IDENTITY       format version, cluster id, node id, store id; on a cluster node, bootstrap state and topology
+//! IDENTITY       format version, cluster id, node id, store id; on a cluster node, bootstrap state, topology, level
 //! IDENTITY.copy  a second copy of IDENTITY
 //! INCARNATION    the incarnation; incremented durably before the node does anything else (cluster-and-raft P8)
 //! floor          the highest RocksDB sequence number that is known to be synced (`wukong-storage`)
@@ -42,6 +42,7 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 use wukong_api::bootstrap::BootstrapState;
 use wukong_api::ids::{Incarnation, NodeId, StoreId};
+use wukong_api::store::levels::FIRST_LEVEL;
 use wukong_api::store::limits::INCARNATION_GAP;
 use wukong_api::store::rows::Replica;
 use wukong_api::store::topology::Topology;
@@ -127,6 +128,7 @@ pub struct DataDir {
     bootstrap_state: BootstrapState,
     /// The topology in the `IDENTITY` file. It is `Some` exactly if the state is `Bootstrapped`.
     topology: Mutex<Option<Topology>>,
+    feature_level: u16,
     incarnation: Incarnation,
     _lock: DirLock,
 }
@@ -160,13 +162,20 @@ impl DataDir {
             identity,
             bootstrap_state: BootstrapState::Free,
             topology: None,
+            feature_level: FIRST_LEVEL,
             last_incarnation: 0,
             repairs: Vec::new(),
             valid_copies: 2,
         });
         metadata.repairs.iter().for_each(|repair| tracing::warn!(%repair, "repairing data directory metadata"));
         if metadata.valid_copies < 2 {
-            write_identity(path, identity, &metadata.bootstrap_state, metadata.topology.as_ref())?;
+            write_identity(
+                path,
+                identity,
+                &metadata.bootstrap_state,
+                metadata.topology.as_ref(),
+                metadata.feature_level,
+            )?;
         }
         // The other nodes ignore a process with a lower incarnation than one that they know, which an older copy has.
         let incarnation_min = member::incarnation_min(identity, metadata.topology.as_ref());
@@ -182,6 +191,7 @@ impl DataDir {
             identity,
             bootstrap_state: metadata.bootstrap_state,
             topology: Mutex::new(metadata.topology),
+            feature_level: metadata.feature_level,
             incarnation,
             _lock: lock,
         };
@@ -276,6 +286,7 @@ struct DirMetadata {
     identity: Identity,
     bootstrap_state: BootstrapState,
     topology: Option<Topology>,
+    feature_level: u16,
     /// The incarnation of the previous open, or 0 for a new directory. If the `INCARNATION` file is unusable, this is
     /// an upper bound for that incarnation.
     last_incarnation: u64,
@@ -301,7 +312,7 @@ impl DirMetadata {
         let secondary = read_identity(dir, IDENTITY_COPY_FILE);
         let mut repairs = Vec::new();
         let valid_copies = [&primary, &secondary].into_iter().filter(|copy| matches!(copy, Ok(Some(_)))).count();
-        let (identity, bootstrap_state, topology) = match (primary, secondary) {
+        let (identity, bootstrap_state, topology, feature_level) = match (primary, secondary) {
             (Ok(Some(identity)), _) => identity,
             // A newer format is not corruption, so do not fall back to the copy.
             (Err(e @ OpenError::UnsupportedFormat { .. }), _) => return Err(e),
@@ -337,7 +348,7 @@ impl DirMetadata {
             }
             Err(e) => return Err(e),
         };
-        Ok(Some(Self { identity, bootstrap_state, topology, last_incarnation, repairs, valid_copies }))
+        Ok(Some(Self { identity, bootstrap_state, topology, feature_level, last_incarnation, repairs, valid_copies }))
     }
 }
 
@@ -528,7 +539,7 @@ fn create_identity(path: &Path, node: NodeId, cluster: Option<ClusterId>) -> Res
     let identity = Identity { cluster, node, store: new_store_id()? };
     // Write the identity last, because it marks the directory as initialized.
     write_incarnation(path, 0)?;
-    write_identity(path, identity, &BootstrapState::Free, None)?;
+    write_identity(path, identity, &BootstrapState::Free, None, FIRST_LEVEL)?;
     Ok(identity)
 }
 
@@ -549,6 +560,7 @@ fn write_identity(
     identity: Identity,
     bootstrap_state: &BootstrapState,
     topology: Option<&Topology>,
+    feature_level: u16,
 ) -> Result<(), OpenError> {
     let encode_error = |e: serde_json::Error| OpenError::io("write the identity")(e.into());
     let Identity { cluster, node, store } = identity;
@@ -563,6 +575,10 @@ fn write_identity(
     }
     if let Some(topology) = topology {
         body = format!("{body}topology {}\n", serde_json::to_string(topology).map_err(encode_error)?);
+        // Version 0.1.0 has only the first level, and no such line.
+        if feature_level > FIRST_LEVEL {
+            body = format!("{body}level {feature_level}\n");
+        }
     }
     [IDENTITY_COPY_FILE, IDENTITY_FILE]
         .iter()
@@ -576,8 +592,8 @@ fn random_id() -> Result<u128, OpenError> {
     Ok(u128::from_be_bytes(bytes))
 }
 
-/// The contents of an identity file.
-type IdentityFile = (Identity, BootstrapState, Option<Topology>);
+/// The contents of an identity file. The last element is the feature level.
+type IdentityFile = (Identity, BootstrapState, Option<Topology>, u16);
 
 fn read_identity(dir: &Path, name: &str) -> Result<Option<IdentityFile>, OpenError> {
     let path = dir.join(name);
@@ -618,7 +634,9 @@ fn read_identity(dir: &Path, name: &str) -> Result<Option<IdentityFile>, OpenErr
     let bootstrap_state = standing.map_or(Ok(BootstrapState::Free), |text| serde_json::from_str(&text));
     let bootstrap_state = bootstrap_state.map_err(|e| bad_file(format!("its bootstrap state is invalid: {e}")))?;
     let topology = member::read_topology(&bootstrap_state, field("topology").ok()).map_err(bad_file)?;
-    Ok(Some((Identity { cluster, node, store }, bootstrap_state, topology)))
+    let level = field("level").map_or(Ok(FIRST_LEVEL), |text| text.parse());
+    let level = level.map_err(|e| bad_file(format!("its feature level is invalid: {e}")))?;
+    Ok(Some((Identity { cluster, node, store }, bootstrap_state, topology, level)))
 }
 
 fn read_incarnation(dir: &Path) -> Result<u64, OpenError> {

@@ -201,5 +201,6 @@ async fn local_info(config: &MemberConfig<'_>, dir: &DataDir, bound: SocketAddr)
     let info = NodeInfo::new(member, plan, settings, dir.bootstrap_state().clone());
     let settings_revision = config.settings_revision;
     let supported_level = config.supported_level;
-    Ok(NodeInfo { settings_revision, supported_level, topology: dir.topology(), ..info })
+    let feature_level = dir.feature_level();
+    Ok(NodeInfo { settings_revision, supported_level, feature_level, topology: dir.topology(), ..info })
 }

@@ -30,6 +30,18 @@ impl DataDir {
         lock(&self.topology).clone()
     }
 
+    /// Returns a feature level that the directory's cluster has reached. The database may have a higher one.
+    #[must_use]
+    pub const fn feature_level(&self) -> u16 {
+        self.feature_level
+    }
+
+    /// Sets the feature level that the next write of a topology stores with it. Until the shards of a new cluster have
+    /// stored its level, the identity files have the only copy.
+    pub const fn set_feature_level(&mut self, level: u16) {
+        self.feature_level = level;
+    }
+
     /// Durably and atomically stores the bootstrap state. If the state is `Bootstrapped`, `topology` must be a topology
     /// of that cluster. The directory then also takes the cluster's id, and the incarnation that the topology requires.
     ///
@@ -44,7 +56,7 @@ impl DataDir {
             write_incarnation(&self.path, incarnation_min)?;
             self.incarnation = Incarnation(incarnation_min);
         }
-        write_identity(&self.path, self.identity, &state, topology.as_ref())?;
+        write_identity(&self.path, self.identity, &state, topology.as_ref(), self.feature_level)?;
         self.bootstrap_state = state;
         *lock(&self.topology) = topology;
         Ok(())
@@ -55,7 +67,7 @@ impl DataDir {
     /// # Errors
     /// Fails if the identity files cannot be written.
     pub fn store_topology(&self, topology: &Topology) -> Result<(), OpenError> {
-        write_identity(&self.path, self.identity, &self.bootstrap_state, Some(topology))?;
+        write_identity(&self.path, self.identity, &self.bootstrap_state, Some(topology), self.feature_level)?;
         *lock(&self.topology) = Some(topology.clone());
         Ok(())
     }
@@ -75,7 +87,7 @@ impl DataDir {
         delete_retired_dirs(&self.path, &target).map_err(move_error())?;
         create_dir(&target)?;
         write_incarnation(&target, self.incarnation.0)?;
-        write_identity(&target, self.identity, &self.bootstrap_state, topology.as_ref())?;
+        write_identity(&target, self.identity, &self.bootstrap_state, topology.as_ref(), self.feature_level)?;
         move_store_entries(&self.path, &target).map_err(move_error())?;
         let others = topology.iter().flat_map(|t| &t.nodes).filter(|record| record.replica.node != self.identity.node);
         let addrs = others.map(|record| record.addr.clone()).collect();

@@ -265,9 +265,10 @@ impl<'a> BootstrapDriver<'a> {
         Ok(())
     }
 
-    /// Durably stores the bootstrap state and the topology of the state machine.
+    /// Durably stores the bootstrap state, the topology and the feature level of the state machine.
     fn persist(&mut self) -> Result<(), MemberError> {
-        let NodeInfo { state, topology, .. } = self.bootstrap.info();
+        let NodeInfo { state, topology, feature_level, .. } = self.bootstrap.info();
+        self.dir.set_feature_level(*feature_level);
         Ok(self.dir.set_bootstrap_state(state.clone(), topology.clone())?)
     }
 
