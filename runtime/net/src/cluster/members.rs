@@ -160,6 +160,28 @@ impl Cluster {
         }
     }
 
+    /// Returns the records of the linked nodes that have announced another address than the topology has.
+    fn linked_nodes_with_new_addr(&self) -> Vec<NodeRecord> {
+        let mut records = self.topology().nodes.clone();
+        records.retain(|record| self.is_running(record.replica));
+        let members = lock(&self.members);
+        records
+            .retain(|record| members.announced.get(&record.replica.node).is_some_and(|a| a.member.addr != record.addr));
+        records
+    }
+
+    /// Returns to the address in `record` if the linked process responds there. The announcement has then come from a
+    /// clone, so no change of the topology will end it.
+    async fn check_announced_addr(self: Arc<Self>, record: NodeRecord) {
+        let node = record.replica.node;
+        let Ok(info) = self.exchange_info(node, &record.addr).await else { return };
+        if info.member.replica() == record.replica && info.linked_stores.contains(&self.info.member.replica()) {
+            let mut members = lock(&self.members);
+            members.announced.remove(&node);
+            self.update_peers(&mut members, &self.topology());
+        }
+    }
+
     /// Waits until this node learns that it has bootstrapped a second cluster by mistake, or that it must yield to a
     /// clone.
     pub async fn wait_for_conflict(&self) -> ClusterJoinError {
@@ -203,6 +225,10 @@ impl Cluster {
         loop {
             sleep(ANNOUNCE_INTERVAL).await;
             in_flight.retain(|_, task| !task.is_finished());
+            for record in self.linked_nodes_with_new_addr() {
+                let node = record.replica.node;
+                in_flight.entry(node).or_insert_with(|| tokio::spawn(self.clone().check_announced_addr(record)));
+            }
             let topology = self.topology();
             let unlinked = Vec::from_iter(topology.nodes.iter().filter(|record| !self.is_running(record.replica)));
             lock(&self.members).missing_stores.retain(|store| unlinked.iter().any(|record| record.replica == *store));
