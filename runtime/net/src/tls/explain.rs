@@ -10,7 +10,7 @@ use wukong_client::tls::certificate_problem;
 pub const TLS_ONLY_REMOTE: &str = "TLS: the peer uses TLS, but this node does not. Set cluster.certFile, \
     cluster.keyFile and cluster.caFile on all nodes or on none. To switch one node at a time, set \
     cluster.allowPlaintext";
-/// The message that a node with TLS reports about a peer without TLS. The caller adds [`ERROR_PREFIX`](super::ERROR_PREFIX).
+/// The message that a node with TLS reports about a peer without TLS. The caller adds the prefix.
 const TLS_ONLY_LOCAL: &str = "this node uses TLS, but the peer does not. Set cluster.certFile, cluster.keyFile and \
     cluster.caFile on all nodes or on none. To switch one node at a time, set cluster.allowPlaintext";
 
