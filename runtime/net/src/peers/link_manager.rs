@@ -114,6 +114,8 @@ pub(super) struct LinkManager {
     /// configured nodes are recorded.
     known_stores: Mutex<BTreeMap<StoreId, NodeId>>,
     nonce_rng: Mutex<RngStream>,
+    /// Starts at a random value. Two clones of a node have the same incarnation, and a peer would combine their streams
+    /// into one link if their link ids were equal too.
     last_link_id: AtomicU64,
 }
 
@@ -207,6 +209,7 @@ impl Drop for LinkStream {
 
 impl LinkManager {
     pub fn new(config: PeersConfig, inboxes: Vec<Arc<Inbox>>) -> Arc<Self> {
+        let first_link_id = RngStream::fork(&config.seed, "link ids").below(1 << 62);
         let manager = Arc::new(Self {
             nonce_rng: Mutex::new(RngStream::fork(&config.seed, "peer nonces")),
             local: config.local,
@@ -220,7 +223,7 @@ impl LinkManager {
             peers: (0..=NODE_ID_MAX).map(|_| OnceLock::new()).collect(),
             inboxes,
             known_stores: Mutex::default(),
-            last_link_id: AtomicU64::new(0),
+            last_link_id: AtomicU64::new(first_link_id),
         });
         manager.set_peers(&config.peers);
         manager
