@@ -23,6 +23,8 @@ MUTANT ?=
 # The number of threads of a sweep.
 JOBS ?= $$(nproc)
 RUNTIME_ARGS ?=
+# The number of seeds of `sim-runtime deploy`, which are much cheaper than those of its other modes.
+DEPLOYMENTS ?= $(SEEDS)
 # If set, `make sim-runtime` omits its slow tests, which include the cluster regression scenarios.
 QUICK ?=
 # A prebuilt server binary for `make dist` and `make test-packages`. If unset, they build one.
@@ -211,6 +213,7 @@ ifeq ($(findstring --print,$(RUNTIME_ARGS)),)
 	$(SIM_RUNTIME) $(SWEEP) $(RUNTIME_ARGS)
 	$(SIM_RUNTIME) run $(SWEEP) $(RUNTIME_ARGS)
 	$(SIM_RUNTIME) compare $(SWEEP) $(RUNTIME_ARGS)
+	$(SIM_RUNTIME) deploy --from $(FIRST_SEED) --seeds $(DEPLOYMENTS) --jobs $(JOBS)
 else
 	$(MADSIM_TEST) --no-run
 	$(SIM_RUNTIME) $(SWEEP) $(RUNTIME_ARGS)

@@ -24,7 +24,7 @@ part_seeds() {
         run sim-variants FIRST_SEED="$first_seed" SEEDS=40 &&
         run test-properties FIRST_SEED="$first_seed"
 }
-part_madsim() { run sim-runtime FIRST_SEED="$first_seed" SEEDS=20; }
+part_madsim() { run sim-runtime FIRST_SEED="$first_seed" SEEDS=20 DEPLOYMENTS=1000; }
 part_determinism() { run determinism exhaustive; }
 part_coverage() { run coverage; }
 part_mutants() { run mutants; }

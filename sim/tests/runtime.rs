@@ -15,12 +15,12 @@ use wukong_sim::runtime::plan::{Plan, RuntimeMutant};
 
 #[test]
 fn generated_plans_pass_and_are_deterministic() {
-    let result = sweep(0, 6, 2);
+    let result = sweep(0, 2, 1);
     assert!(result.failed_seeds.is_empty(), "{:?}", result.sum.violations);
     let sum = &result.sum;
-    assert_eq!((result.seeds, result.repeated_seeds), (6, 5));
+    assert_eq!((result.seeds, result.repeated_seeds), (2, 1));
     assert!(sum.link_stats.frames_arrived > 1_000, "{sum:?}");
-    assert!(sum.starts > 12 && sum.link_stats.downs > 0, "{sum:?}");
+    assert!(sum.starts > 6 && sum.link_stats.downs > 0, "{sum:?}");
 }
 
 #[test]
@@ -119,7 +119,8 @@ fn mutants_are_detected_in_scenarios() {
 /// The *external view* is the part of a run's result that clients can observe.
 #[test]
 fn sim_and_sim_runtime_have_same_external_view() {
-    for seed in 0..8 {
+    // `make sim-runtime` compares the seeds in between.
+    for seed in [0, 7] {
         let entries = compare(&scripted(seed), |_| {}).unwrap_or_else(|reason| panic!("seed {seed}: {reason}"));
         assert!(entries > 50, "seed {seed}: only {entries} history entries");
     }

@@ -45,7 +45,13 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
 
 /// Dependencies that are allowed only under `--cfg madsim`, as (crate, dependency). That build runs the production
 /// runtime on madsim, a deterministic replacement for tokio.
-const MADSIM_ONLY: &[(&str, &str)] = &[("wukong-sim", "wukong-net"), ("wukong-sim", "wukong-util")];
+const MADSIM_ONLY: &[(&str, &str)] = &[
+    ("wukong-sim", "wukong-dir"),
+    ("wukong-sim", "wukong-maintenance"),
+    ("wukong-sim", "wukong-member"),
+    ("wukong-sim", "wukong-net"),
+    ("wukong-sim", "wukong-util"),
+];
 
 /// The external crates that proto and the core crates may depend on directly. Each such dependency must have its
 /// default features disabled. Dev-dependencies are exempt.

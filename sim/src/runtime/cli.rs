@@ -6,6 +6,7 @@
 
 use super::cluster::{Outcome, run_plan};
 use super::compare::{self, CompareArgs};
+use super::deployment;
 use super::plan::Plan;
 use crate::cli::load;
 use crate::cli::seeds::{parse_seed_count, report_error, run_seeds, save_failure};
@@ -22,8 +23,8 @@ use wukong_check::scenario::generate::generate_fixed;
 /// Number of seeds between two progress lines.
 const PROGRESS_INTERVAL: u64 = 200;
 
-/// Percentage of seeds that run twice. Both runs must produce the same trace hash.
-const RUN_TWICE_PERCENT: u64 = 5;
+/// One of this many consecutive seeds runs twice. Both runs must produce the same trace hash.
+const RUN_TWICE_INTERVAL: u64 = 10;
 
 /// Runs the production runtime (sockets, reactors, links between nodes) in a deterministic simulation with crashing
 /// disks
@@ -37,19 +38,19 @@ struct Cli {
 }
 
 #[derive(Args)]
-struct SweepArgs {
+pub(super) struct SweepArgs {
     /// Number of seeds to run
     #[arg(long, value_parser = parse_seed_count, default_value_t = 100)]
-    seeds: u64,
+    pub seeds: u64,
     /// First seed
     #[arg(long, default_value_t = 0)]
-    from: u64,
+    pub from: u64,
     /// Number of seeds to run in parallel
     #[arg(long, default_value_t = 2)]
-    jobs: usize,
-    /// Run only this seed, and print its plan and every event
+    pub jobs: usize,
+    /// Run only this seed, and print its plan and its events
     #[arg(long)]
-    print: Option<u64>,
+    pub print: Option<u64>,
 }
 
 #[derive(Args)]
@@ -86,6 +87,8 @@ enum Command {
     /// Run fault-free scripted scenarios in both `sim` and `sim-runtime`, and check that clients observe the same
     /// results
     Compare(CompareArgs),
+    /// Run whole nodes from their bootstrap on, with an operator who changes the cluster, and with maintenance jobs
+    Deploy(SweepArgs),
 }
 
 /// Parses the command line and runs the command. Returns a failure code if any run fails.
@@ -94,6 +97,7 @@ pub fn main() -> ExitCode {
     let passed = match cli.command {
         Some(Command::Run(args)) => run_scenarios(&args),
         Some(Command::Compare(args)) => compare::main(&args),
+        Some(Command::Deploy(args)) => deployment::cli::main(&args),
         None => run_sweep_command(&cli.sweep),
     };
     if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
@@ -113,15 +117,22 @@ fn run_sweep_command(args: &SweepArgs) -> bool {
     result.failed_seeds.is_empty()
 }
 
-/// Runs `plan` in a new madsim runtime. A panic is reported as a violation. With `print`, prints every event.
+/// Runs `plan`. With `print`, prints every event.
 #[must_use]
 pub fn run(plan: Plan, print: bool) -> Outcome {
-    let seed = plan.seed;
+    run_in_madsim(plan.seed, move || run_plan(plan, print))
+}
+
+/// Runs the future that `start` returns in a new madsim runtime. A panic is reported as a violation.
+pub(super) fn run_in_madsim<F: Future<Output = Outcome>>(
+    seed: u64,
+    start: impl FnOnce() -> F + Send + 'static,
+) -> Outcome {
     // Use a new thread, so that the iteration order of hash maps is deterministic. The standard library seeds its hash
     // maps once per thread, and inside madsim that seed is derived from the simulation seed.
     let handle = thread::spawn(move || {
         let runtime = Runtime::with_seed_and_config(seed, Config::default());
-        runtime.block_on(run_plan(plan, print))
+        runtime.block_on(start())
     });
     handle.join().unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
@@ -130,11 +141,16 @@ pub fn run(plan: Plan, print: bool) -> Outcome {
     })
 }
 
-/// Runs `plan` twice and returns the first outcome, with an additional violation if the two traces differ.
+/// Runs `plan` twice, and checks that the two traces are equal.
 #[must_use]
 pub fn run_twice(plan: &Plan) -> Outcome {
-    let mut outcome = run(plan.clone(), false);
-    let second = run(plan.clone(), false);
+    check_repeatable(|| run(plan.clone(), false))
+}
+
+/// Calls `run` twice and returns the first outcome, with an additional violation if the two traces differ.
+pub(super) fn check_repeatable(run: impl Fn() -> Outcome) -> Outcome {
+    let mut outcome = run();
+    let second = run();
     if (second.trace_hash, second.events) != (outcome.trace_hash, outcome.events) {
         let message = format!(
             "TRACE two runs of the same plan have different trace hashes: {:016x} and {:016x}",
@@ -178,14 +194,14 @@ pub fn sweep(from: u64, seeds: u64, jobs: usize) -> SweepResult {
     result
 }
 
-const fn should_run_twice(seed: u64) -> bool {
-    seed % 100 < RUN_TWICE_PERCENT
+pub(super) const fn should_run_twice(seed: u64) -> bool {
+    seed % RUN_TWICE_INTERVAL == 1
 }
 
-/// Prints the first five violations of `outcome`, each truncated to 600 characters.
+/// Prints the first five violations of `outcome`, each truncated to 1,000 characters.
 pub(super) fn print_violations(label: &str, outcome: &Outcome) {
     for violation in outcome.violations.iter().take(5) {
-        println!("FAILED {label}: {}", violation.chars().take(600).collect::<String>());
+        println!("FAILED {label}: {}", violation.chars().take(1_000).collect::<String>());
     }
 }
 
@@ -290,7 +306,7 @@ impl Outcome {
 }
 
 impl SweepResult {
-    fn add(&mut self, seed: u64, outcome: Outcome) {
+    pub(super) fn add(&mut self, seed: u64, outcome: Outcome) {
         self.seeds += 1;
         self.repeated_seeds += u64::from(should_run_twice(seed));
         if !outcome.violations.is_empty() {
@@ -335,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn five_percent_of_seeds_run_twice() {
-        assert_eq!((900..1_000).filter(|seed| should_run_twice(*seed)).count(), 5);
+    fn every_tenth_seed_runs_twice() {
+        assert_eq!((900..1_000).filter(|seed| should_run_twice(*seed)).count(), 10);
     }
 }

@@ -1,5 +1,5 @@
-//! Runs the production runtime (reactors, inboxes, links between nodes) with the simulator's disk on madsim, a
-//! deterministic replacement for tokio.
+//! Runs the production runtime (reactors, links, bootstrap, node RPC and maintenance jobs) with the simulator's disk on
+//! madsim, a deterministic replacement for tokio.
 //!
 //! This module is compiled only with `--cfg madsim`. See docs/internals/simulation.md for how to run it and what it can
 //! detect.
@@ -8,6 +8,7 @@ mod bridge;
 pub mod cli;
 mod cluster;
 pub mod compare;
+pub mod deployment;
 mod link_tester;
 mod node;
 mod observed_shard;

@@ -9,7 +9,7 @@ use super::cluster::Cluster;
 use super::link_tester::LinkTester;
 use super::observed_shard::ObservedShard;
 use super::plan::RuntimeMutant;
-use super::recorder::{RecordedMachine, ShardLocation};
+use super::recorder::{RecordedMachine, ShardLocation, TraceRecorder};
 use super::store::{DiskBackend, HostDisk, Storage, lock};
 use crate::world::process::CLUSTER_ID;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -22,6 +22,7 @@ use wukong_core::ids::{Incarnation, NodeId, ShardId, StoreId};
 use wukong_core::raft::config::Replica;
 use wukong_core::rng::Seed;
 use wukong_core::state_machine::{LifecycleState, StateMachine};
+use wukong_core::store::topology::Topology;
 use wukong_core::{BootInfo, Shard};
 use wukong_net::inbox::Inbox;
 use wukong_net::io_threads::IoThreads;
@@ -33,7 +34,7 @@ use wukong_util::clock::Clock;
 
 const TCP_PORT: u16 = 5100;
 const WEBSOCKET_PORT: u16 = 5200;
-const PEER_PORT: u16 = 11110;
+pub(super) const PEER_PORT: u16 = 11110;
 const SOCKETS_MAX: usize = 1_000;
 
 /// The simulated host of one node. It outlives the processes that run on it.
@@ -112,22 +113,77 @@ pub async fn run_process(cluster: Arc<Cluster>, index: usize) {
         peers = Some(links);
     }
 
-    let clock = Clock::start();
+    let resources = ShardResources {
+        ip: host.ip(),
+        storage,
+        clock: Clock::start(),
+        inboxes: inboxes.clone(),
+        peers: peers.clone(),
+        // The simulated hosts all link to each other, so only the shards follow the topology.
+        topology: watch::channel(None).0,
+        on_halt: halt_callback(&cluster, index),
+        recorder: cluster.recorder.clone(),
+    };
     let mut states = Vec::new();
     for shard in (0..host.shards).map(ShardId) {
         let location = ShardLocation { node: host.id, incarnation, shard };
-        let tcp = Acceptor::new(TcpListener::bind(host.tcp_addr(shard.0)).await.expect("the port is free"));
-        let websocket_addr = (host.ip(), WEBSOCKET_PORT + u16::from(shard.0));
-        let websocket = Acceptor::new(TcpListener::bind(websocket_addr).await.expect("the port is free"));
+        states.push(match cluster.bridge.clone() {
+            Some(bridge) => {
+                let seed = Seed { keys: secret_rng.bytes32(), jitter: secret_rng.bytes32() };
+                let config = bridge.with_world(|w| w.shard_config(index, shard.0));
+                let boot = BootInfo { store: cluster.replica(index).store, incarnation: Incarnation(incarnation) };
+                let machine =
+                    Shard::new(config, boot, seed, resources.clock.now()).expect("shard configuration is valid");
+                let machine = ObservedShard::new(machine, bridge, index, incarnation, shard, cluster.plan.mutant);
+                resources.spawn_reactor(location, machine).await
+            }
+            None => {
+                let swap_frames = cluster.plan.mutant == Some(RuntimeMutant::OutOfOrder);
+                let rng = fork(if shard.0 == 0 { "first counter" } else { "second counter" });
+                let machine =
+                    LinkTester::new(location, cluster.recorder.clone(), cluster.link_stats.clone(), rng, swap_frames);
+                resources.spawn_reactor(location, machine).await
+            }
+        });
+    }
+    *lock(&host.process) = Some(Process { incarnation, inboxes, states, peers });
+    // Wait until madsim kills the process. `shutdown_tx` must stay alive until then, so that the peer links keep
+    // running.
+    std::future::pending::<()>().await;
+    drop(shutdown_tx);
+}
+
+/// The parts that the reactors of one process share. Most fields are those of [`ReactorParts`].
+pub(super) struct ShardResources {
+    /// The IP address of the host.
+    pub ip: IpAddr,
+    pub storage: Arc<Storage>,
+    pub clock: Clock,
+    pub inboxes: Vec<Arc<Inbox>>,
+    pub peers: Option<Peers>,
+    pub topology: watch::Sender<Option<Arc<Topology>>>,
+    pub on_halt: HaltCallback,
+    pub recorder: Arc<TraceRecorder>,
+}
+
+impl ShardResources {
+    /// Starts the reactor of the shard at `location`, and returns a receiver for its lifecycle state.
+    pub async fn spawn_reactor(
+        &self,
+        location: ShardLocation,
+        machine: impl StateMachine,
+    ) -> watch::Receiver<LifecycleState> {
+        let shard = location.shard;
+        let listen = |first_port: u16| TcpListener::bind((self.ip, first_port + u16::from(shard.0)));
+        let tcp = Acceptor::new(listen(TCP_PORT).await.expect("the port is free"));
+        let websocket = Acceptor::new(listen(WEBSOCKET_PORT).await.expect("the port is free"));
         let (state, receiver) = watch::channel(LifecycleState::default());
-        states.push(receiver);
-        let on_halt = halt_callback(&cluster, index);
         let parts = ReactorParts {
             shard,
             hooks: None,
-            store: Box::new(storage.shard_store(shard)),
-            clock,
-            inboxes: inboxes.clone(),
+            store: Box::new(self.storage.shard_store(shard)),
+            clock: self.clock,
+            inboxes: self.inboxes.clone(),
             tcp,
             websocket,
             tls_ports: Vec::new(),
@@ -138,40 +194,15 @@ pub async fn run_process(cluster: Arc<Cluster>, index: usize) {
             refusal_log: Arc::default(),
             keepalive_interval: wukong_net::reactor::keepalive::KEEPALIVE_INTERVAL,
             handshake_timeout: wukong_net::reactor::HANDSHAKE_TIMEOUT,
-            peers: peers.clone(),
+            peers: self.peers.clone(),
             state,
-            // The simulated hosts all link to each other, so only the shards follow the topology.
-            topology: watch::channel(None).0,
-            on_halt,
+            topology: self.topology.clone(),
+            on_halt: self.on_halt.clone(),
         };
-        match cluster.bridge.clone() {
-            Some(bridge) => {
-                let seed = Seed { keys: secret_rng.bytes32(), jitter: secret_rng.bytes32() };
-                let config = bridge.with_world(|w| w.shard_config(index, shard.0));
-                let boot = BootInfo { store: cluster.replica(index).store, incarnation: Incarnation(incarnation) };
-                let machine = Shard::new(config, boot, seed, clock.now()).expect("shard configuration is valid");
-                let machine = ObservedShard::new(machine, bridge, index, incarnation, shard, cluster.plan.mutant);
-                spawn_reactor(&cluster, location, parts, machine);
-            }
-            None => {
-                let swap_frames = cluster.plan.mutant == Some(RuntimeMutant::OutOfOrder);
-                let rng = fork(if shard.0 == 0 { "first counter" } else { "second counter" });
-                let machine =
-                    LinkTester::new(location, cluster.recorder.clone(), cluster.link_stats.clone(), rng, swap_frames);
-                spawn_reactor(&cluster, location, parts, machine);
-            }
-        }
+        let machine = RecordedMachine { machine, recorder: self.recorder.clone(), location, spins: Default::default() };
+        tokio::spawn(Reactor::new(Box::new(machine), parts).run());
+        receiver
     }
-    *lock(&host.process) = Some(Process { incarnation, inboxes, states, peers });
-    // Wait until madsim kills the process. `shutdown_tx` must stay alive until then, so that the peer links keep
-    // running.
-    std::future::pending::<()>().await;
-    drop(shutdown_tx);
-}
-
-fn spawn_reactor<M: StateMachine>(cluster: &Cluster, location: ShardLocation, parts: ReactorParts, machine: M) {
-    let machine = RecordedMachine { machine, recorder: cluster.recorder.clone(), location, spins: Default::default() };
-    tokio::spawn(Reactor::new(Box::new(machine), parts).run());
 }
 
 impl Cluster {

@@ -10,7 +10,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::time::Instant;
 use wukong_core::ids::{ConnId, ShardId};
+use wukong_core::route::Route;
 use wukong_core::state_machine::{LifecycleState, MetricsSnapshot, StateMachine};
+use wukong_core::status::ClusterReport;
 use wukong_core::time::Now;
 use wukong_core::{Input, Output};
 
@@ -20,6 +22,7 @@ pub struct TraceRecorder {
     trace: Mutex<TraceHash>,
     events: AtomicU64,
     print: bool,
+    print_messages: bool,
     violations: Mutex<Vec<String>>,
     /// Set by `finish`. Later inputs and outputs are not recorded.
     finished: AtomicBool,
@@ -46,9 +49,21 @@ impl TraceRecorder {
             trace: Mutex::default(),
             events: AtomicU64::new(0),
             print,
+            print_messages: print,
             violations: Mutex::default(),
             finished: AtomicBool::new(false),
         }
+    }
+
+    /// Sets whether violations and the events of [`Self::record_message`] are printed.
+    #[must_use]
+    pub fn with_printed_messages(self, print_messages: bool) -> Self {
+        Self { print_messages, ..self }
+    }
+
+    /// Returns whether a violation has been reported.
+    pub fn has_violation(&self) -> bool {
+        !lock(&self.violations).is_empty()
     }
 
     /// Returns the simulated time since the start of the run.
@@ -60,7 +75,7 @@ impl TraceRecorder {
     /// violated invariant, such as `INV-9` or `LIVENESS`.
     pub fn report_violation(&self, message: impl Into<String>) {
         let message = format!("{:.6} s: {}", self.elapsed().as_secs_f64(), message.into());
-        if self.print {
+        if self.print_messages {
             println!("VIOLATION {message}");
         }
         lock(&self.violations).push(message);
@@ -68,7 +83,7 @@ impl TraceRecorder {
 
     /// Records an event that occurs outside the state machines, such as a fault or a SENDACK that a client received.
     pub fn record_message(&self, message: std::fmt::Arguments<'_>) {
-        if self.print {
+        if self.print_messages {
             println!("{:.6} {message}", self.elapsed().as_secs_f64());
         }
         self.start_event().add_bytes(message.to_string().as_bytes());
@@ -136,6 +151,9 @@ impl<M: StateMachine> StateMachine for RecordedMachine<M> {
         let spins = if matches!(input, Input::Deadline) && self.spins.0 == now.mono { self.spins.1 + 1 } else { 0 };
         assert!(spins < SPINS_MAX, "SPIN: the state machine keeps requesting an expired deadline at {:?}", now.mono);
         self.spins = (now.mono, spins);
+        if self.location.shard.0 == 0 && matches!(input, Input::PeerUp { .. } | Input::PeerDown { .. }) {
+            self.recorder.record_message(format_args!("h{}: {input:?}", self.location.node));
+        }
         self.recorder.record_event(self.location, '<', &input, |trace| trace.add_input(&input));
         self.machine.handle(now, input);
     }
@@ -168,5 +186,13 @@ impl<M: StateMachine> StateMachine for RecordedMachine<M> {
 
     fn metrics(&self) -> MetricsSnapshot {
         self.machine.metrics()
+    }
+
+    fn routes(&self) -> Vec<Route> {
+        self.machine.routes()
+    }
+
+    fn cluster(&self) -> Option<ClusterReport> {
+        self.machine.cluster()
     }
 }
