@@ -4,12 +4,14 @@
 //! message and no call, it adds the frames and responses at the time of the violation, or else the last messages before
 //! it. A shrunk run needs all its actions to fail, so the page also shows their main events.
 
+use crate::panics::PANIC;
 use crate::run::Outcome;
 use crate::world::World;
-use crate::world::timeline::{Entry, Kind};
+use crate::world::timeline::{Entry, Kind, Lane};
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_check::clock::SEC;
 use wukong_check::history::{Subject, Violation};
+use wukong_check::oracle::oracle_name;
 use wukong_core::Shard;
 use wukong_proto::Text;
 
@@ -176,6 +178,20 @@ fn collapse_repeats(rows: Vec<Row>, at: u64) -> Vec<Row> {
     kept
 }
 
+/// Adds the row of the violation. If an oracle reports the time of a SEND or of a write, the wrong or missing result
+/// comes later, so the row follows the last event of the violation's messages.
+fn insert_violation(rows: &mut Vec<Row>, violation: &Violation, mut at: u64) {
+    let is_output = |row: &Row| row.entry.at == at && row.entry.to.is_some_and(|to| !matches!(to, Lane::Node(_)));
+    if oracle_name(violation).is_some() && violation.invariant != PANIC && !rows.iter().any(is_output) {
+        at = rows.iter().rfind(|row| row.is_named).map_or(at, |row| row.entry.at.max(at));
+    }
+    let position = rows.partition_point(|row| row.entry.at <= at);
+    let (index, input) = rows[..position].last().map_or((0, 0), |row| (row.index, row.entry.input));
+    let text = format!("{}: {}", violation.invariant, violation.message);
+    let entry = Entry { at, input, ..Entry::new(Kind::Violation, text) };
+    rows.insert(position, Row { entry, index, is_named: true, repeats: 0 });
+}
+
 /// Selects the rows of the page for `violation`.
 pub fn select(world: &World<Shard>, outcome: &Outcome, violation: &Violation) -> Selection {
     let entries = world.timeline.as_ref().map_or(&[][..], |timeline| &timeline.entries);
@@ -222,10 +238,6 @@ pub fn select(world: &World<Shard>, outcome: &Outcome, violation: &Violation) ->
     by_importance.sort_unstable();
     let dropped: BTreeSet<usize> = by_importance.iter().skip(ROWS_MAX).map(|(.., index)| *index).collect();
     rows.retain(|row| !dropped.contains(&row.index));
-    let index = entries.partition_point(|entry| entry.at <= at).saturating_sub(1);
-    let input = entries.get(index).map_or(0, |entry| entry.input);
-    let entry =
-        Entry { at, input, ..Entry::new(Kind::Violation, format!("{}: {}", violation.invariant, violation.message)) };
-    rows.insert(rows.partition_point(|row| row.entry.at <= at), Row { entry, index, is_named: true, repeats: 0 });
+    insert_violation(&mut rows, violation, at);
     Selection { rows, omitted, slots }
 }

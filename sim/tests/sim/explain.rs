@@ -47,7 +47,7 @@ fn removed_action_does_not_change_the_other_messages() {
         scenario("population users=4 think=100ms abort=0 disconnect=0 garbage=0 sync=0 idle=0 freeze=0 conflict=0");
     let (mut expected, mut actions) = messages(all.clone());
     assert!(expected.len() > 100, "{}", expected.len());
-    // The messages that devices send before CONNACK are no actions, and come first.
+    // The last 50 actions are all messages.
     expected.remove(expected.len() - 50);
     actions.remove(actions.len() - 50);
     assert_eq!(messages(Scenario { actions: Some(actions.iter().collect()), ..all }), (expected, actions));
