@@ -23,8 +23,8 @@ const RECENT_MESSAGES: usize = 3;
 const RELATED_CALLS_MAX: usize = 8;
 /// Number of times that the same event is shown, for example a retransmitted RECV.
 const REPEATS_MAX: usize = 3;
-/// Time after the last event of the violation for which a large run's faults and leaders are shown, in nanoseconds. Some
-/// oracles report the time at which a message was stored, although a later fault prevented its delivery.
+/// Time after the last event of the violation for which a large run's faults and leaders are shown, in nanoseconds.
+/// Some oracles report the time at which a message was stored, although a later fault prevented its delivery.
 const FOLLOW_UP: u64 = 5 * SEC;
 /// Maximum number of rows. Those closest to the violation stay.
 const ROWS_MAX: usize = 160;
