@@ -32,7 +32,7 @@ pub struct Mutant {
     pub edit: Vec<Edit>,
 }
 
-/// A workload of `sim search`.
+/// A workload of `sim search`, or of `sim-runtime`.
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Workload {
@@ -42,6 +42,8 @@ pub enum Workload {
     Cluster,
     /// The Raft layer only.
     Raft,
+    /// Whole nodes under madsim (`sim-runtime deploy`).
+    Deployment,
 }
 
 /// One change to a source file. At most one anchor is set. Without an anchor, the code is appended to the file.

@@ -4,6 +4,8 @@
 
 #![forbid(unsafe_code)]
 
+mod deployment;
+
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Parser;
 use std::collections::BTreeMap;
@@ -54,6 +56,11 @@ fn main() -> Result<()> {
         mutants.retain(|name, _| args.names.contains(name));
         return explain(&work_dir, &mutants, args.generated_only);
     }
+    let deployed = deployment::take_selected(&mut mutants, &args.names);
+    deployment::check_all(&work_dir.join("deployment"), &deployed)?;
+    if !args.names.is_empty() && args.names.iter().all(|name| deployed.contains_key(name)) {
+        return Ok(());
+    }
     let test_args = TEST_BINARIES.iter().flat_map(|(test, package)| ["-p", package, "--test", test]);
     let build = Build::new(&work_dir, &mutants, ["test", "--no-run"].into_iter().chain(test_args))?;
     let is_selected = |name: &String| args.names.is_empty() || args.names.contains(name);
@@ -90,7 +97,8 @@ fn main() -> Result<()> {
 fn explain(work_dir: &Path, mutants: &BTreeMap<String, Mutant>, generated_only: bool) -> Result<()> {
     let mut workloads = Vec::new();
     for (name, mutant) in mutants {
-        let workload = mutant.simulation.filter(|workload| !matches!(workload, Workload::Raft));
+        let workload =
+            mutant.simulation.filter(|workload| matches!(workload, Workload::SingleNode | Workload::Cluster));
         workloads.push(workload.with_context(|| format!("{name} needs the simulation `single-node` or `cluster`"))?);
     }
     let build = Build::new(work_dir, mutants, ["build", "-p", "wukong-sim", "--bin", "sim"].into_iter())?;
@@ -162,6 +170,7 @@ impl Build {
             Workload::SingleNode => ("single-node", "mutants", "300"),
             Workload::Cluster => ("cluster", "cluster/mutants", "200"),
             Workload::Raft => ("raft", "raft/mutants", "400"),
+            Workload::Deployment => bail!("`sim search` runs no deployments"),
         };
         let mut files = Vec::new();
         for entry in std::fs::read_dir(self.tree.join("tests/scenarios").join(folder))? {

@@ -71,6 +71,10 @@ impl Operator {
             let options = at_host(options.clone(), clone);
             self.deployment.start_restricted(clone, options, Restriction::None, &[ALREADY_RUNNING, CLONE_LINKED]);
         }
+        // Equal start times let the streams of the two clones arrive interleaved.
+        if self.deployment.chance(500) {
+            clones.iter().for_each(|clone| self.deployment.crash(clone, 1));
+        }
         let find_loser = || clones.iter().position(|clone| clone.count_exits(&[ALREADY_RUNNING]) > 0);
         self.deployment.wait_for("the exit of a clone", || find_loser().is_some()).await?;
         let loser = find_loser().expect("a clone has exited");
