@@ -611,3 +611,10 @@ fn grpc_error_is_reported_and_dialing_continues() {
 fn settings_with(value: &str) -> wukong_api::bootstrap::SharedSettings {
     [("key".to_owned(), value.to_owned())].into()
 }
+
+#[test]
+fn clones_number_their_links_differently() {
+    let first_link_id =
+        |seed| Peers::new(PeersConfig { seed: [seed; 32], ..config(1, &[]) }, Vec::new()).manager.next_link_id();
+    assert_ne!(first_link_id(1), first_link_id(2));
+}
