@@ -400,10 +400,12 @@ impl Shard {
             } else if let Some(msg) = self.ctx.pop_loopback() {
                 let me = self.ctx.me();
                 self.on_shard_msg(me, msg);
+                self.ctx.instruments.count_events(1);
                 budget -= 1;
             } else if let Some(key) = self.ctx.run_queue.pop_front() {
                 let events = self.run(key).max(1);
                 self.ctx.run_queue.charge(key, events);
+                self.ctx.instruments.count_events(events);
                 budget = budget.saturating_sub(events);
             } else if !self.ctx.return_credit_to_self() {
                 break;

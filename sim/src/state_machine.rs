@@ -5,6 +5,7 @@ use wukong_core::error::BootError;
 use wukong_core::ids::{ChannelKey, ConnId, NodeId, ShardAddr, SlotId};
 use wukong_core::impairment::HealthStatus;
 use wukong_core::instrument::Instruments;
+use wukong_core::pools::QueueMetrics;
 use wukong_core::rng::Seed;
 use wukong_core::shard::InFlightCounts;
 use wukong_core::state_machine::DrainState;
@@ -31,6 +32,8 @@ pub struct ShardStatus {
     pub users_online: usize,
     /// Number of channels in memory.
     pub channels: usize,
+    /// Number of channels that are being loaded for a SEND.
+    pub activations: usize,
     /// Total size of the output buffers of all connections, in bytes.
     pub output_buffer_bytes: usize,
     /// The node's impairments, as the shard knows them.
@@ -81,6 +84,10 @@ pub trait SimStateMachine: Sized {
     /// the shard.
     fn in_flight(&self) -> InFlightCounts {
         InFlightCounts::new()
+    }
+    /// Returns the metrics of each kind of queue.
+    fn queues(&self) -> &[QueueMetrics] {
+        &[]
     }
     /// Returns the connections that the shard's slots have registered as online.
     fn registered_conns(&self) -> Vec<ConnId> {
@@ -167,6 +174,7 @@ impl SimStateMachine for Shard {
             connections: v.connections(),
             users_online: v.users_online(),
             channels: v.channels(),
+            activations: v.activations(),
             output_buffer_bytes: v.output_buffer_bytes(),
             health: state.health,
             feature_level: state.feature_level,
@@ -180,6 +188,10 @@ impl SimStateMachine for Shard {
 
     fn in_flight(&self) -> InFlightCounts {
         self.view().in_flight()
+    }
+
+    fn queues(&self) -> &[QueueMetrics] {
+        self.view().queues()
     }
 
     fn registered_conns(&self) -> Vec<ConnId> {

@@ -202,7 +202,10 @@ impl ChannelRun {
     pub fn dispatch(self, ctx: &mut Router, channels: &mut Channels) -> usize {
         match self {
             Self::Ready { index } => channels.run(ctx, index),
-            Self::Credit { index } => channels.on_local_credit(ctx, index),
+            Self::Credit { index } => {
+                channels.dispatch(ctx, index);
+                1
+            }
             Self::PushesWithoutChannel => channels.dispatch_without_channel(ctx),
         }
     }

@@ -19,12 +19,14 @@ mod pushes;
 mod store_io;
 mod time;
 mod timeline;
+mod wait_queue;
 mod waiters;
 
 pub use keys::{Counters, LoadWaiter, PersistWaiter, RunKey, Timer};
 pub use members::Members;
 pub use store_io::OpResult;
 pub use time::TimerState;
+pub use wait_queue::WaitQueue;
 pub use waiters::RunQueue;
 
 use crate::clock::NodeClock;
@@ -80,6 +82,8 @@ pub struct Ctx {
     pub health: LocalHealth,
     pub hooks: SharedHooks,
     pub run_queue: RunQueue,
+    /// The arrival number of the newest entry of any [`WaitQueue`].
+    last_waiter_number: u64,
     /// Reusable buffer for the outputs of the Raft group that is being stepped.
     pub raft_out: VecDeque<crate::raft::group::Output>,
     /// The seed for hash maps whose keys come from clients.
@@ -119,6 +123,7 @@ impl Ctx {
             instruments: Instruments::default(),
             halted: false,
             run_queue: RunQueue::default(),
+            last_waiter_number: 0,
             raft_out: VecDeque::new(),
             hash_seed,
             jitter,
@@ -138,8 +143,7 @@ impl Ctx {
         Address { shard: self.me, id }
     }
 
-    /// Returns whether `shard` is in this process. Messages to a local shard are never lost. `wait_for_credit` may be
-    /// used only for a local shard.
+    /// Returns whether `shard` is in this process. Messages to a local shard are never lost.
     pub const fn is_local(&self, shard: ShardAddr) -> bool {
         self.me.is_same_process(shard)
     }

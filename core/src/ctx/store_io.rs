@@ -293,8 +293,11 @@ impl Ctx {
 
     /// Returns this shard's part of the node's write queue limit, in bytes.
     pub fn write_queue_bytes_max(&self) -> usize {
-        // A small host gets no less per shard than a node with the most shards.
         let parts = usize::from(self.config.shards) * self.config.queue_divisor;
+        if self.instruments.shrinks_write_queue() {
+            return limits::WRITE_QUEUE_BYTES_MAX / parts;
+        }
+        // A small host gets no less per shard than a node with the most shards.
         limits::WRITE_QUEUE_BYTES_MAX / parts.min(wukong_proto::hello::SHARDS_MAX as usize)
     }
 }

@@ -1,16 +1,19 @@
 //! Instrumentation for the simulator (docs/internals/simulation.md, "Instrumentation of the core").
 //!
-//! It injects rare outcomes (`sites.rs`), and reports what each safety decision assumes about the disks (`claims.rs`).
-//! It also enables the checks in the `safety.rs` files that need their own state. It does nothing until a driver
-//! enables it, and is compiled out of builds without debug assertions.
+//! It injects rare outcomes (`sites.rs`), and reports what each safety decision assumes about the disks (`claims.rs`)
+//! and which state machines wait for a resource (`waits.rs`). It also enables the checks in the `safety.rs` files that
+//! need their own state. It does nothing until a driver enables it, and is compiled out of builds without debug
+//! assertions.
 
 mod claims;
 mod raft;
 mod sites;
+mod waits;
 
 pub use claims::{Claim, DiskFact};
 pub(crate) use raft::{RaftMonitor, is_majority, is_quorum};
 pub use sites::Site;
+pub use waits::{Resource, WaitEvent, Waiter};
 
 use crate::ids::{ChannelKey, SlotId};
 use crate::map::BTreeSet;
@@ -70,6 +73,8 @@ pub enum Report {
     PassResolved(SlotId, Replica, BTreeSet<ChannelKey>),
     /// Like `PassResolved`, but the pass writes nothing to the replica, so only the leader must have the entries.
     PassCollected(SlotId, Replica, BTreeSet<ChannelKey>),
+    /// A state machine waits for the resource, or uses it.
+    Wait(Resource, WaitEvent),
 }
 
 #[derive(Clone, Debug)]
@@ -81,6 +86,10 @@ struct InstrumentState {
     fired: [u64; Site::ALL.len()],
     /// The reports of the current turn.
     reports: Vec<Report>,
+    /// The number of events that the shard has processed since [`Instruments::take_event_count`].
+    events: usize,
+    /// Whether the write queue may be smaller than on any real host.
+    shrinks_write_queue: bool,
 }
 
 /// The instrumentation of one shard.
@@ -91,7 +100,9 @@ impl Instruments {
     /// Enables the instrumentation before the shard's first input. The driver must then take the reports of each turn.
     pub fn enable(&mut self, seed: &[u8; 32]) {
         let rng = RngStream::fork(seed, "injection");
-        let state = InstrumentState { rng, sites: 0, fired: [0; Site::ALL.len()], reports: Vec::new() };
+        let fired = [0; Site::ALL.len()];
+        let state =
+            InstrumentState { rng, sites: 0, fired, reports: Vec::new(), events: 0, shrinks_write_queue: false };
         self.0.0.fill(Some(state.into()));
     }
 
@@ -103,6 +114,31 @@ impl Instruments {
     /// Removes and returns the reports. Their claims refer to the disks before the writes of the current turn.
     pub fn take_reports(&mut self) -> Vec<Report> {
         self.0.get_mut().map(|state| core::mem::take(&mut state.reports)).unwrap_or_default()
+    }
+
+    /// Sets whether `ShardConfig::queue_divisor` shrinks the write queue without a lower limit.
+    pub fn set_shrinks_write_queue(&mut self, shrinks: bool) {
+        self.0.get_mut().into_iter().for_each(|state| state.shrinks_write_queue = shrinks);
+    }
+
+    #[inline]
+    pub(crate) fn shrinks_write_queue(&self) -> bool {
+        self.0.get().is_some_and(|state| state.shrinks_write_queue)
+    }
+
+    /// Returns the number of timers and queued events that the shard has processed since the previous call.
+    pub fn take_event_count(&mut self) -> usize {
+        self.0.get_mut().map_or(0, |state| core::mem::take(&mut state.events))
+    }
+
+    #[inline]
+    pub(crate) fn count_events(&mut self, count: usize) {
+        self.0.get_mut().into_iter().for_each(|state| state.events += count);
+    }
+
+    #[inline]
+    pub(crate) fn report_wait(&mut self, resource: Resource, event: WaitEvent) {
+        self.report(|| Report::Wait(resource, event));
     }
 
     #[inline]

@@ -113,7 +113,6 @@ impl Pusher {
         self.needs_ack_check = true;
         for (owner, queue) in &mut self.owners {
             queue.send_barrier(ctx, *owner);
-            queue.schedule(ctx, *owner);
         }
         self.confirm_leadership(ctx, slots);
         self.arm_timer(ctx);

@@ -25,7 +25,7 @@ pub(crate) use waiters::{PusherRun, PusherTimer};
 
 pub use confirm::{is_outdated, on_delivery_barrier};
 
-use crate::ctx::{Ctx, TimerState};
+use crate::ctx::TimerState;
 use crate::hook::offline;
 use crate::ids::channel::SYSTEM_UID;
 use crate::ids::{Epoch, Feed, ShardAddr, SlotId, SlotSet};
@@ -284,13 +284,6 @@ impl Pusher {
         });
         ctx.finish_handler(call);
         handled
-    }
-
-    /// Reschedules the queue for `owner` after that owner has returned credit, which allows more deliveries to it.
-    pub fn on_credit(&mut self, ctx: &mut Ctx, owner: ShardAddr) {
-        if let Some(queue) = self.owners.get_mut(&owner) {
-            queue.schedule(ctx, owner);
-        }
     }
 
     /// Drops the queues for the owners in a disconnected process, and stops waiting for those owners. The connections

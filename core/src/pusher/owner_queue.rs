@@ -150,7 +150,7 @@ pub(super) struct OwnerQueue {
     overtaken_events: usize,
     /// Number of (message, connection) pairs of the first batch that have been processed.
     delivered: usize,
-    /// `true` if this queue is in the shard's run queue, or is waiting for credit from a local owner.
+    /// `true` if this queue is in the shard's run queue, or is waiting for credit.
     scheduled: bool,
     /// Sequence number of the last batch that was sent completely.
     sent_seq: u64,
@@ -223,7 +223,9 @@ impl OwnerQueue {
         self.bytes += batch.bytes();
         self.events += batch.events();
         self.batches.push_back(batch);
-        self.schedule(ctx, owner);
+        if !core::mem::replace(&mut self.scheduled, true) {
+            ctx.run_queue.push_back(PusherRun::OwnerQueue(owner));
+        }
         is_queued
     }
 
@@ -254,12 +256,6 @@ impl OwnerQueue {
         self.bytes < capacity || self.bytes < capacity + limits::OWNER_RESERVE_BYTES && self.reserve.try_acquire(batch)
     }
 
-    pub fn schedule(&mut self, ctx: &mut Ctx, owner: ShardAddr) {
-        if !self.batches.is_empty() && !core::mem::replace(&mut self.scheduled, true) {
-            ctx.run_queue.push_back(PusherRun::OwnerQueue(owner));
-        }
-    }
-
     /// Sends deliveries until they amount to `page_sizes.drain` events, and returns the number of events. A large
     /// delivery to this node counts as several events. Calls `on_sent` with the sequence number of each completed
     /// batch that is not empty.
@@ -288,12 +284,7 @@ impl OwnerQueue {
                 // The deliveries of one turn to another node share one copy of the message, so their size adds no work.
                 let events = if ctx.is_local(owner) { delivery_events(delivery) } else { 1 };
                 if !has_credit_for(ctx, owner, delivery, events) {
-                    // `wait_for_credit` works only for a local owner. For a remote owner, `Pusher::on_credit`
-                    // schedules the queue again.
-                    self.scheduled = ctx.is_local(owner);
-                    if self.scheduled {
-                        ctx.wait_for_credit(owner, WorkClass::Deliver, PusherRun::OwnerQueue(owner));
-                    }
+                    ctx.wait_for_credit(owner, WorkClass::Deliver, PusherRun::OwnerQueue(owner));
                     return handled;
                 }
                 self.send(ctx, owner, batch.conns[conn_index], delivery.clone());

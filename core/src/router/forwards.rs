@@ -23,7 +23,7 @@ use super::{Router, RouterRun, RouterTimer};
 use crate::ctx::TimerState;
 use crate::ids::{ConnId, ShardAddr, SlotId, SlotLeader};
 use crate::instrument::SimOnly;
-use crate::map::{BTreeSet, Map, hasher};
+use crate::map::{Map, hasher};
 use crate::pools::{Handler, Queue};
 use crate::route::Route;
 use crate::shard_msg::{Forward, SendEvent, SendOutcome, Work, WorkClass};
@@ -129,8 +129,6 @@ pub(super) struct Forwards {
     /// Empty windows. Most windows hold a single SEND, so reusing them saves two allocations per message.
     #[expect(clippy::vec_box, reason = "the boxes are reused")]
     spare_windows: Vec<Box<SendWindow>>,
-    /// Windows that wait for credit from a remote leader, as (leader, window ID).
-    awaiting_credit: BTreeSet<(ShardAddr, u64)>,
     orphans: Orphans,
     barriers: Barriers,
     /// The barriers of SENDs that failed before they were buffered. Such a failure must not replace a barrier that
@@ -152,7 +150,6 @@ impl Forwards {
             by_key: Map::with_hasher(hasher(hash_seed)),
             windows: Map::with_hasher(hasher(hash_seed)),
             spare_windows: Vec::new(),
-            awaiting_credit: BTreeSet::new(),
             orphans: Orphans::default(),
             barriers: Barriers::default(),
             unbuffered_barriers: Barriers::default(),
@@ -478,9 +475,8 @@ impl SendWindow {
                 continue;
             }
             let send = &mut self.sends[index];
-            if !ctx.is_local(leader) && !ctx.has_credit(leader, WorkClass::Route) {
-                ctx.forwards.awaiting_credit.insert((leader, window_id));
-                return;
+            if !ctx.has_credit(leader, WorkClass::Route) {
+                return ctx.wait_for_credit(leader, WorkClass::Route, RouterRun::Window { window_id });
             }
             let Some(message_id) = send.message_id else {
                 return ctx.run_queue.push_back(RouterRun::RetryMessageIds { window_id });
@@ -605,7 +601,6 @@ impl Router {
     }
 
     fn update_all_windows(&mut self, change: impl Fn(&mut Self, &mut SendWindow)) {
-        self.forwards.awaiting_credit.clear();
         for window_id in self.forwards.window_ids(|_| true) {
             self.update_window(window_id, &change);
         }
@@ -670,14 +665,10 @@ impl Router {
         1
     }
 
-    /// Resumes the windows that wait for credit from `leader`.
-    pub(super) fn on_forward_credit(&mut self, leader: ShardAddr) {
-        while let Some(key) = self.forwards.awaiting_credit.range((leader, 0)..=(leader, u64::MAX)).next().copied()
-            && self.has_credit(leader, WorkClass::Route)
-        {
-            self.forwards.awaiting_credit.remove(&key);
-            self.update_window(key.1, |_, _| {});
-        }
+    /// Continues a window that has waited for credit, and returns the number of events for the turn, which is 1.
+    pub(super) fn resume_window(&mut self, window_id: u64) -> usize {
+        self.update_window(window_id, |_, _| {});
+        1
     }
 
     /// Records that a connection closed with unacked SENDs. See [`Orphans`].
@@ -713,7 +704,6 @@ impl Router {
         self.forwards.barriers.sweep(self.ctx.now.mono);
         self.forwards.unbuffered_barriers.sweep(self.ctx.now.mono);
         self.forwards.congestion.on_tick(self.ctx.now.mono);
-        self.forwards.awaiting_credit.clear();
         let window_ids = self.forwards.window_ids(|window| !window.is_in_flight(self));
         for window_id in window_ids {
             self.update_window(window_id, |ctx, window| {
@@ -733,7 +723,7 @@ impl Router {
 
     /// Returns the in-flight counters of the send windows as (description, value), for leak detection.
     pub(super) fn forwards_in_flight(&self) -> [(&'static str, usize); 2] {
-        let Forwards { by_key, awaiting_credit, bytes, .. } = &self.forwards;
-        [("send windows", by_key.len() + awaiting_credit.len()), ("bytes of buffered SENDs", *bytes)]
+        let Forwards { by_key, bytes, .. } = &self.forwards;
+        [("send windows", by_key.len()), ("bytes of buffered SENDs", *bytes)]
     }
 }

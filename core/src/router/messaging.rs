@@ -4,14 +4,18 @@
 //! processing stage. A shard has a separate *credit window* for each reachable shard and each [`WorkClass`]. Sending a
 //! work item consumes one credit. The target shard gives the credit back when it has finished the item. A large
 //! delivery consumes several credits (see [`Router::credit_cost`]).
+//!
+//! A state machine without credit waits in the window's queue. While that queue has waiters, only the one that is being
+//! served has credit, so no newcomer can take it.
 
 use super::limits;
 use super::{CreditRun, Router};
 use crate::clock::ClockMsg;
 use crate::config::ShardConfig;
-use crate::ctx::RunKey;
+use crate::ctx::{RunKey, WaitQueue};
 use crate::ids::NodeId;
 use crate::ids::ShardAddr;
+use crate::instrument::{Resource, WaitEvent};
 use crate::output::Output;
 use crate::pools::Queue;
 use crate::shard_msg::{
@@ -20,28 +24,25 @@ use crate::shard_msg::{
 };
 use crate::time::Instant;
 use alloc::boxed::Box;
-use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use wukong_proto::ReasonCode;
 
 /// Flow control state for one class of work, exchanged with one shard.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(super) struct CreditWindow {
     /// Number of credits that may still be consumed.
     ///
-    /// The value can be negative, because some work is sent without waiting for credit. For example, buffered SENDs are
-    /// resent to a local shard without a credit check (see `forwards.rs`). The target shard must give back the excess
-    /// before credit is available again.
+    /// The value can be negative, because some work is sent without waiting for credit, such as a push to several busy
+    /// shards. The target shard must give back the excess before credit is available again.
     credit: isize,
     /// Credit that this shard must still give back to the other shard, for the finished work items from that shard.
     to_return: u32,
     /// Credit of the unfinished work items that a remote shard sent over the current link.
     remote_in_flight: u32,
-    /// The state machines of this shard (such as connections and channels) that wait for credit, oldest first. They
-    /// stay here until they run with credit, so their order does not depend on when the credit returns.
-    waiting: VecDeque<RunKey>,
-    /// The number of this window's [`CreditRun`] keys in the run queue.
-    queued_runs: usize,
+    /// The state machines of this shard, such as connections and channels, that wait for credit.
+    waiting: WaitQueue,
+    /// Whether this window's [`CreditRun`] is in the run queue.
+    is_scheduled: bool,
 }
 
 /// The credit windows of every reachable shard, indexed by work class.
@@ -60,9 +61,14 @@ impl Router {
 
     /// Makes `shards` reachable, with full credit.
     pub(super) fn open_credit_windows(&mut self, shards: impl Iterator<Item = ShardAddr>) {
-        let full = WorkClass::ALL
-            .map(|class| CreditWindow { credit: full_credit(&self.ctx.config, class), ..CreditWindow::default() });
-        self.credit_windows.extend(shards.map(|shard| (shard, full.clone())));
+        let open = |shard, class| CreditWindow {
+            credit: full_credit(&self.ctx.config, class),
+            to_return: 0,
+            remote_in_flight: 0,
+            waiting: WaitQueue::new(Resource::Credit(shard, class)),
+            is_scheduled: false,
+        };
+        self.credit_windows.extend(shards.map(|shard| (shard, WorkClass::ALL.map(|class| open(shard, class)))));
     }
 
     /// Returns the address of one shard of the process that runs on the remote `node`, or `None` if there is no link to
@@ -77,7 +83,11 @@ impl Router {
     /// Drops the link state and the credit windows of `process` after its link went down.
     pub(super) fn close_credit_windows(&mut self, process: ShardAddr) {
         self.shard_links.on_link_down(process.node());
-        self.credit_windows.retain(|(shard, _)| !shard.is_same_process(process));
+        for (shard, _) in self.credit_windows.extract_if(.., |(shard, _)| shard.is_same_process(process)) {
+            for class in WorkClass::ALL {
+                self.ctx.instruments.report_wait(Resource::Credit(shard, class), WaitEvent::Close);
+            }
+        }
     }
 
     fn credit_index(&self, shard: ShardAddr) -> Option<usize> {
@@ -96,7 +106,8 @@ impl Router {
         self.credit(to, class) > 0
     }
 
-    /// Returns the number of credits that work for `to` may consume now.
+    /// Returns the number of credits that work for `to` may consume now. It is 0 while other state machines wait for
+    /// them.
     ///
     /// For a remote shard, the result is also 0 while the link's queue is at its byte limit for this class of work.
     /// That lasts until the link has sent some of the queued work.
@@ -104,7 +115,15 @@ impl Router {
         if !self.ctx.is_local(to) && self.shard_links.is_work_credit_exhausted(to, class) {
             return 0;
         }
-        usize::try_from(self.credit_balance(to, class)).unwrap_or(0)
+        let Some(index) = self.credit_index(to) else { return 0 };
+        let window = &self.credit_windows[index].1[class as usize];
+        let is_reserved = !window.waiting.is_empty() && !self.is_serving(to, class);
+        if is_reserved { 0 } else { usize::try_from(window.credit).unwrap_or(0) }
+    }
+
+    /// Returns whether the running state machine has waited for this credit, and is now being served.
+    pub fn is_serving(&self, to: ShardAddr, class: WorkClass) -> bool {
+        self.serving == Some(CreditRun { shard: to, class })
     }
 
     /// Returns the unused credit for `to`. It is negative if the work in flight exceeds the credit.
@@ -112,18 +131,21 @@ impl Router {
         self.credit_index(to).map_or(0, |index| self.credit_windows[index].1[class as usize].credit)
     }
 
-    /// Returns whether the work in flight to `to` uses less than twice the full credit.
+    /// Returns whether the waiter that is being served may exceed the credit for `to`. It must have waited longer than
+    /// the waiters for that credit, and the work in flight must use less than twice the full credit.
     pub fn may_exceed_credit(&self, to: ShardAddr, class: WorkClass) -> bool {
-        self.credit_balance(to, class) > -full_credit(&self.ctx.config, class)
+        let Some(index) = self.credit_index(to) else { return false };
+        let window = &self.credit_windows[index].1[class as usize];
+        let is_oldest = window.waiting.oldest_number().is_none_or(|number| self.serving_number < number);
+        is_oldest && window.credit > -full_credit(&self.ctx.config, class)
     }
 
-    /// Schedules `key` to run when the local shard `to` has credit again, after the keys that already wait for it.
+    /// Runs `key` when `to` has credit again, after the keys that already wait for it. A key that already waits keeps
+    /// its place. The key does not run if the link to `to` goes down first.
     pub fn wait_for_credit(&mut self, to: ShardAddr, class: WorkClass, key: impl Into<RunKey>) {
-        self.ctx.counters.router.shard_msgs_credit_waits += 1;
-        debug_assert!(self.ctx.is_local(to), "cannot wait for remote credit; reject the work instead");
-        if let Some(window) = self.credit_window(to, class) {
-            window.waiting.push_back(key.into());
-        }
+        let Some(index) = self.credit_index(to) else { return };
+        let is_new = self.credit_windows[index].1[class as usize].waiting.push(&mut self.ctx, key.into());
+        self.ctx.counters.router.shard_msgs_credit_waits += u64::from(is_new);
     }
 
     /// Returns the number of credits that `work` consumes. The sender and the target compute the same number.
@@ -171,6 +193,10 @@ impl Router {
 
     /// Consumes `cost` credits for work that the caller passes to `to`.
     pub fn consume_credit(&mut self, to: ShardAddr, class: WorkClass, cost: u32) {
+        if self.ctx.instruments.is_enabled() {
+            let event = if self.has_credit(to, class) { WaitEvent::Use } else { WaitEvent::Overdraft };
+            self.ctx.instruments.report_wait(Resource::Credit(to, class), event);
+        }
         if let Some(window) = self.credit_window(to, class) {
             window.credit -= cost as isize;
             if class == WorkClass::Push {
@@ -272,26 +298,36 @@ impl Router {
         }
     }
 
-    /// Adds the credit that `from` has given back, and wakes the state machines that wait for it.
+    /// Adds the credit that `from` has given back, and schedules the state machines that wait for it.
     pub fn on_credit(&mut self, from: ShardAddr, class: WorkClass, count: u32) {
-        let Some(index) = self.credit_index(from) else { return };
-        let window = &mut self.credit_windows[index].1[class as usize];
+        let Some(window) = self.credit_window(from, class) else { return };
         window.credit += count as isize;
-        while window.queued_runs < window.waiting.len() {
-            window.queued_runs += 1;
-            self.ctx.run_queue.push_back(CreditRun { shard: from.id(), class });
+        if !window.waiting.is_empty() && !core::mem::replace(&mut window.is_scheduled, true) {
+            self.ctx.run_queue.push_back(CreditRun { shard: from, class });
         }
-        if class == WorkClass::Route && !self.ctx.is_local(from) {
-            self.on_forward_credit(from);
-        }
+    }
+
+    /// Makes the credit of `key` available to its waiters until [`Self::finish_serving`], and returns their number.
+    pub fn start_serving(&mut self, key: CreditRun) -> usize {
+        self.serving = Some(key);
+        let Some(window) = self.credit_window(key.shard, key.class) else { return 0 };
+        window.is_scheduled = false;
+        window.waiting.len()
     }
 
     /// Removes the state machine that has waited longest for the credit of `key`. Returns `None` if there is none, or
     /// if the credit is used up again. More credit will then return.
     pub fn take_credit_waiter(&mut self, key: CreditRun) -> Option<RunKey> {
-        let window = self.credit_window(self.ctx.me().with_shard(key.shard), key.class)?;
-        window.queued_runs -= 1;
-        if window.credit > 0 { window.waiting.pop_front() } else { None }
+        let index = self.credit_index(key.shard).filter(|_| self.has_credit(key.shard, key.class))?;
+        let waiting = &mut self.credit_windows[index].1[key.class as usize].waiting;
+        self.serving_number = waiting.oldest_number()?;
+        waiting.pop(&mut self.ctx)
+    }
+
+    /// Reserves the credit of `key` for its remaining waiters.
+    pub fn finish_serving(&mut self, key: CreditRun) {
+        self.serving = None;
+        self.ctx.instruments.report_wait(Resource::Credit(key.shard, key.class), WaitEvent::Pause);
     }
 
     /// Gives back the credit for work that this shard sent to itself. Returns `true` if the run queue then has a key

@@ -66,6 +66,10 @@ pub struct Router {
     pub unreadable_slots: SlotSet,
     leases: lease::Leases,
     credit_windows: messaging::CreditWindows,
+    /// The credit window whose waiters are running. `None` while any other state machine runs.
+    serving: Option<CreditRun>,
+    /// The arrival number of the running waiter of `serving`.
+    serving_number: u64,
     /// Deadline for returning pending credit to remote shards. `NEVER` if there is none.
     credit_flush_at: Instant,
     /// Messages from this shard to itself. They do not pass through the driver.
@@ -121,6 +125,8 @@ impl Router {
             unreadable_slots: SlotSet::default(),
             leases: lease::Leases::default(),
             credit_windows: Vec::new(),
+            serving: None,
+            serving_number: 0,
             credit_flush_at: Instant::NEVER,
             loopback: VecDeque::new(),
             links: Links::new(ctx.replica(), ctx.incarnation, config.cluster, config.shards, config.shard)

@@ -2,7 +2,7 @@
 
 use super::Router;
 use crate::config::TimerKind;
-use crate::ids::{ConnId, ShardId};
+use crate::ids::{ConnId, ShardAddr};
 use crate::shard_msg::WorkClass;
 
 /// A timer of a routing protocol.
@@ -41,6 +41,8 @@ impl RouterTimer {
 pub enum RouterRun {
     /// A send window whose retries need new message IDs (see `forwards.rs`).
     RetryMessageIds { window_id: u64 },
+    /// A send window that has waited for credit.
+    Window { window_id: u64 },
 }
 
 impl RouterRun {
@@ -48,14 +50,15 @@ impl RouterRun {
     pub fn dispatch(self, ctx: &mut Router, next_id: impl FnMut(&mut Router, ConnId) -> Option<i64>) -> usize {
         match self {
             Self::RetryMessageIds { window_id } => ctx.renew_message_ids(window_id, next_id),
+            Self::Window { window_id } => ctx.resume_window(window_id),
         }
     }
 }
 
-/// Runs the next state machine that waits for credit from a local shard.
+/// Runs the state machines that wait for one class of credit from one shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CreditRun {
-    pub(super) shard: ShardId,
+    pub(super) shard: ShardAddr,
     pub(super) class: WorkClass,
 }
 

@@ -32,10 +32,7 @@ impl Shard {
     pub(super) fn on_shard_msg(&mut self, from: ShardAddr, msg: ShardMsg) {
         let Self { ctx, conns, users, channels, pusher, slots, .. } = self;
         match msg {
-            ShardMsg::Credit { class, count } => {
-                ctx.on_credit(from, class, count);
-                self.on_credit(from, class);
-            }
+            ShardMsg::Credit { class, count } => ctx.on_credit(from, class, count),
             ShardMsg::Work(work) => match work {
                 Work::Connect(event) => users.on_connect(ctx, slots, from, event),
                 Work::ChannelSend(event) => {
@@ -236,19 +233,6 @@ impl Shard {
                     );
                 }
             }
-        }
-    }
-
-    /// Resumes the pushes and deliveries that waited for credit from the shard `from`.
-    ///
-    /// The channels and the pusher keep their own wait lists for this, because the wait list of the router supports
-    /// only credit from local shards.
-    fn on_credit(&mut self, from: ShardAddr, class: WorkClass) {
-        match class {
-            WorkClass::Push => self.channels.on_push_credit(&mut self.ctx, from),
-            WorkClass::Deliver => self.pusher.on_credit(&mut self.ctx, from),
-            // `Router::on_credit` handles the other classes.
-            _ => {}
         }
     }
 

@@ -150,6 +150,18 @@ impl<'a> ShardView<'a> {
         self.shard.channels.len()
     }
 
+    /// Returns the number of channels that are being loaded for a SEND.
+    #[must_use]
+    pub fn activations(&self) -> usize {
+        self.shard.channels.activation_count()
+    }
+
+    /// Returns the metrics of each kind of queue.
+    #[must_use]
+    pub fn queues(&self) -> &'a [crate::pools::QueueMetrics] {
+        &self.shard.ctx.pools.queues
+    }
+
     /// Returns the size in bytes of streamed message text that exists only in memory. The text of a stream is dropped
     /// from memory if the stream stays idle.
     #[must_use]

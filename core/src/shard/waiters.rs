@@ -10,6 +10,7 @@ use crate::error::StoreFault;
 use crate::ids::OpId;
 use crate::input::Completion;
 use crate::observation::Observation;
+use crate::router::CreditRun;
 use crate::slot::{SlotEnv, SlotLoad};
 use crate::store::QueryResult;
 use alloc::vec::Vec;
@@ -45,7 +46,7 @@ impl Shard {
             RunKey::Channel(key) => return key.dispatch(ctx, channels),
             RunKey::Pusher(key) => return key.dispatch(ctx, &mut self.pusher, slots, users),
             RunKey::Router(key) => return key.dispatch(ctx, |ctx, conn| conns.next_retry_id(ctx, conn)),
-            RunKey::Credit(key) => return ctx.take_credit_waiter(key).map_or(0, |waiter| self.run(waiter)),
+            RunKey::Credit(key) => return self.serve_credit_waiters(key),
             // These two subsystems may submit commands to slots.
             RunKey::Hook(key) => key.dispatch(ctx, &mut self.feeds, slots),
             RunKey::User(key) => key.dispatch(ctx, users, slots),
@@ -54,9 +55,25 @@ impl Shard {
         events
     }
 
+    /// Runs each waiter of a credit window at most once, oldest first, until the credit is used up. Returns the number
+    /// of processed events.
+    ///
+    /// The credit limits this work, and the turn does not. Waiters that remained although credit is left would keep
+    /// it from the API calls, which cannot wait.
+    fn serve_credit_waiters(&mut self, key: CreditRun) -> usize {
+        let mut events = 0;
+        for _ in 0..self.ctx.start_serving(key) {
+            let Some(waiter) = self.ctx.take_credit_waiter(key) else { break };
+            events += self.run(waiter).max(1);
+        }
+        self.ctx.finish_serving(key);
+        events
+    }
+
     pub(super) fn on_deadline(&mut self) {
         for _ in 0..self.ctx.config.page_sizes.turn {
             let Some(timer) = self.ctx.pop_due_timer() else { return };
+            self.ctx.instruments.count_events(1);
             self.on_timer(timer);
             self.handle_slot_events();
         }

@@ -72,7 +72,11 @@ impl<M: SimStateMachine> World<M> {
         let rare = if may_disrupt { Site::RARE } else { 0 };
         let sites = if self.phase == Phase::Active && mask != 0 { (mask & !excluded) | rare } else { 0 };
         let instruments = self.nodes[n].process.shards[usize::from(shard)].machine.instruments();
-        instruments.into_iter().for_each(|instruments| instruments.set_sites(sites));
+        if let Some(instruments) = instruments {
+            instruments.set_sites(sites);
+            // The final reads write more at once than a small queue holds.
+            instruments.set_shrinks_write_queue(self.phase == Phase::Active && self.scenario.node.queue_divisor > 1);
+        }
     }
 
     /// Handles the reports of a shard's turn. Must be called before the writes of that turn.
@@ -82,6 +86,7 @@ impl<M: SimStateMachine> World<M> {
             let me = self.node_replica(n);
             match report {
                 Report::Injected(site, slot) => self.record_injection(n, site, slot),
+                Report::Wait(resource, event) => self.on_wait_event(n, shard, resource, event),
                 Report::Claim(claim) => {
                     self.coverage.count_variant("claim", claim.decision);
                     if !claim.holds(me, |replica| self.has_fact(replica, claim.slot, &claim.fact)) {

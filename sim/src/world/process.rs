@@ -9,6 +9,7 @@ use super::deferred_inputs::DeferredInputs;
 use super::ground_truth::LogLocationCache;
 use super::net::global_process_id;
 use super::runtime_adapter::RuntimeCommand;
+use super::saturation::ShardLoad;
 use super::storage::Storage;
 use super::{Event, Phase, World};
 use crate::sometimes::Coverage;
@@ -25,7 +26,7 @@ use wukong_core::limits::DRAIN_STALL_MARGIN;
 use wukong_core::link::shard_msg::ShardLinkFault;
 use wukong_core::observation::Observation;
 use wukong_core::state_machine::DrainState;
-use wukong_core::{BootInfo, Effect, Input, Output};
+use wukong_core::{BootInfo, Effect, Input, Output, ShardConfig};
 
 /// Time after which a node that is shutting down gracefully is forced to exit, in nanoseconds.
 const SHUTDOWN_TIMEOUT: u64 = 9 * SEC;
@@ -64,6 +65,8 @@ pub struct SimShard<M> {
     pub recvs_caught_up: u64,
     /// Numbers of this shard's entries in `History::overload_refusals` and `History::early_evictions`.
     pub overload_counts: (u64, u64),
+    /// Value of the shard's `disk_refusals` counter after its last turn.
+    pub(super) disk_refusals: u64,
     /// Value of the shard's `channels_activated` counter after its last turn. Tracked only while a fault waits for a
     /// phase.
     pub(super) channels_activated: u64,
@@ -77,12 +80,13 @@ pub struct SimShard<M> {
     /// Start of the current period in which every turn has ended with the maximum number of loads in flight
     /// (`PageSizes::loads`), in nanoseconds. `None` if the last turn ended below the maximum.
     pub(super) throttled_since: Option<u64>,
+    pub(super) load: ShardLoad,
 }
 
 impl<M> SimShard<M> {
     /// Wraps a newly started state machine, with empty queues and no scheduled turn.
     #[must_use]
-    pub fn new(machine: M) -> Self {
+    pub fn new(machine: M, config: &ShardConfig) -> Self {
         Self {
             machine,
             inbox: VecDeque::new(),
@@ -97,11 +101,13 @@ impl<M> SimShard<M> {
             recovering: false,
             recvs_caught_up: 0,
             overload_counts: (0, 0),
+            disk_refusals: 0,
             channels_activated: 0,
             transfers_failed: 0,
             linked_peers: Vec::new(),
             loads_in_flight: 0,
             throttled_since: None,
+            load: ShardLoad::new(config),
         }
     }
 
@@ -301,8 +307,9 @@ impl<M: SimStateMachine> World<M> {
         for shard in 0..shard_count {
             let seed = self.shard_seed(n, shard, incarnation);
             let boot = BootInfo { store: self.node_replica(n).store, incarnation: Incarnation(incarnation) };
-            match M::start(self.shard_config(n, shard), boot, seed, now) {
-                Ok(machine) => shards.push(SimShard::new(machine)),
+            let config = self.shard_config(n, shard);
+            match M::start(config.clone(), boot, seed, now) {
+                Ok(machine) => shards.push(SimShard::new(machine, &config)),
                 Err(e) => self.report_violation("BOOT", format!("failed to start shard: {e}")),
             }
         }

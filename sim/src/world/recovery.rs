@@ -137,6 +137,7 @@ impl<M: SimStateMachine> World<M> {
         // A CPU that is too slow for the workload is also a fault, so end it.
         let (from, to) = self.scenario.time.turn;
         self.scenario.time.turn = (from.min(TURN_DELAY_MAX), to.min(TURN_DELAY_MAX));
+        self.end_slowness();
         for n in 0..self.nodes.len() {
             self.nodes[n].armed_crash = None;
             self.end_drain(n);
@@ -256,7 +257,7 @@ impl<M: SimStateMachine> World<M> {
             self.phase = Phase::Finished;
             return;
         }
-        if is_served && catching_up == 0 {
+        if is_served && catching_up == 0 && !self.has_waiters() {
             // Lagging replicas must catch up without any new message.
             if !self.recovery.probed && !self.poll_convergence() {
                 return;

@@ -54,6 +54,7 @@ impl<M: SimStateMachine> World<M> {
             anonymous_limits: wukong_core::config::AnonymousLimits::NONE,
             output_buffer_max: node.shard_output_buffer_max(),
             page_sizes: node.page_sizes(),
+            queue_divisor: node.queue_divisor as usize,
             hooks: self.hook_config(),
             hash_salt: node.hash_seed,
             shard_msg_encode_every: if node.nodes == 1 { node.wire } else { 0 },
@@ -69,6 +70,10 @@ impl<M: SimStateMachine> World<M> {
             Size::Small => config.overlay_rows_max = 3,
             Size::Large => {}
         }
+        // A follower may exceed the limit of its write queue by one batch.
+        if node.queue_divisor > 1 {
+            config.page_sizes.append_bytes = config.page_sizes.append_bytes.min(4_096);
+        }
         // Simulated users have few conversations.
         if node.overlay != Size::Zero {
             config.page_sizes.cached_memberships_min = 1;
@@ -79,6 +84,7 @@ impl<M: SimStateMachine> World<M> {
             Size::Large => {}
         }
         match node.credit {
+            _ if node.credits > 0 => config.shard_msg_credit = node.credits as usize,
             Size::Zero => config.shard_msg_credit = wukong_core::limits::CONNS_PER_UID,
             Size::Small => config.shard_msg_credit = 200,
             Size::Large => {}

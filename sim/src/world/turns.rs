@@ -45,7 +45,7 @@ impl<M: SimStateMachine> World<M> {
         let sim_shard = &mut self.nodes[n].process.shards[usize::from(shard)];
         if !sim_shard.turn_scheduled {
             sim_shard.turn_scheduled = true;
-            let at = (self.now + delay).max(sim_shard.paused_until);
+            let at = (self.now + delay).max(sim_shard.paused_until).max(sim_shard.load.busy_until);
             self.heap.push(at, Event::Turn { node: n, shard, incarnation });
         }
     }
@@ -58,10 +58,11 @@ impl<M: SimStateMachine> World<M> {
     /// Runs one turn of a shard: handles a random number of inputs, then executes all outputs.
     pub(super) fn run_turn(&mut self, n: usize, shard: u8) {
         let ix = usize::from(shard);
-        let paused_until = self.nodes[n].process.shards[ix].paused_until;
-        if paused_until > self.now {
+        let sim_shard = &self.nodes[n].process.shards[ix];
+        let starts_at = sim_shard.paused_until.max(sim_shard.load.busy_until);
+        if starts_at > self.now {
             let incarnation = self.nodes[n].process.incarnation;
-            self.heap.push(paused_until, Event::Turn { node: n, shard, incarnation });
+            self.heap.push(starts_at, Event::Turn { node: n, shard, incarnation });
             return;
         }
         self.nodes[n].process.shards[ix].turn_scheduled = false;
@@ -160,6 +161,7 @@ impl<M: SimStateMachine> World<M> {
         if matches!(input, Input::Completed { completion: Completion::Loaded(_), .. }) {
             sim_shard.loads_in_flight -= 1;
         }
+        sim_shard.load.turn_events += 1;
         sim_shard.machine.handle(now, input);
     }
 
@@ -179,6 +181,7 @@ impl<M: SimStateMachine> World<M> {
             if matches!(output, Output::Start { effect: Effect::Load(_), .. }) {
                 self.nodes[n].process.shards[ix].loads_in_flight += 1;
             }
+            self.nodes[n].process.shards[ix].load.turn_events += 1;
             let trigger = trigger_of(&output);
             self.execute_output(n, shard, output);
             self.count_down_crash(n, trigger);
@@ -187,6 +190,7 @@ impl<M: SimStateMachine> World<M> {
             }
         }
         self.handle_reports(n, shard);
+        self.charge_turn(n, shard);
         self.record_throttling(n, shard);
         self.after_turn(n, shard);
         let sim_shard = &self.nodes[n].process.shards[ix];
@@ -206,14 +210,20 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Records the overload refusals and early evictions of a shard since the last call. In a cluster, this omits
-    /// the SENDs that were rejected instead of being forwarded, so that the `availability` oracle can report them.
+    /// Records the overload refusals and early evictions of a shard since the last call. In a cluster without
+    /// scarce resources, this omits the SENDs that were rejected instead of being forwarded, so that the `availability`
+    /// oracle can report them.
     pub(super) fn record_overload(&mut self, n: usize, shard: usize) {
         let sim_shard = &mut self.nodes[n].process.shards[shard];
         let counters = sim_shard.machine.counters();
-        let omitted = if self.history.is_cluster() { counters.router.forwards_refused } else { 0 };
+        let must_forward = self.history.is_cluster() && !self.scenario.has_scarce_resources();
+        let omitted = if must_forward { counters.router.forwards_refused } else { 0 };
         let refusals = counters.overload.queue_refusals + counters.overload.disk_refusals - omitted;
         let evictions = counters.channel.channels_evicted_early;
+        let disk_refusals = counters.overload.disk_refusals;
+        if std::mem::replace(&mut sim_shard.disk_refusals, disk_refusals) < disk_refusals {
+            self.history.full_write_queues.push((self.now, n as u8));
+        }
         let recorded = std::mem::replace(&mut sim_shard.overload_counts, (refusals, evictions));
         self.history.overload_refusals.extend((recorded.0..refusals).map(|_| (self.now, n as u8)));
         self.history.early_evictions.extend((recorded.1..evictions).map(|_| (self.now, n as u8)));
@@ -231,6 +241,7 @@ impl<M: SimStateMachine> World<M> {
         self.record_overload(n, ix);
         let status = self.nodes[n].process.shards[ix].machine.status();
         self.check_shard_level(n, &status);
+        self.check_queue_limits(n, shard, &status);
         let sim_shard = &mut self.nodes[n].process.shards[ix];
         let current = (status.ready, status.health.condition.fitness() == Fitness::Recovering);
         if (sim_shard.ready, sim_shard.recovering) != current {

@@ -2,14 +2,13 @@
 //! application, not for the user, that are not stored and are addressed to a list of users.
 
 use super::pending::{PendingPushes, PushSource};
-use super::queue::is_out_of_local_credit;
 use super::recipients::{group_by_slot, slots_of, uids_size};
 use crate::channel::limits;
 use crate::channel::{ChannelRun, Channels};
 use crate::hook::offline;
 use crate::ids::{ChannelKey, SlotId, channel, channel_type};
 use crate::router::Router;
-use crate::shard_msg::{ChannelRef, Delivery, SendEvent};
+use crate::shard_msg::{ChannelRef, Delivery, SendEvent, WorkClass};
 use alloc::sync::Arc;
 use wukong_proto::{ReasonCode, Text};
 
@@ -24,7 +23,8 @@ pub(super) const NO_CHANNEL: ChannelRef = ChannelRef { index: 0, activation: 0 }
 pub fn push_to_users(ctx: &mut Router, uids: &[Text], event: &mut SendEvent) -> ReasonCode {
     let full = ctx.pushes.unsent.len() >= limits::OUTGOING_ENTRIES_MAX
         || ctx.pushes.unsent_bytes >= limits::UNSENT_PUSH_BYTES_MAX;
-    if full || uids.iter().any(|uid| is_out_of_local_credit(ctx, ctx.leader_for_key(uid).shard)) {
+    let mut shards = uids.iter().map(|uid| ctx.leader_for_key(uid).shard);
+    if full || shards.any(|shard| ctx.is_local(shard) && !ctx.has_credit(shard, WorkClass::Push)) {
         ctx.counters.overload.queue_refusals += 1;
         return ReasonCode::RATE_LIMIT;
     }
@@ -63,6 +63,7 @@ impl Channels {
         if pending.is_empty() {
             *pending = PendingPushes::default();
         } else if pending.needs_timer() {
+            pending.wait_for_remote_credit(ctx, ChannelRun::PushesWithoutChannel);
             self.fanout.pushes.arm(ctx);
         }
         1

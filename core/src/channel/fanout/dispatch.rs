@@ -11,18 +11,19 @@ use super::direct::NO_CHANNEL;
 use super::hook_tasks::{PendingHookTasks, TaskQueues};
 use super::large_lists::LargeLists;
 use super::pending::{PendingPushes, PushSource};
+use super::queue::wait_if_no_credit;
 use super::recipients::{PushTargets, Recipients, group_by_slot, slots_of};
 use super::watches::Watches;
 use crate::channel::limits;
 use crate::channel::log::decode_for_push;
-use crate::channel::{Channel, ChannelLoad, ChannelTimer, Channels};
+use crate::channel::{Channel, ChannelLoad, ChannelRun, ChannelTimer, Channels};
 use crate::ctx::{Ctx, TimerState};
 use crate::error::StoreFault;
 use crate::hook::offline;
 use crate::ids::{ShardAddr, SlotSet, kind};
 use crate::map::BTreeSet;
 use crate::router::Router;
-use crate::shard_msg::{PushAck, WorkClass};
+use crate::shard_msg::PushAck;
 use crate::store::QueryResult;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -31,7 +32,7 @@ use smallvec::SmallVec;
 /// Maximum number of empty [`PendingPushes`] that a shard keeps for reuse.
 const SPARE_PENDING_MAX: usize = 128;
 
-/// Tracks which channels of a shard have pushes that wait for a timer or for credit.
+/// Tracks which channels of a shard have pushes that wait for a timer.
 ///
 /// The sets may contain stale slab indexes. These are harmless and only cause an extra check.
 #[derive(Clone, Debug, Default)]
@@ -48,11 +49,6 @@ pub(super) struct PushScheduler {
     /// Channels to check on the next timer tick.
     needs_timer: BTreeSet<u32>,
     timer: TimerState,
-    /// (remote shard, channel) pairs where the channel has a push for the shard but no credit.
-    waiting_for_credit: BTreeSet<(ShardAddr, u32)>,
-    /// When credit returns, the search for a waiting channel starts at this slab index. This gives the channels credit
-    /// in round-robin order.
-    credit_cursor: u32,
 }
 
 impl PushScheduler {
@@ -102,22 +98,11 @@ impl Channels {
             return;
         }
         if pending.needs_timer() {
-            scheduler.waiting_for_credit.extend(pending.shards_without_credit(ctx).map(|to| (to, index)));
+            pending.wait_for_remote_credit(ctx, ChannelRun::Credit { index });
             scheduler.needs_timer.insert(index);
             scheduler.arm(ctx);
         }
         channel.fanout.pending = Some(pending);
-    }
-
-    /// Resumes a channel whose push credit from a local shard has arrived.
-    ///
-    /// Always returns 1, so that the shard's run loop counts this call as one handled event.
-    pub(in crate::channel) fn on_local_credit(&mut self, ctx: &mut Router, index: u32) -> usize {
-        if let Some(channel) = self.slab.get_mut(index as usize) {
-            channel.fanout.queue.on_credit();
-            self.dispatch(ctx, index);
-        }
-        1
     }
 
     /// Returns the number of pushes that at least one slot has not accepted. Iterates over all channels.
@@ -154,18 +139,6 @@ impl Channels {
         }
     }
 
-    /// Resumes the channels that wait for push credit from the shard `from`, in round-robin order.
-    pub fn on_push_credit(&mut self, ctx: &mut Router, from: ShardAddr) {
-        while !self.fanout.pushes.waiting_for_credit.is_empty() && ctx.has_credit(from, WorkClass::Push) {
-            let PushScheduler { waiting_for_credit, credit_cursor, .. } = &mut self.fanout.pushes;
-            let first_waiter = |index| waiting_for_credit.range((from, index)..=(from, u32::MAX)).next().copied();
-            let Some((_, index)) = first_waiter(*credit_cursor).or_else(|| first_waiter(0)) else { return };
-            waiting_for_credit.remove(&(from, index));
-            *credit_cursor = index + 1;
-            self.dispatch(ctx, index);
-        }
-    }
-
     /// Sends missed pushes to the new slot leaders after routes have changed.
     pub fn reroute_pushes(&mut self, ctx: &mut Router) {
         self.update_pending(ctx, self.fanout.pushes.pending_indexes(), |pending, ctx| pending.update_routes(ctx));
@@ -174,7 +147,6 @@ impl Channels {
     /// Fails the unacknowledged pushes to `process`. The link to that process went down, so their acks will never
     /// arrive.
     pub fn fail_pushes_to(&mut self, ctx: &mut Router, process: ShardAddr) {
-        self.fanout.pushes.waiting_for_credit.retain(|(to, _)| !to.is_same_process(process));
         self.update_pending(ctx, self.fanout.pushes.pending_indexes(), |pending, ctx| {
             pending.on_link_down(ctx, process)
         });
@@ -241,10 +213,9 @@ impl Channel {
         }
     }
 
-    /// Returns `true` unless the channel waits for credit, or for hook tasks to be committed.
+    /// Returns `true` unless the channel waits for hook tasks to be committed.
     fn can_push(&self) -> bool {
-        !self.fanout.queue.is_waiting_for_credit()
-            && !self.fanout.hook_tasks.as_deref().is_some_and(PendingHookTasks::is_full)
+        !self.fanout.hook_tasks.as_deref().is_some_and(PendingHookTasks::is_full)
     }
 
     /// Completes, in order, the pushes that all slots have accepted.
@@ -340,7 +311,8 @@ impl Channel {
                 return false;
             }
         };
-        if all_targets.is_some_and(|targets| self.fanout.queue.wait_if_no_credit(ctx, index, targets)) {
+        let missing = missed.map(|position| pending.get(position).missing_slots());
+        if all_targets.is_some_and(|targets| wait_if_no_credit(ctx, index, targets, missing)) {
             return false;
         }
         let position = missed.unwrap_or_else(|| {
@@ -367,7 +339,7 @@ impl Channel {
     /// push is finished.
     fn dispatch_page(&mut self, ctx: &mut Router, index: u32, pending: &mut PendingPushes) -> bool {
         let Some((scan, page)) = self.fanout.members.loaded_page() else { return false };
-        if self.fanout.queue.wait_if_no_credit(ctx, index, page) {
+        if wait_if_no_credit(ctx, index, page, None) {
             return false;
         }
         let source = self.push_source(index);

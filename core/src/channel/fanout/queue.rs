@@ -5,7 +5,7 @@
 use super::recipients::PushTargets;
 use crate::channel::ChannelRun;
 use crate::ctx::Ctx;
-use crate::ids::{ShardAddr, ShardId};
+use crate::ids::SlotSet;
 use crate::router::Router;
 use crate::shard_msg::{Deliveries, Delivery, WorkClass};
 use alloc::collections::VecDeque;
@@ -15,22 +15,6 @@ use alloc::sync::Arc;
 #[derive(Clone, Debug, Default)]
 pub(super) struct OutgoingQueue {
     deliveries: VecDeque<Arc<Delivery>>,
-    credit_wait: CreditWait,
-}
-
-/// The state of a channel's wait for push credit from a local shard.
-#[derive(Clone, Copy, Debug, Default)]
-enum CreditWait {
-    #[default]
-    None,
-    Waiting(ShardId),
-    /// The shard has returned credit, and the channel has not tried to push since.
-    Woken(ShardId),
-}
-
-/// Returns whether `shard` is on this node and has no push credit left.
-pub(super) fn is_out_of_local_credit(ctx: &Router, shard: ShardAddr) -> bool {
-    ctx.is_local(shard) && !ctx.has_credit(shard, WorkClass::Push)
 }
 
 impl OutgoingQueue {
@@ -81,50 +65,29 @@ impl OutgoingQueue {
     pub fn take(&mut self, count: usize) -> Deliveries {
         self.deliveries.drain(..count).collect()
     }
-
-    /// Makes the channel wait if push credit is missing for a target's shard on this node. Returns `true` if the
-    /// channel is waiting.
-    ///
-    /// Missing credit for a shard on another node never blocks the channel. The push is sent to that shard later
-    /// instead.
-    pub fn wait_if_no_credit(&mut self, ctx: &mut Router, index: u32, targets: &PushTargets) -> bool {
-        let woken_by = match self.credit_wait {
-            CreditWait::Waiting(_) => return true,
-            CreditWait::Woken(shard) => Some(ctx.me().with_shard(shard)),
-            CreditWait::None => None,
-        };
-        self.credit_wait = CreditWait::None;
-        let Some(shard) = blocking_shard(ctx, targets, woken_by) else { return false };
-        self.credit_wait = CreditWait::Waiting(shard.id());
-        ctx.wait_for_credit(shard, WorkClass::Push, ChannelRun::Credit { index });
-        true
-    }
-
-    pub const fn is_waiting_for_credit(&self) -> bool {
-        matches!(self.credit_wait, CreditWait::Waiting(_))
-    }
-
-    pub const fn on_credit(&mut self) {
-        if let CreditWait::Waiting(shard) = self.credit_wait {
-            self.credit_wait = CreditWait::Woken(shard);
-        }
-    }
 }
 
-/// Returns the local shard for whose credit the next push to `targets` must wait, or `None` if it may be sent now.
+/// Makes the channel at `index` wait if a target's shard on this node has no push credit. Returns `true` if the channel
+/// must wait. For a push that is sent again, `missing` holds the slots that still need it.
 ///
 /// Two busy shards may never have credit at the same time. A channel therefore waits for the one with the least credit.
-/// When it gets credit from that shard (`woken_by`), it may exceed the credit of the others by one push.
-fn blocking_shard(ctx: &Router, targets: &PushTargets, woken_by: Option<ShardAddr>) -> Option<ShardAddr> {
-    let shards = || targets.iter().map(|(slot, _)| ctx.slot_leader(*slot).shard);
-    // The targets may have changed during the wait.
-    let woken_by = woken_by.filter(|woken_by| shards().any(|shard| shard == *woken_by));
-    // The channel keeps its place in the round-robin order of that shard.
-    if woken_by.is_some_and(|shard| is_out_of_local_credit(ctx, shard)) {
-        return woken_by;
-    }
-    let exhausted = shards().filter(|shard| is_out_of_local_credit(ctx, *shard));
-    let busiest = exhausted.min_by_key(|shard| ctx.credit_balance(*shard, WorkClass::Push))?;
-    let may_exceed = woken_by.is_some() && ctx.may_exceed_credit(busiest, WorkClass::Push);
-    (!may_exceed).then_some(busiest)
+/// While it uses the credit for which it has waited, it may exceed the credit of the others, unless their waiters are
+/// older.
+///
+/// Missing credit for a shard on another node never blocks the channel. The push is sent to that shard later instead.
+pub(super) fn wait_if_no_credit(
+    ctx: &mut Router,
+    index: u32,
+    targets: &PushTargets,
+    missing: Option<&SlotSet>,
+) -> bool {
+    let slots = targets.iter().map(|(slot, _)| *slot).filter(|slot| missing.is_none_or(|set| set.contains(*slot)));
+    let shards = slots.map(|slot| ctx.slot_leader(slot).shard).filter(|shard| ctx.is_local(*shard));
+    let has_credit = |shard| ctx.has_credit(shard, WorkClass::Push);
+    let is_served = || shards.clone().any(|shard| ctx.is_serving(shard, WorkClass::Push) && has_credit(shard));
+    let may_send = |shard| has_credit(shard) || (ctx.may_exceed_credit(shard, WorkClass::Push) && is_served());
+    let blocking = shards.clone().filter(|shard| !may_send(*shard));
+    let Some(busiest) = blocking.min_by_key(|shard| ctx.credit_balance(*shard, WorkClass::Push)) else { return false };
+    ctx.wait_for_credit(busiest, WorkClass::Push, ChannelRun::Credit { index });
+    true
 }

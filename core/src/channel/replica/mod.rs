@@ -19,10 +19,10 @@ pub(super) use head::start_head_load;
 pub(super) use rows::write_message_rows;
 
 use super::{Channel, Channels};
-use crate::ctx::{Ctx, PersistWaiter};
-use crate::ids::{ChannelKey, ChannelNo};
+use crate::ctx::{Ctx, PersistWaiter, WaitQueue};
+use crate::ids::{ChannelKey, ChannelNo, NodeId};
 use crate::instrument::{RaftMonitor, SimOnly};
-use crate::map::BTreeSet;
+use crate::map::BTreeMap;
 use crate::output::PersistClass;
 use crate::raft::group::{GroupConfig, Input, Mode, RaftGroup};
 use crate::raft::message::Envelope;
@@ -77,8 +77,8 @@ pub(super) struct ReplicaDriver {
     row_encoder: RowEncoder,
     /// A reusable buffer for the keys that are built for each entry.
     scratch: BytesMut,
-    /// The indexes of the channel leaders that may have paused replication because the link to a peer was full.
-    paused: BTreeSet<u32>,
+    /// For each peer, the channel leaders that may have paused replication because the link to it was full.
+    paused: BTreeMap<NodeId, WaitQueue>,
     resends: ResendQueue,
     peer_up: PeerUpNotifier,
     config_notifier: ConfigNotifier,

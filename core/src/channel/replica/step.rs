@@ -10,10 +10,11 @@
 use super::lag::LagCheck;
 use crate::channel::limits;
 use crate::channel::log::SeqRange;
-use crate::channel::{ChannelPersist, Channels};
-use crate::ctx::Ctx;
+use crate::channel::{ChannelPersist, ChannelRun, Channels};
+use crate::ctx::{Ctx, RunKey, WaitQueue};
 use crate::error::StoreFault;
-use crate::ids::{ChannelKey, ChannelNo, Position, slot_of};
+use crate::ids::{ChannelKey, ChannelNo, NodeId, Position, slot_of};
+use crate::instrument::{Resource, WaitEvent};
 use crate::output::PersistClass;
 use crate::raft::Log;
 use crate::raft::group::{Input, Op, Ops, Output, Role};
@@ -23,6 +24,7 @@ use crate::raft::steady::SteadyInput;
 use crate::router::Router;
 use crate::slot::Slots;
 use alloc::vec::Vec;
+use smallvec::SmallVec;
 
 impl Channels {
     /// Passes one input to the channel's Raft group and handles all resulting outputs.
@@ -54,7 +56,10 @@ impl Channels {
         let mut out = core::mem::take(&mut ctx.raft_out);
         group.set_paused_nodes(ctx.links().full_peers());
         if !ctx.links().full_peers().is_empty() && group.is_leader() {
-            self.replicas.paused.insert(index);
+            for node in SmallVec::<[NodeId; 4]>::from_slice(ctx.links().full_peers()) {
+                let queue = self.replicas.paused.entry(node).or_insert_with(|| WaitQueue::new(Resource::Link(node)));
+                queue.push(ctx, ChannelRun::Ready { index }.into());
+            }
         }
         if let Some(monitor) = channel.replica.monitor.get_or_create(&ctx.instruments) {
             monitor.before_step(ctx.replica(), group, &input);
@@ -167,12 +172,20 @@ impl Channels {
         }
     }
 
-    /// Resumes replication in the channels that paused because too much data was queued on the link to a peer. Called
-    /// when a link has capacity again.
+    /// Resumes replication in the channels that paused because too much data was queued on the link to a peer, oldest
+    /// first, until that link is full again. Called when a link has capacity again.
     pub fn resume_paused(&mut self, ctx: &mut Router, slots: &mut Slots) {
-        for index in core::mem::take(&mut self.replicas.paused) {
-            self.step(ctx, slots, index, Input::Tick);
+        for node in self.replicas.paused.keys().copied().collect::<Vec<_>>() {
+            while !ctx.links().full_peers().contains(&node)
+                && let Some(queue) = self.replicas.paused.get_mut(&node)
+                && let Some(RunKey::Channel(ChannelRun::Ready { index })) = queue.pop(ctx)
+            {
+                ctx.instruments.report_wait(Resource::Link(node), WaitEvent::Use);
+                self.step(ctx, slots, index, Input::Tick);
+            }
+            ctx.instruments.report_wait(Resource::Link(node), WaitEvent::Pause);
         }
+        self.replicas.paused.retain(|_, queue| !queue.is_empty());
     }
 
     /// Finishes a Raft step: writes the head row (the stored summary of the log) and schedules further work if needed,

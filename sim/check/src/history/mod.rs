@@ -298,6 +298,8 @@ pub struct History {
     pub notification_calls: Vec<chat::ChatCall>,
     /// The time and the node of each rejection because a queue was full or the disk was too slow, in time order.
     pub overload_refusals: Vec<(u64, u8)>,
+    /// The time and the node of each turn in which a full write queue has caused such a refusal.
+    pub full_write_queues: Vec<(u64, u8)>,
     /// The time and the node of each eviction of a channel for lack of memory, in time order.
     pub early_evictions: Vec<(u64, u8)>,
     /// Whether the limits of admission control are so low that ordinary traffic reaches them.

@@ -3,9 +3,11 @@
 //! When a node first writes the slot row or the head row of a channel, some other attempt to send to that channel must
 //! have started. A rejected SEND counts as such an attempt only if a fault touches it: one leader may then have
 //! created the channel before the next leader rejected the retry. So does a SEND that an interceptor may have
-//! rejected, because a message reaches the queue of an interceptor only after its channel exists.
+//! rejected, because a message reaches the queue of an interceptor only after its channel exists. The write
+//! queue is also checked again after that.
 
 use super::{InterceptorCalls, Logs, first_read_times, observed_sends, violation};
+use crate::history::fault_windows::storage_failures;
 use crate::history::scope::{Scope, ScopedFaults};
 use crate::history::{BACKEND, History, Violation};
 use wukong_proto::ReasonCode;
@@ -18,13 +20,25 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         intent.channel.into_iter().for_each(|c| creatable_at[c as usize] = creatable_at[c as usize].min(at));
     }
     let faults = ScopedFaults::new(h);
+    let storage_failures = storage_failures(h);
     let mut rejected = Vec::new();
     for send in observed_sends(h) {
         let Some(channel) = h.intents[send.intent as usize].channel else { continue };
-        let may_be_retried =
-            || faults.of(Scope::node(send.node) | Scope::channel(h, channel)).is_disrupted(send.from, send.to);
+        let scope = Scope::node(send.node) | Scope::channel(h, channel);
+        let has_failed_storage = || !h.is_cluster() && storage_failures.overlaps(send.from, send.to);
+        let may_be_retried = || {
+            faults.of(scope).is_disrupted(send.from, send.to)
+                || h.exempts("ADMISSION: storage fault", has_failed_storage())
+        };
+        let met_full_queue = || {
+            h.exempts("ADMISSION: full write queue", faults.has_event(&h.full_write_queues, scope, send.from, send.to))
+        };
         let is_limited = send.reason == Some(ReasonCode::RATE_LIMIT.0);
-        if is_limited && !may_be_retried() && !interceptors.may_affect(send.intent, send.from, send.to) {
+        if is_limited
+            && !may_be_retried()
+            && !interceptors.may_affect(send.intent, send.from, send.to)
+            && !met_full_queue()
+        {
             rejected.push((channel, send));
         } else {
             creatable_at[channel as usize] = creatable_at[channel as usize].min(send.from);

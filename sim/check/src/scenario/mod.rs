@@ -101,6 +101,12 @@ lines! {
         /// Number of work messages (logins and chat messages) that may be in flight from one shard to another: 64
         /// (`0`), 200 (`small`) or the default (`large`).
         credit: Size = Size::Large,
+        /// If above 0, the exact number that replaces `credit`.
+        credits: u32 = 0,
+        /// If above 0, the number of events per turn and per run of one queue, and of messages per push.
+        turn_size: u32 = 0,
+        /// Divides the byte limits of the write queue and of the buffers for SENDs. Must be above 0.
+        queue_divisor: u32 = 1,
         /// Exercises the encoding of shard messages (the messages that shards send to each other). 0 disables this.
         ///
         /// On a standalone node, one of every `wire` shard messages is encoded and decoded. In a cluster, a frame
@@ -186,10 +192,17 @@ impl Node {
         }
     }
 
-    /// Returns the page sizes that `page_size`, `page_mix` and `page_loads` select. The number of rows per snapshot
-    /// chunk is not affected, because `log_entries` controls it.
+    /// Returns the page sizes that `page_size`, `page_mix`, `page_loads` and `turn_size` select. The number of rows per
+    /// snapshot chunk is not affected, because `log_entries` controls it.
     #[must_use]
     pub fn page_sizes(&self) -> PageSizes {
+        match self.turn_size {
+            0 => self.paged_sizes(),
+            size => PageSizes { turn: size, drain: size, push: size, ..self.paged_sizes() },
+        }
+    }
+
+    fn paged_sizes(&self) -> PageSizes {
         let default = PageSizes::default();
         let Some(size) = self.page_size.0 else { return default };
         let mut sizes = if self.page_mix == 0 {
@@ -245,6 +258,8 @@ lines! {
         sync: (u64, u64) = (100 * US, 3 * MS),
         /// Range of the delay before a shard processes the inputs that have arrived, in nanoseconds.
         turn: (u64, u64) = (0, 20 * US),
+        /// Time for which each input, output, timer and queued event of a turn delays the shard's next turn.
+        event: line::Nanos = line::Nanos(0),
         /// Maximum number of inputs that a shard processes before its outputs are drained.
         inputs: u32 = 8,
         /// Fraction of the client writes that are split into several chunks, per mille.
@@ -586,8 +601,8 @@ impl Scenario {
         if self.node.upgrade_until.0 > 0 && self.node.nodes == 1 {
             return Err(anyhow!("node: upgrade_until needs several nodes"));
         }
-        if self.node.slots == 0 {
-            return Err(anyhow!("node: slots must be above 0"));
+        if self.node.slots == 0 || self.node.queue_divisor == 0 {
+            return Err(anyhow!("node: slots and queue_divisor must be above 0"));
         }
         for fault in &self.faults {
             let fault::Target::Zone(zone) = fault.fields.node else { continue };
@@ -611,6 +626,12 @@ impl Scenario {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether credit, queues or the CPU are so small or slow that an ordinary workload can exhaust them.
+    #[must_use]
+    pub const fn has_scarce_resources(&self) -> bool {
+        self.node.credits > 0 || self.node.queue_divisor > 1 || self.time.event.0 > 10 * US
     }
 
     /// Formats the scenario as text that [`Self::parse`] accepts. Keys that have their default value are omitted.

@@ -85,6 +85,11 @@ phases! {
         /// The actor learns that its link to the peer is up.
         LinkUp = "link-up",
     }
+    /// The phases of a busy node, which may also be a standalone node.
+    SATURATION {
+        /// Several state machines of the actor wait for the same credit or link, which may be that of the peer.
+        LongQueue = "long-queue",
+    }
     /// The phases of membership changes, in the order of a move.
     MEMBERSHIP {
         /// The actor learns a new topology, which its runtime has not cached yet.

@@ -15,6 +15,7 @@ mod safety;
 
 use super::floors::MemberFloors;
 use super::recipients::{PushTargets, slots_of};
+use crate::channel::ChannelRun;
 use crate::channel::limits;
 use crate::ctx::Ctx;
 use crate::ids::{ConnRef, Epoch, Feed, ShardAddr, ShardId, SlotId, SlotSet};
@@ -118,6 +119,11 @@ fn is_out_of_remote_credit(ctx: &Router, leader: ShardAddr) -> bool {
 }
 
 impl PendingPush {
+    /// Returns the slots to which the push must still be sent.
+    pub const fn missing_slots(&self) -> &SlotSet {
+        &self.missing_slots
+    }
+
     /// Returns the members in `uids` to whom this push was not sent yet. All of `uids` belong to `slot`.
     ///
     /// If any page was already sent, `visitor` is omitted, because the first page includes the visitor.
@@ -146,10 +152,14 @@ impl PendingPushes {
         self.has_missed() || self.is_full() || !self.paused.is_empty()
     }
 
-    /// Returns the remote shards for which this shard needs credit before it can send missed pushes.
-    pub fn shards_without_credit(&self, ctx: &Router) -> impl Iterator<Item = ShardAddr> {
-        let leaders = self.first_missed.keys().map(|slot| ctx.routes().get(*slot).leader);
-        leaders.filter(|to| ctx.is_reachable(*to) && is_out_of_remote_credit(ctx, *to)).map(|to| relay_for(ctx, to))
+    /// Makes `key` wait for each remote shard whose credit a missed push needs.
+    pub fn wait_for_remote_credit(&self, ctx: &mut Router, key: ChannelRun) {
+        for slot in self.first_missed.keys() {
+            let leader = ctx.routes().get(*slot).leader;
+            if is_out_of_remote_credit(ctx, leader) {
+                ctx.wait_for_credit(relay_for(ctx, leader), WorkClass::Push, key);
+            }
+        }
     }
 
     /// Returns the position of the push with this number or, if there is none, of the next push.

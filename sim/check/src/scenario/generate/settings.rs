@@ -25,6 +25,7 @@ pub(super) fn layout(g: &mut Generator) {
         time.inputs = *rng.pick(&[1, 16]);
         time.sync = *rng.pick(&[(20 * US, 80 * US), (100 * US, 3 * MS)]);
     }
+    time.event = Nanos(US);
     node.overlay = *rng.pick(&SIZES);
     node.dedup = *rng.pick(&SIZES);
     node.token_auth = rng.chance(if is_cluster { 350 } else { 100 });
@@ -63,6 +64,7 @@ pub(super) fn latencies(g: &mut Generator) {
         load: g.pick(&[(20 * US, 2 * MS), (5 * US, 100 * US), (MS, 20 * MS)]),
         sync: g.pick(&[(100 * US, 3 * MS), (20 * US, 200 * US), (5 * MS, 80 * MS)]),
         turn: g.pick(&[(0, 20 * US), (0, 0), (10 * US, 2 * MS)]),
+        event: g.s.time.event,
         inputs: g.pick(&[1, 4, 16, 128]),
         chunk: g.pick(&[0, 100, 500]),
         lazy_sync: Nanos(g.pick(&[SEC, SEC, 100 * MS, 20 * MS])),
