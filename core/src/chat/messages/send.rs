@@ -228,6 +228,8 @@ fn route(env: &mut CallEnv<'_>, event: SendEvent, waits: bool) -> Result<(), Ref
         Some(leader) if waits => ctx.forward(leader, event.into()),
         Some(leader) => ctx.forward_reporting_admission(leader, event.into()),
         None => {
+            ctx.counters.router.forwards_refused += 1;
+            ctx.counters.overload.queue_refusals += 1;
             ctx.record_send_ack(event.message_id, (event.message_id, 0), ReasonCode::RATE_LIMIT, None);
             return Err(Refusal::Busy);
         }
