@@ -566,6 +566,11 @@ const RETENTION_REQUIRED: &[&str] = &[
     "clock trusted again",
 ];
 
+/// The kinds of waiters that the fairness oracle must have checked in every sweep.
+const LOCAL_WAITERS: &[&str] = &["local-send", "local-push", "local-delivery"];
+/// The further kinds of waiters in a sweep of multi-node runs.
+const REMOTE_WAITERS: &[&str] = &["remote-send", "remote-push", "remote-delivery", "link"];
+
 /// Counters of rare states. A sweep reports the ones that stay at 0, but does not fail.
 pub const RARE: &[&str] = &[
     "shutdown_with_unsynced",
@@ -577,7 +582,6 @@ pub const RARE: &[&str] = &[
     "reason.22",
     "reason.28",
     "disconnects",
-    core_counter!(router.shard_msgs_credit_waits),
     core_counter!(overload.queue_refusals),
     core_counter!(store.late_completions),
     core_counter!(conn.untracked_recvs),
@@ -688,7 +692,8 @@ pub fn missing_required(coverage: &Coverage) -> Vec<String> {
         .chain(variants::REQUESTS.iter().map(|name| ("request", *name)))
         .chain(Kind::ALL.map(|(_, name)| ("register", name)))
         .chain(Site::ALL.iter().filter(|_| has_changes(coverage)).map(|(_, name)| ("site", *name)))
-        .chain(phases.iter().map(|phase| ("phase", phase.name())))
+        .chain(phases.iter().chain(ProtocolPhase::SATURATION).map(|phase| ("phase", phase.name())))
+        .chain(LOCAL_WAITERS.iter().chain(REMOTE_WAITERS.iter().filter(|_| is_cluster)).map(|name| ("waiter", *name)))
         .filter(|(_, name)| !variants::MEMBERSHIP_ONLY.contains(name) && !variants::PLUGIN_HOST_ONLY.contains(name))
         .filter(|(_, name)| is_cluster || !variants::CLUSTER_ONLY.contains(name));
     let missing_variants = required_variants.filter(|key| !coverage.variants.contains_key(key));

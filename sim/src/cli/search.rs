@@ -43,7 +43,7 @@ pub struct SearchArgs {
     /// Scenario files to run first, each with several seeds
     files: Vec<PathBuf>,
     /// Maximum number of generated scenarios
-    #[arg(long, default_value_t = 300)]
+    #[arg(long, default_value_t = 600)]
     seeds: u64,
     /// Run only the run with this number, as printed by an earlier search
     #[arg(long)]

@@ -37,7 +37,7 @@ pub(super) fn changes(g: &mut Generator) {
     let mut plan = Plan { g, members: (0..initial).collect(), removed: Vec::new(), factor };
     plan.grow_to(3);
     for _ in 0..plan.g.rng.between(2, 4) {
-        match plan.g.rng.weighted(&[7, 3, 3, 4, 2, 2, 1]) {
+        match plan.g.rng.weighted(&[7, 3, 3, 4, 2, 4, 1]) {
             _ if plan.g.s.node.nodes >= HOSTS_MAX => plan.cancel(),
             0 => plan.replace_disk(),
             1 => plan.remove_any(),
@@ -107,7 +107,7 @@ impl Plan<'_> {
     }
 
     fn change_factor(&mut self) {
-        let factor = if self.factor == 3 { self.g.pick(&[1, 5]) } else { 3 };
+        let factor = if self.factor == 3 { self.g.pick(&[1, 5, 5]) } else { 3 };
         self.set_factor(factor);
     }
 

@@ -71,11 +71,14 @@ pub(super) fn interrupted_moves(g: &mut Generator) {
     if g.s.changes.is_empty() {
         return;
     }
-    (0..g.rng.between(4, 8)).for_each(|_| g.await_phase(P::MEMBERSHIP));
-    // A node crashes before it has cached a topology, or only the barrier can give a voter its missing messages.
-    for (kind, phase, role) in
-        [(K::Crash, P::NewTopology, Role::Actor), (K::ReadStall, P::JointEntered, Role::Remaining)]
-    {
+    (0..g.rng.between(6, 10)).for_each(|_| g.await_phase(P::MEMBERSHIP));
+    // A node crashes before it has cached a topology or while it deletes a replica, or only the barrier can give a
+    // voter its missing messages.
+    for (kind, phase, role) in [
+        (K::Crash, P::NewTopology, Role::Actor),
+        (K::Crash, P::ReplicaDeleted, Role::Actor),
+        (K::ReadStall, P::JointEntered, Role::Remaining),
+    ] {
         if g.rng.chance(250) {
             let f = g.add_on(kind, phase, WARM_UP, 1_000);
             f.role = role;

@@ -28,7 +28,7 @@ const MIXED: &[Draw] = &[
     ("large flood", 50, 30, |g| flood(g, true)),
     ("long stall", 0, 25, long_stall),
     ("long pause", 100, 50, long_pause),
-    ("wrong date", 170, 140, wrong_date),
+    ("wrong date", 280, 140, wrong_date),
     ("cold start", 330, 150, cold_start),
     ("late shard", 280, 120, late_shard),
     ("interrupted deletion", 0, 500, stored_data::interrupted_deletion),
@@ -225,7 +225,7 @@ fn disk_errors(g: &mut Generator) {
 }
 
 /// All nodes lose power while several shards have unsynced writes.
-fn power_cuts(g: &mut Generator) {
+pub(super) fn power_cuts(g: &mut Generator) {
     // A long recovery would reduce a cluster to one shard per node.
     g.s.node.shards = 3;
     g.s.node.slots = g.s.node.slots.max(3);

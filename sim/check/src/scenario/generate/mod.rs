@@ -4,9 +4,12 @@
 //! only some of the draws (swarm testing). Any combination is allowed, under one rule: every acknowledged row keeps an
 //! intact copy. The simulator enforces that rule during the run, by skipping a fault or a change that would break it.
 //!
+//! An even seed produces a short scenario with long queues (`dense.rs`), and an odd seed an ordinary one.
+//!
 //! Probabilities are per mille. Plain times are in milliseconds, and `Nanos` values in nanoseconds.
 
 mod changes;
+mod dense;
 mod episodes;
 mod faults;
 mod hooks;
@@ -28,7 +31,7 @@ use wukong_api::ids::{SlotId, shard_of};
 /// The label of a draw's random stream, its probability on a standalone node and in a cluster, and its function.
 type Draw = (&'static str, u32, u32, fn(&mut Generator));
 
-/// The draws of a scenario. A draw may override the choices of earlier ones.
+/// The draws of an ordinary scenario. A draw may override the choices of earlier ones.
 const DRAWS: &[Draw] = &[
     ("layout", 1000, 1000, settings::layout),
     ("limits", 1000, 450, settings::small_limits),
@@ -69,35 +72,44 @@ const DRAWS: &[Draw] = &[
     ("changes", 0, 1000, stored_data::hosts_for_repairs),
 ];
 
-/// A draw with at most this probability occurs exactly once in each block of `1000 / probability` seeds, so that a
-/// sweep cannot miss it.
+/// A draw with at most this probability occurs exactly once in each block of `1000 / probability` scenarios of its
+/// kind, so that a sweep cannot miss it.
 const RARE_SHARE_MAX: u32 = 100;
 /// The time by which the slots have leaders and messages.
 const WARM_UP: u64 = 4_000;
 
-/// Generates the scenario of `seed`, in which the shards get at least `events` inputs. A cluster whose members change,
-/// or that has zones, may have another size than `nodes`.
+/// Generates the scenario of `seed`. In an ordinary scenario, the shards get at least `events` inputs. A cluster whose
+/// members change, or that has zones, may have another size than `nodes`.
 #[must_use]
 pub fn generate(nodes: u8, seed: u64, events: u64) -> Scenario {
-    generate_from(DRAWS, nodes, seed, events)
+    let draws = if seed.is_multiple_of(2) { dense::DRAWS } else { DRAWS };
+    generate_from(draws, nodes, seed, seed / 2, events)
 }
 
-/// Like [`generate`], but the members and their replicas never change, as `sim-runtime` requires.
+/// Generates an ordinary scenario in which the members and their replicas never change, as `sim-runtime` requires.
 #[must_use]
 pub fn generate_fixed(nodes: u8, seed: u64, events: u64) -> Scenario {
     generate_from(
         DRAWS.iter().filter(|(name, ..)| *name != "changes" && !name.starts_with("zone ")),
         nodes,
         seed,
+        seed,
         events,
     )
 }
 
-fn generate_from<'a>(draws: impl IntoIterator<Item = &'a Draw>, nodes: u8, seed: u64, events: u64) -> Scenario {
+fn generate_from<'a>(
+    draws: impl IntoIterator<Item = &'a Draw>,
+    nodes: u8,
+    seed: u64,
+    number: u64,
+    events: u64,
+) -> Scenario {
     let mut s = Scenario { seed, ..Scenario::default() };
     s.node.nodes = nodes;
     s.run.events = events;
-    let mut g = Generator { s, rng: Rng::new(seed), load_length: 0, start: 0, slot: 0, victim: 1, is_exclusive: false };
+    let mut g =
+        Generator { s, number, rng: Rng::new(seed), load_length: 0, start: 0, slot: 0, victim: 1, is_exclusive: false };
     g.apply(draws);
     g.s.faults.sort_by_key(|fault| (fault.fields.at, fault.kind));
     g.s
@@ -132,6 +144,8 @@ fn injection(g: &mut Generator) {
 /// A scenario under construction.
 struct Generator {
     s: Scenario,
+    /// The position of the scenario among those with the same draws.
+    number: u64,
     /// The random stream of the current draw.
     rng: Rng,
     /// The longest run in which the users keep their rate. In a longer run, they act less often.
@@ -156,7 +170,7 @@ impl Generator {
             self.start = 0;
             let is_selected = if (1..=RARE_SHARE_MAX).contains(&share) {
                 let block = u64::from(1000 / share);
-                Rng::fork(seed / block, name, 2).below(block) == seed % block
+                Rng::fork(self.number / block, name, 2).below(block) == self.number % block
             } else {
                 self.rng.chance(share)
             };

@@ -1,0 +1,143 @@
+//! Draws *dense* scenarios: short runs in which bursts of messages meet scarce resources, so that queues are long.
+
+use super::{Draw, Generator, faults, hooks, injection, settings, workloads};
+use crate::clock::{MS, US};
+use crate::scenario::fault::{FaultKind as K, Target, Trigger};
+use crate::scenario::line::Nanos;
+use crate::scenario::phase::{ProtocolPhase as P, Role};
+use crate::scenario::{Backend, Groups, Population, RecoveryLength, Size};
+
+/// The draws of a dense scenario.
+pub(super) const DRAWS: &[Draw] = &[
+    ("layout", 1000, 1000, settings::layout),
+    ("scarce resources", 1000, 1000, scarce_resources),
+    ("bursts", 1000, 1000, bursts),
+    ("small queues", 300, 300, small_queues),
+    ("little memory", 200, 200, little_memory),
+    ("backend", 500, 500, backend),
+    ("early close", 200, 200, workloads::early_close),
+    ("faults", 700, 850, random_faults),
+    ("power cuts", 60, 60, faults::power_cuts),
+    ("hang", 0, 60, hang),
+    ("unread expiry", 60, 40, unread_expiry),
+    ("strict", 300, 300, |g| g.s.node.strict = true),
+    ("hooks", 250, 250, hooks::hooks),
+    ("injection", 400, 400, injection),
+];
+
+/// The time for which the users are active.
+const ACTIVE_TIME: u64 = 6_000;
+
+/// Returns the time by which the slots have leaders and the users have logged in.
+const fn start_time(g: &Generator) -> u64 {
+    if g.is_cluster() { 2_000 } else { 500 }
+}
+
+/// Credit is always scarce. The CPU, the disk, the links or several of them are slow, so that it returns late.
+fn scarce_resources(g: &mut Generator) {
+    g.s.run.length = Nanos((start_time(g) + ACTIVE_TIME) * MS);
+    g.s.run.events = 0;
+    g.s.run.recovery = RecoveryLength::Short;
+    g.s.node.shards = if g.is_cluster() { g.s.node.shards } else { g.pick(&[1, 2, 2, 3, 4]) };
+    g.s.node.slots = g.pick(if g.is_cluster() { &[1, 2, 3, 4] } else { &[4, 4, 8] });
+    g.s.node.credits = g.pick(&[1, 1, 2, 2, 4, 8]);
+    g.s.node.turn_size = g.pick(&[0, 1, 2, 3, 8]);
+    g.s.time.inputs = g.pick(&[4, 16, 128]);
+    g.s.time.event = Nanos(g.pick(&[5, 50, 200, 500]) * US);
+    g.s.time.shard_msg = g.pick(&[(US, 50 * US), (MS, 5 * MS), (5 * MS, 20 * MS)]);
+    g.s.time.sync = g.pick(&[(100 * US, 3 * MS), (100 * US, 3 * MS), (10 * MS, 40 * MS)]);
+    if g.is_cluster() {
+        g.s.time.link = Nanos(g.pick(&[1, 5, 15, 30]) * MS);
+    }
+}
+
+/// Users send bursts to a few or to many groups. The number of messages is about the same in each run.
+fn bursts(g: &mut Generator) {
+    let users = g.pick(&[6, 8, 12]);
+    let burst = g.pick(&[4, 12, 30]);
+    let messages = if g.is_cluster() { 550 } else { 1_200 };
+    let think = ACTIVE_TIME * u64::from(users * (burst + 1) / 2) / messages;
+    let mut p = Population { users, devices: 1, burst, think: Nanos(think * MS), ..Population::default() };
+    p.idle = 0;
+    p.freeze = 0;
+    p.group = g.pick(&[700, 950]);
+    p.payload = g.pick(&[16, 64, 1_000, 2_000]);
+    p.backoff = Nanos(100 * MS);
+    p.no_persist = g.pick(&[0, 0, 100]);
+    p.command = g.pick(&[0, 0, 80]);
+    p.oversized = if g.rng.chance(60) { 4 } else { 0 };
+    p.json = g.pick(&[0, 300]);
+    g.s.populations = vec![p];
+    let count = g.pick(&[1, 3, 12, 20, 20]);
+    g.s.groups = vec![Groups { count, share: g.pick(&[800, 1_000]), ..Groups::default() }];
+}
+
+/// Large messages meet a write queue of 32 KiB per shard, and one disk stalls.
+fn small_queues(g: &mut Generator) {
+    g.s.node.queue_divisor = 8_192 / u32::from(g.s.node.shards);
+    g.s.populations.iter_mut().for_each(|p| p.payload = 2_000);
+    let node = Target::Node(g.random_node());
+    let at = start_time(g) + g.rng.below(ACTIVE_TIME / 2);
+    let duration = g.rng.between(2_000, 3_500);
+    g.add(K::DiskStall, node, at, duration);
+}
+
+/// The leaders together have more busy channels than one node can hold.
+fn little_memory(g: &mut Generator) {
+    g.s.node.admission = g.pick(&[Size::Zero, Size::Zero, Size::Small]);
+    g.s.node.slots = g.s.node.slots.max(3);
+    g.s.groups.iter_mut().for_each(|groups| groups.count = 24);
+}
+
+/// A node stalls in the middle of a fan-out.
+fn hang(g: &mut Generator) {
+    let node = Target::Node(g.random_node());
+    let f = g.add(K::Hang, node, start_time(g) + 1_000, 2_000);
+    f.after = 2;
+    f.trigger = Trigger::GroupRecvs;
+}
+
+/// Messages expire while their recipients do not read.
+fn unread_expiry(g: &mut Generator) {
+    g.s.populations.iter_mut().for_each(|p| p.expire = 400);
+    g.add(K::Freeze, Target::Node(0), start_time(g) + 1_000, 4_000).share = 500;
+}
+
+/// A backend changes members, sends and reads while the queues are long.
+fn backend(g: &mut Generator) {
+    let mut b = Backend { think: Nanos(150 * MS), ..Backend::default() };
+    b.members = 10;
+    b.set_members = g.pick(&[0, 0, 6]);
+    b.user_flags = 3;
+    b.cursor = 4;
+    b.read = 6;
+    b.send = 10;
+    b.command = 6;
+    b.stream = g.pick(&[0, 15]);
+    g.s.backends.push(b);
+}
+
+/// Most faults start when a queue is long. The others start on a phase that they cause, or at a random time.
+fn random_faults(g: &mut Generator) {
+    g.victim = g.random_node();
+    let node_faults = [K::Crash, K::Crash, K::Shutdown, K::Pause, K::DiskStall, K::DiskStall, K::ReadStall, K::Storm];
+    let cluster_faults = [K::Transfer, K::Transfer, K::Isolate, K::Partition, K::Reset, K::Delay, K::BlockShardMsgs];
+    for number in 0..g.rng.between(1, 3) {
+        let is_cluster_fault = g.is_cluster() && g.rng.chance(500);
+        let kind = g.pick(if is_cluster_fault { &cluster_faults[..] } else { &node_faults[..] });
+        let at = start_time(g) + g.rng.below(ACTIVE_TIME / 2);
+        let duration = g.rng.between(200, 2_000);
+        g.slot = g.rng.below(g.s.node.slots.into()) as u16;
+        let phase = if number > 0 && g.is_cluster() && g.rng.chance(500) { g.pick(P::COMMON) } else { P::LongQueue };
+        let role = if g.is_cluster() { g.pick(&[Role::Actor, Role::Peer]) } else { Role::Actor };
+        if !is_cluster_fault && g.rng.chance(250) {
+            let node = Target::Node(g.random_node());
+            g.add(kind, node, at, duration);
+        } else {
+            let f = g.add_on(kind, phase, at, duration);
+            f.role = role;
+            f.to_role = if role == Role::Actor { Role::Peer } else { Role::Actor };
+            f.within = Nanos(ACTIVE_TIME * MS);
+        }
+    }
+}
