@@ -5,7 +5,6 @@
 pub mod check;
 pub mod determinism;
 pub mod exhaustive;
-pub mod explain;
 pub mod raft;
 pub mod recording;
 pub mod search;

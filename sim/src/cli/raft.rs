@@ -52,8 +52,6 @@ pub enum Command {
         #[arg(long, default_value_t = DEFAULT_DURATION_MS)]
         ms: u64,
     },
-    /// Print the events that led to a violation
-    Explain(super::explain::ExplainArgs),
     /// Model-check a small slot or channel: try every event order and check every state
     Exhaustive(super::exhaustive::ExhaustiveArgs),
     /// Minimize a failing scenario and print the result
@@ -118,7 +116,6 @@ pub fn main(command: Command) -> bool {
             },
             Err(e) => report_error(&e),
         },
-        Command::Explain(command) => report_result(command.run().map(|()| true)),
         Command::Exhaustive(command) => command.run(),
         Command::Trace { seeds, from, ms } => {
             let hash = (from..from + seeds).fold(0_u64, |h, seed| {
@@ -138,10 +135,6 @@ pub fn main(command: Command) -> bool {
 /// Returns an error if the file cannot be read or is not a valid plan.
 pub fn load(path: &Path) -> Result<Plan> {
     seeds::load(path, Plan::parse)
-}
-
-fn report_result(result: Result<bool>) -> bool {
-    result.unwrap_or_else(|error| report_error(&error))
 }
 
 fn run_and_report(plan: &Plan, options: RunOptions) -> bool {

@@ -43,7 +43,7 @@ impl Cluster {
             node.durable[g] = Some(DurableState::new(generation, Arc::default()));
         }
         if self.nodes[n].groups[g].is_none() {
-            self.load_replica(n, g, if is_missing { "is created" } else { "is loaded" });
+            self.load_replica(n, g);
         }
     }
 

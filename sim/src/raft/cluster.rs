@@ -3,8 +3,7 @@
 //! The cluster has several Raft *groups*: one for the slot, which stores which channels exist, and one for each
 //! channel. A *step* is the handling of one input by a replica of a group.
 //!
-//! The cluster runs a [`Plan`], whose *episodes* are faults with a start time and a duration. If recording is
-//! enabled, the events are stored as *facts* together with their causes (see [`super::recorder`]).
+//! The cluster runs a [`Plan`], whose *episodes* are faults with a start time and a duration.
 //!
 //! The sibling modules add more methods to [`Cluster`], such as fault injection and invariant checks.
 
@@ -14,7 +13,6 @@ use super::ghost::Ghost;
 use super::net::{Link, NetConditions};
 use super::node::Node;
 use super::plan::{Episode, Plan};
-use super::recorder::{FactId, FactKind, NO_FACT, Recorder};
 use super::slot::{Command, SlotState};
 use super::workload::Client;
 use super::{GroupNo, MS, NodeNo, SLOT, node_of};
@@ -51,8 +49,6 @@ pub struct Header {
     pub connection: u32,
     /// The group that the message belongs to.
     pub group: u16,
-    /// The recorded event (fact) in which the message was sent, or `NO_FACT` if the run is not recorded.
-    pub cause: FactId,
     /// The generation of the group at the sender. It increases when a channel is deleted and created again.
     pub generation: u64,
 }
@@ -109,19 +105,15 @@ pub enum Event {
 /// Options that control how a plan is run.
 #[derive(Clone, Copy, Debug)]
 pub struct RunOptions {
-    /// Whether to check invariants.
-    pub oracles: bool,
     /// Inclusive range of simulated time, in milliseconds, in which events are printed. `None` prints nothing.
     pub print: Option<(u64, u64)>,
     /// Whether to compute the trace hash.
     pub trace: bool,
-    /// Whether to record all events and their causes, for [`super::explain`].
-    pub record: bool,
 }
 
 impl Default for RunOptions {
     fn default() -> Self {
-        Self { oracles: true, print: None, trace: true, record: false }
+        Self { print: None, trace: true }
     }
 }
 
@@ -182,9 +174,8 @@ pub struct Cluster {
     rate_window: (u64, u64),
     /// Number of handled inputs that were messages with log entries.
     pub msgs_with_entries: u64,
-    /// Inputs that the current step produced for replicas on the same node, and that wait to be handled. Each is stored
-    /// with the fact that caused it.
-    pub local_inputs: VecDeque<(NodeNo, GroupNo, FactId, Input)>,
+    /// Inputs that the current step produced for replicas on the same node, and that wait to be handled.
+    pub local_inputs: VecDeque<(NodeNo, GroupNo, Input)>,
     /// A buffer that [`Self::on_synced`] reuses to avoid allocations. For each group, it holds the generation and token
     /// of the last write in the completed sync.
     pub last_writes: Vec<Option<(u64, WriteToken)>>,
@@ -197,8 +188,6 @@ pub struct Cluster {
     pub handling_fetch: bool,
     /// Whether the recovery phase has started. No new faults start in that phase.
     pub recovering: bool,
-    /// The recorded events and their causes. `None` unless [`RunOptions::record`] is set.
-    pub recorder: Option<Box<Recorder>>,
 }
 
 impl Cluster {
@@ -247,7 +236,6 @@ impl Cluster {
             message_epoch: None,
             handling_fetch: false,
             recovering: false,
-            recorder: options.record.then(Box::default),
             nodes,
             options,
             plan,
@@ -286,16 +274,9 @@ impl Cluster {
         from * self.plan.nodes + to
     }
 
-    /// Reports a violation of `invariant` at the current time.
+    /// Reports a violation of `invariant` at the current time. Only the first 16 violations of a run are kept.
     pub fn report_violation(&mut self, invariant: &'static str, message: String) {
-        self.report_violation_with_facts(invariant, message, &[]);
-    }
-
-    /// Reports a violation of `invariant`. `related` names the earlier facts that the current event contradicts. Only
-    /// the first 16 violations of a run are kept.
-    pub fn report_violation_with_facts(&mut self, invariant: &'static str, message: String, related: &[FactKind]) {
         if self.violations.len() < 16 {
-            self.record_failure(related);
             self.violations.push(Violation::new(invariant, self.now, message));
         }
     }
@@ -335,7 +316,6 @@ impl Cluster {
     }
 
     fn handle_event(&mut self, event: Event) {
-        self.set_cause(NO_FACT);
         match event {
             Event::Message { header, message } => self.on_message(header, message),
             Event::Barrier { header, message } => self.on_barrier_message(header, message),
@@ -377,7 +357,6 @@ impl Cluster {
         let local_now = self.nodes[n].local_time(self.now);
         for g in 0..self.nodes[n].groups.len() {
             if self.nodes[n].deadlines[g] <= local_now {
-                self.set_cause_to_timer(n, g);
                 self.step(n, g, Input::Tick);
                 self.check_deadline(n, g, local_now);
             }

@@ -8,7 +8,6 @@
 use super::cluster::Cluster;
 use super::disk::DurableState;
 use super::ghost::{GroupId, LostLog};
-use super::recorder::FactKind;
 use super::{GroupNo, NodeNo, SLOT};
 use std::sync::Arc;
 use wukong_core::ids::{Epoch, Position};
@@ -163,9 +162,7 @@ impl Cluster {
             "g{g}.{generation}: a quorum lacks acked entry {index} of epoch {epoch} (operation {op}); the voters have \
              {ends}"
         );
-        let changes = (0..self.nodes.len()).map(|n| FactKind::LastChange(n, g));
-        let related: Vec<FactKind> = [FactKind::EntryAcked(id, index)].into_iter().chain(changes).collect();
-        self.report_violation_with_facts("I14", message, &related);
+        self.report_violation("I14", message);
     }
 
     /// Formats the durable log end of each voter.

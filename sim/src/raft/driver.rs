@@ -24,14 +24,13 @@ impl Cluster {
     /// violation.
     pub fn drain_local_inputs(&mut self) {
         let inputs_before = self.inputs;
-        while let Some((n, g, cause, input)) = self.local_inputs.pop_front() {
+        while let Some((n, g, input)) = self.local_inputs.pop_front() {
             if self.inputs > inputs_before + 100_000 {
                 self.local_inputs.clear();
                 return self
                     .report_violation("storm", format!("n{n} g{g} keeps producing local inputs in a loop: {input:?}"));
             }
             if self.has_replica(n, g) {
-                self.set_cause(cause);
                 self.step_once(n, g, input);
                 self.arm_timer(n);
             }
@@ -40,8 +39,7 @@ impl Cluster {
 
     /// Queues an input for a local replica. It is handled after the current step.
     pub fn queue_input(&mut self, n: NodeNo, g: GroupNo, input: Input) {
-        let cause = self.current_cause();
-        self.local_inputs.push_back((n, g, cause, input));
+        self.local_inputs.push_back((n, g, input));
     }
 
     /// Passes one input to a replica and handles its outputs. Any resulting local inputs are only queued.
@@ -49,7 +47,6 @@ impl Cluster {
         if self.nodes[n].groups[g].is_none() {
             return;
         }
-        self.record_input(n, g, &input);
         let node = &mut self.nodes[n];
         let local_now = node.local_time(self.now);
         let (before, rest) = node.groups.split_at_mut(g);
@@ -61,7 +58,7 @@ impl Cluster {
         let hw_before = live.raft.hw();
         live.hw_before_step = hw_before;
         live.role_before_step = live.raft.role();
-        if self.options.oracles && g == SLOT {
+        if g == SLOT {
             live.config_before_step = Arc::clone(live.raft.membership());
         }
         self.handling_fetch = matches!(&input, Input::Message(m) if matches!(m.message, Message::Fetch(_)));
@@ -83,25 +80,19 @@ impl Cluster {
             live.raft.advance_distributed(live.raft.hw());
         }
         node.deadlines[g] = live.raft.deadline();
-        self.record_change(n, g);
         while let Some(output) = outputs.pop_front() {
             self.handle_output(n, g, output);
         }
         self.outputs = outputs;
         self.continue_waiting_operations(n, g);
-        if self.options.oracles {
-            self.check_step(n, g);
-        }
+        self.check_step(n, g);
     }
 
     fn handle_output(&mut self, n: NodeNo, g: GroupNo, output: Output) {
         if self.is_printing() && !matches!(output, Output::Persist { .. }) {
             self.print_event(n, &format_args!("g{g} {}", super::run::describe_output(&output)));
         }
-        self.record_output(n, g, &output);
-        if self.options.oracles {
-            self.check_output(n, g, &output);
-        }
+        self.check_output(n, g, &output);
         match output {
             Output::Send(m) => self.send_from_replica(n, g, m),
             Output::Persist { token, ops } => {
@@ -194,7 +185,7 @@ impl Cluster {
             self.links[link].send(self.now, &self.net_conditions, &mut self.net_rng)
         };
         let connection = self.links[link].connection;
-        let header = Header { link: link as u32, connection, group: g as u16, cause: self.current_cause(), generation };
+        let header = Header { link: link as u32, connection, group: g as u16, generation };
         (header, arrivals)
     }
 
@@ -204,7 +195,7 @@ impl Cluster {
     /// A request from the slot's leader first loads the channel's replica if necessary. A message is dropped if the
     /// node has no replica of the message's generation in memory.
     pub fn on_message(&mut self, header: Header, message: Box<Envelope>) {
-        let Header { connection, generation, cause, .. } = header;
+        let Header { connection, generation, .. } = header;
         let link = header.link as usize;
         let g = usize::from(header.group);
         let n = link % self.plan.nodes;
@@ -214,7 +205,6 @@ impl Cluster {
         if self.nodes[n].paused_until > self.now {
             return self.heap.push(self.nodes[n].paused_until, Event::Message { header, message });
         }
-        self.set_cause(cause);
         if g != SLOT {
             if self.nodes[n].block_faults > 0 {
                 return;
@@ -242,7 +232,7 @@ impl Cluster {
             self.step(n, g, Input::Message(*message));
             self.arm_timer(n);
             let still_campaigning = |l: &LiveReplica| l.raft.epoch() == epoch && l.raft.role() == Role::Candidate;
-            if from_leader && self.options.oracles && self.nodes[n].groups[g].as_ref().is_some_and(still_campaigning) {
+            if from_leader && self.nodes[n].groups[g].as_ref().is_some_and(still_campaigning) {
                 self.report_violation(
                     "liveness",
                     format!("n{n} g{g} is still a candidate after a message from the leader of its epoch"),
@@ -251,8 +241,8 @@ impl Cluster {
         }
     }
 
-    /// Loads the replica of group `g` from the disk of node `n`, if there is one. `action` describes the reason.
-    pub fn load_replica(&mut self, n: NodeNo, g: GroupNo, action: &str) {
+    /// Loads the replica of group `g` from the disk of node `n`, if there is one.
+    pub fn load_replica(&mut self, n: NodeNo, g: GroupNo) {
         let node = &self.nodes[n];
         let Some(durable) = node.durable[g].as_ref() else { return };
         let timing =
@@ -297,7 +287,6 @@ impl Cluster {
         };
         self.nodes[n].groups[g] = Some(live);
         self.nodes[n].deadlines[g] = deadline;
-        self.record_replica_start(n, g, action);
     }
 
     /// Drops the replica of group `g` on node `n` from memory.
@@ -347,7 +336,6 @@ impl Cluster {
             let Some((generation, token)) = *last else { continue };
             let is_current = self.nodes[n].groups[g].as_ref().is_some_and(|l| l.generation == generation);
             if is_current && self.nodes[n].boot_id == boot_id {
-                self.set_cause_to_write(n, g, token);
                 self.step(n, g, Input::Persisted(token));
             }
         }
@@ -379,11 +367,9 @@ impl Cluster {
                 self.queue_input(n, channel, Input::Resign);
             }
         }
-        if self.options.oracles {
-            let applied = self.nodes[n].slot.applied;
-            let hash = self.nodes[n].slot.hash;
-            self.check_state_hash(n, applied, hash);
-        }
+        let applied = self.nodes[n].slot.applied;
+        let hash = self.nodes[n].slot.hash;
+        self.check_state_hash(n, applied, hash);
     }
 
     fn on_role(&mut self, n: NodeNo, g: GroupNo, role: Role) {

@@ -38,7 +38,7 @@ impl Cluster {
             }
         }
         // Channels are loaded on demand.
-        self.load_replica(n, SLOT, "boots");
+        self.load_replica(n, SLOT);
         let hw = self.nodes[n].groups[SLOT].as_ref().map_or(0, |l| l.raft.hw());
         self.on_committed(n, SLOT, hw);
         self.print_event(n, &format_args!("starts, incarnation {}", self.nodes[n].incarnation));
@@ -53,7 +53,6 @@ impl Cluster {
             return;
         }
         self.coverage.hit("crash");
-        self.record_crash(n, "crashes");
         self.print_event(n, &"crashes");
         let node = &mut self.nodes[n];
         node.alive = false;
@@ -173,7 +172,7 @@ impl Cluster {
             .and_then(|p| self.nodes[p].durable[g].as_ref())
             .is_some_and(|d| d.generation == live.generation && d.items.log.end() == end);
         let leader_knows_end = live.raft.peer_durable(peer) == Some(end);
-        if up_to_date && leader_knows_end && peer_quiesced && self.options.oracles {
+        if up_to_date && leader_knows_end && peer_quiesced {
             self.report_violation("I30", format!("n{n} wakes quiesced g{g} for {peer:?}, which is already up to date"));
         }
     }
@@ -186,7 +185,6 @@ impl Cluster {
             return;
         }
         self.episode_active[e] = true;
-        self.record_cluster_event(&format_args!("fault starts: {}", super::plan_text::format_fault(episode.kind)));
         // 99 is a placeholder node number for events of the whole cluster.
         self.print_event(99, &format_args!("fault starts: {}", super::plan_text::format_fault(episode.kind)));
         let end = (episode.at_ms + episode.duration_ms).min(self.plan.duration_ms) * MS;
@@ -265,7 +263,6 @@ impl Cluster {
             return;
         }
         let kind = self.episodes[e].kind;
-        self.record_cluster_event(&format_args!("fault ends: {}", super::plan_text::format_fault(kind)));
         self.print_event(99, &format_args!("fault ends: {}", super::plan_text::format_fault(kind)));
         match kind {
             FaultKind::Crash(n) | FaultKind::Wipe(n) | FaultKind::Corrupt(n) => self.bring_up(n),

@@ -5,7 +5,6 @@
 //!
 //! An *epoch* is a Raft term. A new leader starts its epoch by appending an *epoch marker* to the log.
 
-use super::incarnations::IncarnationTracker;
 use super::visibility::VisibleEntries;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -112,8 +111,6 @@ pub struct Ghost {
     pub checks: u64,
     /// The key for the next proposed entry. Keys are unique within a run.
     pub next_key: u64,
-    /// The latest incarnation in which each node has sent a message.
-    pub incarnations: IncarnationTracker,
 }
 
 impl GroupGhost {

@@ -115,11 +115,9 @@ impl Cluster {
             self.coverage.hit("replica created again");
         }
         self.print_event(n, &"creates its replica of the slot");
-        self.load_replica(n, SLOT, "is created");
+        self.load_replica(n, SLOT);
         self.arm_timer(n);
-        if self.options.oracles {
-            self.check_new_replica(n);
-        }
+        self.check_new_replica(n);
     }
 
     /// Returns `true` if node `n` has a replica of the slot, its removal is committed, and no leader is adding it
@@ -139,7 +137,6 @@ impl Cluster {
     fn delete_replicas(&mut self, n: NodeNo) {
         self.coverage.hit("replica deleted");
         self.print_event(n, &"deletes its replicas");
-        self.record_crash(n, "deletes its replicas");
         (0..=self.plan.channels).for_each(|g| self.unload_replica(n, g));
         let node = &mut self.nodes[n];
         node.deleted_epoch = node.durable[SLOT].as_ref().map_or(node.deleted_epoch, |d| d.epoch);
@@ -148,9 +145,7 @@ impl Cluster {
         node.disk.syncing = 0;
         node.disk.queue.clear();
         self.erase_logs(n, self.committed_config().version);
-        if self.options.oracles {
-            self.check_all_acks();
-        }
+        self.check_all_acks();
     }
 
     /// Erases the logs of node `n`, and records their ends in the ghost state (see [`LostLog`]).
@@ -250,7 +245,6 @@ impl Cluster {
         if self.defer_if_paused(n, || Event::Barrier { header, message }) {
             return;
         }
-        self.set_cause(header.cause);
         self.print_event(n, &format_args!("g{} <- n{from} barrier {message:?}", id.0));
         match message {
             BarrierMessage::Request(round, voter) => {

@@ -10,7 +10,6 @@
 
 use super::cluster::Cluster;
 use super::ghost::{CommittedEntry, GroupId};
-use super::recorder::FactKind;
 use super::{GroupNo, MS, NodeNo, SLOT};
 use std::sync::Arc;
 use wukong_core::ids::{Epoch, Position};
@@ -77,7 +76,7 @@ impl Cluster {
         match ghost.leaders.get(&epoch.0) {
             Some(other) if *other != leader => {
                 let message = format!("g{g} has two leaders in epoch {epoch}: {other:?} and {leader:?}");
-                return self.report_violation_with_facts("I1", message, &[FactKind::LeaderElected(id, epoch.0)]);
+                return self.report_violation("I1", message);
             }
             _ => {
                 ghost.leaders.insert(epoch.0, leader);
@@ -94,19 +93,20 @@ impl Cluster {
                 "n{n} leads g{g} in epoch {epoch} without entry {i} of epoch {}, which was committed in epoch {}",
                 c.epoch, c.commit_epoch
             );
-            self.report_violation_with_facts("I8", message, &[FactKind::EntryCommitted(id, i)]);
+            self.report_violation("I8", message);
         }
     }
 
     /// Checks a message that a replica sends.
     ///
-    /// The sender must not be an outdated incarnation (I28). The epoch, vote and log position that the message reports
+    /// The sender must be the current process (I28). The epoch, vote and log position that the message reports
     /// must already be durable on the sender (I2, I3, I12, I16).
     fn check_send(&mut self, n: NodeNo, g: GroupNo, m: &Envelope) {
         let id = self.group_id(n, g);
         let me = self.nodes[n].me();
-        if let Err(reason) = self.ghost.incarnations.check_sender(n, me, m.from, m.from_incarnation) {
-            return self.report_violation("I28", reason);
+        if m.from != me || m.from_incarnation != self.nodes[n].incarnation() {
+            return self
+                .report_violation("I28", format!("n{n} g{g} sends as {:?} in {:?}", m.from, m.from_incarnation));
         }
         self.check_sent_epoch(n, g, m);
         self.check_vote_of_new_replica(n, m);
@@ -181,12 +181,9 @@ impl Cluster {
         let to = index.min(live.raft.hw());
         live.checked_read_index = live.checked_read_index.max(to);
         let ghost = self.ghost.groups.entry(id).or_default();
-        let entries = (from..=to).filter_map(|i| live.items.get(i));
-        let violation =
-            entries.map(|e| (e, ghost.visible.observe(e.index, content_id(e), is_keyed(e)))).find(|(_, r)| r.is_err());
-        if let Some((e, Err(reason))) = violation {
-            let related = [FactKind::EntryCommitted(id, e.index)];
-            self.report_violation_with_facts("I25", format!("n{n} g{g} reader: {reason}"), &related);
+        let mut entries = (from..=to).filter_map(|i| live.items.get(i));
+        if let Some(reason) = entries.find_map(|e| ghost.visible.observe(e.index, content_id(e), is_keyed(e)).err()) {
+            self.report_violation("I25", format!("n{n} g{g} reader: {reason}"));
         }
     }
 
@@ -389,7 +386,7 @@ impl Cluster {
         let mut has_new_config = false;
         for index in from..=hw {
             let Some(e) = live.items.get(index) else {
-                violation = Some(("I9", format!("n{n} g{g} commits index {index}, which is not in its log"), index));
+                violation = Some(("I9", format!("n{n} g{g} commits index {index}, which is not in its log")));
                 break;
             };
             let new = CommittedEntry { epoch: e.epoch.0, content: content_id(e), commit_epoch: epoch.0 };
@@ -397,14 +394,14 @@ impl Cluster {
                 Some(old) if (old.epoch, old.content) != (new.epoch, new.content) => {
                     let message =
                         format!("n{n} g{g} commits {new:?} at index {index}, but {old:?} was already committed there");
-                    violation = Some(("I9", message, index));
+                    violation = Some(("I9", message));
                     break;
                 }
                 Some(_) => {}
                 None if ghost.committed.len() as u64 + 1 == index => {
                     ghost.committed.push(new);
                     if let Err(reason) = ghost.visible.observe(index, new.content, is_keyed(e)) {
-                        violation = Some(("I25", format!("g{g}: {reason}"), index));
+                        violation = Some(("I25", format!("g{g}: {reason}")));
                         break;
                     }
                     if let Body::Config(c) = &e.body {
@@ -413,20 +410,15 @@ impl Cluster {
                     }
                 }
                 None => {
-                    violation = Some((
-                        "I24",
-                        format!(
-                            "n{n} g{g} commits index {index}, but the committed log ends at {}",
-                            ghost.committed.len()
-                        ),
-                        index,
-                    ));
+                    let end = ghost.committed.len();
+                    violation =
+                        Some(("I24", format!("n{n} g{g} commits index {index}, but the committed log ends at {end}")));
                     break;
                 }
             }
         }
-        if let Some((invariant, message, index)) = violation {
-            return self.report_violation_with_facts(invariant, message, &[FactKind::EntryCommitted(id, index)]);
+        if let Some((invariant, message)) = violation {
+            return self.report_violation(invariant, message);
         }
         if has_new_config {
             self.check_all_acks();
@@ -490,9 +482,6 @@ impl Cluster {
     /// Runs the periodic checks over all replicas: log matching (I5), durability of acknowledged entries (I14),
     /// resource limits (I29), and that a slot leader without a quorum steps down.
     pub fn check_all(&mut self) {
-        if !self.options.oracles {
-            return;
-        }
         for g in 0..=self.plan.channels {
             self.check_log_matching(g);
         }
@@ -563,11 +552,7 @@ impl Cluster {
                 let mismatch = (from..=last_match).find(|i| x.get(*i) != y.get(*i));
                 if let Some(i) = mismatch {
                     let message = format!("g{g}: n{a} and n{b} share entry {last_match} but differ at index {i}");
-                    return self.report_violation_with_facts(
-                        "I5",
-                        message,
-                        &[FactKind::LastChange(a, g), FactKind::LastChange(b, g)],
-                    );
+                    return self.report_violation("I5", message);
                 }
             }
         }

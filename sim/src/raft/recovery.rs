@@ -2,8 +2,7 @@
 //! replicas must converge.
 
 use super::cluster::Cluster;
-use super::recorder::FactKind;
-use super::{GroupNo, MS, SLOT};
+use super::{GroupNo, MS};
 
 /// Time limit for each of the two steps of the recovery phase. The limit is 20 times the minimum election timeout.
 const RECOVERY_TIMEOUT_MS: u64 = 20_000;
@@ -23,25 +22,16 @@ impl Cluster {
     /// the clients stop, and the replicas of each group must converge within another `RECOVERY_TIMEOUT_MS`. The first
     /// limit is extended up to `CATCH_UP_TIMEOUT_MS` while the voters are catching up.
     pub fn run_recovery(&mut self) {
-        self.run_recovery_until(u64::MAX);
-    }
-
-    /// Like [`Self::run_recovery`], but stops without a verdict when the time reaches `stop`.
-    pub fn run_recovery_until(&mut self, stop: u64) {
         self.recovering = true;
         let acked_before: Vec<u64> = (0..=self.plan.channels).map(|g| self.ack_count(g)).collect();
         let started_at = self.now;
         let mut lag = self.target_voter_lag();
         let mut deadline = started_at + RECOVERY_TIMEOUT_MS * MS;
         let mut reason = String::new();
-        let mut group = None;
         // The cluster must be healthy in two consecutive checks, 500 ms apart.
         let mut healthy_checks = 0;
         while self.now < deadline && self.violations.is_empty() {
-            self.run_to(stop.min(self.now + 500 * MS));
-            if self.now >= stop {
-                return;
-            }
+            self.run_to(self.now + 500 * MS);
             if self.now > started_at + RECOVERY_TIMEOUT_MS * MS {
                 self.coverage.hit("recovery extended for a catch-up");
             }
@@ -56,8 +46,7 @@ impl Cluster {
                         break;
                     }
                 }
-                Some((g, problem)) => {
-                    group = g;
+                Some(problem) => {
                     reason = problem;
                     healthy_checks = 0;
                 }
@@ -69,7 +58,7 @@ impl Cluster {
         if healthy_checks < 2 {
             let message =
                 format!("not recovered {} s after the faults ended: {reason}", (self.now - started_at) / MS / 1_000);
-            return self.report_violation_with_facts("liveness", message, &self.replica_facts(group));
+            return self.report_violation("liveness", message);
         }
         // Stop the clients, so that all replicas can reach the same log end.
         self.client_pauses += 1;
@@ -81,16 +70,13 @@ impl Cluster {
                 (1..=self.plan.channels).for_each(|g| _ = self.lead_channel(n, g));
                 self.drain_local_inputs();
             }
-            self.run_to(stop.min(self.now + 500 * MS));
-            if self.now >= stop {
-                return;
-            }
+            self.run_to(self.now + 500 * MS);
             divergence = self.find_divergence();
         }
         if let Some(reason) = divergence
             && self.violations.is_empty()
         {
-            self.report_violation_with_facts("convergence", reason, &self.replica_facts(None));
+            self.report_violation("convergence", reason);
         }
         self.check_all();
     }
@@ -105,40 +91,31 @@ impl Cluster {
         (0..=self.plan.channels).map(lag_in).sum()
     }
 
-    /// Returns the keys with which the recorder finds the last change of each replica of `group`. If `group` is `None`,
-    /// returns the keys for all groups.
-    fn replica_facts(&self, group: Option<GroupNo>) -> Vec<FactKind> {
-        let groups = group.map_or(0..=self.plan.channels, |g| g..=g);
-        groups.flat_map(|g| (0..self.nodes.len()).map(move |n| FactKind::LastChange(n, g))).collect()
-    }
-
     fn ack_count(&self, g: GroupNo) -> u64 {
         self.ghost.groups.iter().filter(|(id, _)| id.0 == g).map(|(_, x)| x.acks.len() as u64).sum()
     }
 
-    /// Returns the first reason why the cluster is not healthy yet, with the affected group if there is one. Returns
-    /// `None` if the cluster is healthy.
+    /// Returns the first reason why the cluster is not healthy yet, or `None` if it is healthy.
     ///
     /// `acked_before` holds the number of acknowledged proposals of each group at the start of the recovery phase. A
     /// healthy group has acknowledged at least three more.
-    fn find_liveness_problem(&self, acked_before: &[u64]) -> Option<(Option<GroupNo>, String)> {
+    fn find_liveness_problem(&self, acked_before: &[u64]) -> Option<String> {
         if let Some(n) = self.nodes.iter().find(|n| !n.alive) {
-            return Some((None, format!("n{} is down", n.index)));
+            return Some(format!("n{} is down", n.index));
         }
         for (g, acked_before) in acked_before.iter().enumerate() {
             let newly_acked = self.ack_count(g) - acked_before;
             if newly_acked < 3 {
                 let replicas = self.nodes.iter().map(|n| n.groups[g].as_ref().map(|l| l.raft.role()));
                 let roles: Vec<_> = replicas.collect();
-                return Some((Some(g), format!("g{g} acked only {newly_acked} proposals; roles: {roles:?}")));
+                return Some(format!("g{g} acked only {newly_acked} proposals; roles: {roles:?}"));
             }
         }
         if !self.has_target_voters() {
-            let message = format!("voters are not {:?} yet: {:?}", self.target_voters, self.committed_config());
-            return Some((Some(SLOT), message));
+            return Some(format!("voters are not {:?} yet: {:?}", self.target_voters, self.committed_config()));
         }
         let corrupt = self.target_voters.iter().find(|n| !self.is_intact(self.nodes[**n].me()));
-        corrupt.map(|n| (None, format!("n{n} is still corrupt")))
+        corrupt.map(|n| format!("n{n} is still corrupt"))
     }
 
     /// Returns a description of the first replica that has not converged, or `None` if all have. A replica has

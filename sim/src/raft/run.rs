@@ -6,8 +6,9 @@ use super::coverage::Coverage;
 use super::plan::Plan;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use wukong_check::history::Violation;
+use wukong_core::ids::Position;
 use wukong_core::raft::group::Output;
-use wukong_core::raft::message::{Item, Message};
+use wukong_core::raft::message::{Envelope, Item, Message};
 
 /// The violations and statistics of one run.
 #[derive(Clone, Debug, Default)]
@@ -69,21 +70,38 @@ pub fn panic_violation(panic: &(dyn std::any::Any + Send)) -> Violation {
 #[must_use]
 pub fn describe_output(output: &Output) -> String {
     match output {
-        Output::Send(m) => {
-            let description = match &m.message {
-                Message::Items { prev, items, hw, .. } => {
-                    let markers = items.iter().filter(|i| matches!(i, Item::EpochMarker { .. })).count();
-                    format!("Items after {}.{} +{} ({markers} markers) hw {hw}", prev.epoch, prev.index, items.len())
-                }
-                Message::Fetch(f) => format!(
-                    "Fetch #{} pos {}.{} durable {}.{} heartbeat {}",
-                    f.seq, f.pos.epoch, f.pos.index, f.durable.epoch, f.durable.index, f.heartbeat_seq
-                ),
-                other => format!("{other:?}").chars().take(120).collect(),
-            };
-            format!("-> n{} e{} {description}", super::node_of(m.to), m.epoch)
-        }
-        Output::Persist { token, ops } => format!("persist {} {} ops", token.0, ops.len()),
+        Output::Send(m) => format!("-> n{} {}", super::node_of(m.to), describe_message(m)),
         other => format!("{other:?}").chars().take(140).collect(),
     }
+}
+
+/// Returns a one-line summary of a message.
+#[must_use]
+pub fn describe_message(m: &Envelope) -> String {
+    let pos = |p: &Position| format!("{}.{}", p.epoch, p.index);
+    let description = match &m.message {
+        Message::Items { prev, items, hw, .. } => {
+            let markers = items.iter().filter(|i| matches!(i, Item::EpochMarker { .. })).count();
+            let entries = items.len() - markers;
+            format!("Items after {} +{entries} entries +{markers} markers, hw {hw}", pos(prev))
+        }
+        Message::Fetch(f) => {
+            format!("Fetch #{} at {}, durable {}, heartbeat {}", f.seq, pos(&f.pos), pos(&f.durable), f.heartbeat_seq)
+        }
+        Message::VoteReq { pos: p, transfer } => {
+            format!("VoteReq at {}{}", pos(p), if transfer.is_some() { ", leadership transfer" } else { "" })
+        }
+        Message::PreVoteReq { next_epoch, pos: p } => format!("PreVoteReq for {next_epoch} at {}", pos(p)),
+        Message::PreVoteResp { next_epoch, granted, .. } => format!("PreVoteResp for {next_epoch}: {granted}"),
+        Message::VoteResp { granted } => format!("VoteResp: {granted}"),
+        Message::ProbeResp { log, .. } => format!("ProbeResp at {}, hw {}", pos(&log.end), log.hw),
+        Message::LogRequest { pos: p } => format!("LogRequest at {}", pos(p)),
+        Message::LogItems { prev, items, .. } => format!("LogItems after {} +{} items", pos(prev), items.len()),
+        Message::Heartbeat { seq, hw } => format!("Heartbeat {seq}, hw {hw}"),
+        Message::BeginEpoch { marker_index, hw, .. } => format!("BeginEpoch, marker at {marker_index}, hw {hw}"),
+        Message::Refuse { kind, .. } => format!("Refuse {kind:?}"),
+        Message::Diverged { req_pos, keep } => format!("Diverged at {}, keep {}", pos(req_pos), pos(keep)),
+        other => other.name().to_owned(),
+    };
+    format!("{description} in epoch {}", m.epoch)
 }

@@ -7,7 +7,6 @@
 
 use super::cluster::{Cluster, Event};
 use super::ghost::Operation;
-use super::recorder::FactKind;
 use super::slot::{Command, Payload};
 use super::{GroupNo, MS, NodeNo, SLOT, node_of};
 use wukong_check::rng::Rng;
@@ -218,19 +217,17 @@ impl Cluster {
         let mismatch = (first..=last).zip(op.first_key..).find(|(i, key)| {
             ghost.committed.get(*i as usize - 1).is_none_or(|c| (c.epoch, c.content) != (epoch.0, *key))
         });
-        if self.options.oracles
-            && let Some((i, _)) = mismatch
-        {
+        if let Some((i, _)) = mismatch {
             let actual = ghost.committed.get(i as usize - 1).copied();
             let message = format!(
                 "n{n} g{g} acks operation {ctx} at index {i} epoch {epoch}, but the committed entry is {actual:?}"
             );
-            return self.report_violation_with_facts("I13", message, &[FactKind::EntryCommitted(op.group, i)]);
+            return self.report_violation("I13", message);
         }
         ghost.acked_index = ghost.acked_index.max(last);
         ghost.acks.push((last, epoch.0, ctx));
         self.ghost.acked_ops += 1;
-        if self.options.oracles && last + 1 - first != op.entries {
+        if last + 1 - first != op.entries {
             self.report_violation(
                 "I26",
                 format!("operation {ctx} proposed {} entries but is acked with indexes {first} to {last}", op.entries),
@@ -282,16 +279,13 @@ impl Cluster {
             return self.redirect_client(op.client, n);
         };
         self.coverage.hit(if g == SLOT { "read ready" } else { "channel read served" });
-        if !self.options.oracles {
-            return;
-        }
         self.check_visible(n, g, index);
         if index < op.acked_at_start {
             let message = format!(
                 "n{n} g{g} read {ctx} returns index {index}, but index {} was acked before the read started",
                 op.acked_at_start
             );
-            self.report_violation_with_facts("I21", message, &[FactKind::EntryAcked(op.group, op.acked_at_start)]);
+            self.report_violation("I21", message);
         }
     }
 

@@ -1,11 +1,10 @@
 //! Tests the Raft simulator, in which a *plan* determines a run. Saved plans and generated plans must pass, runs
-//! must be deterministic, and the analysis tools (`explain` and the exhaustive search) must work.
+//! must be deterministic, and the exhaustive search must work.
 
 use wukong_sim::cli::raft::load;
 use wukong_sim::cli::scenarios_in;
 use wukong_sim::raft::cluster::RunOptions;
 use wukong_sim::raft::exhaustive::{Bounds, Setup, search};
-use wukong_sim::raft::explain::{ExplainTarget, explain};
 use wukong_sim::raft::plan::Plan;
 use wukong_sim::raft::run::run;
 
@@ -39,32 +38,6 @@ fn run_without_clients_fails_liveness_check() {
     plan.clients = 0;
     let outcome = run(&plan, RunOptions::default());
     assert_eq!(outcome.violations.first().map(|v| v.invariant), Some("liveness"));
-}
-
-#[test]
-fn replica_state_is_explained() {
-    let plan = Plan { episodes: Vec::new(), ..Plan::generate(3, 3_000) };
-    let target = ExplainTarget::Replica { node: 0, group: 0, until: 2_500 };
-    let chain = explain(&plan, RunOptions::default(), target, 30).unwrap();
-    assert!(chain.links.len() == 30 && chain.violation.is_none());
-    // Each link of the causal chain connects a fact (a recorded event) to its effect. The effect must not precede the
-    // fact, and must itself be a fact of the chain.
-    assert!(chain.links.iter().all(|l| l.fact <= l.effect && chain.links.iter().any(|x| x.fact == l.effect)));
-    assert!(
-        explain(&plan, RunOptions::default(), ExplainTarget::Failure(None), 30)
-            .unwrap_err()
-            .to_string()
-            .contains("no violation")
-    );
-}
-
-#[test]
-fn replica_state_is_explained_at_time_in_recovery_phase() {
-    let plan = Plan { episodes: Vec::new(), ..Plan::generate(3, 2_000) };
-    let target = ExplainTarget::Replica { node: 0, group: 0, until: 2_700 };
-    let chain = explain(&plan, RunOptions::default(), target, 5).unwrap();
-    let last_ms = chain.facts.last().unwrap().at / 1_000_000;
-    assert!((2_500..=2_700).contains(&last_ms), "{last_ms}");
 }
 
 #[test]

@@ -12,7 +12,7 @@ use crate::hash::TraceHash;
 use crate::raft::cluster::{Cluster, Event, Header, RunOptions};
 use crate::raft::coverage::Coverage;
 use crate::raft::plan::Plan;
-use crate::raft::recorder::describe_message;
+use crate::raft::run::describe_message;
 use crate::raft::workload::NO_CLIENT;
 use crate::raft::{GroupNo, MS, NodeNo, SLOT, node_of};
 use wukong_check::history::Violation;
