@@ -169,11 +169,12 @@ impl Build {
         let (workload, folder, seeds) = match workload {
             Workload::SingleNode => ("single-node", "mutants", "300"),
             Workload::Cluster => ("cluster", "cluster/mutants", "200"),
-            Workload::Raft => ("raft", "raft/mutants", "400"),
+            Workload::Raft => ("raft", "raft/mutants", "800"),
             Workload::Deployment => bail!("`sim search` runs no deployments"),
         };
         let mut files = Vec::new();
-        for entry in std::fs::read_dir(self.tree.join("tests/scenarios").join(folder))? {
+        // A workload without handwritten scenarios has no folder.
+        for entry in std::fs::read_dir(self.tree.join("tests/scenarios").join(folder)).into_iter().flatten() {
             let entry = entry?;
             let is_match = prefix.is_some_and(|prefix| entry.file_name().to_string_lossy().starts_with(prefix));
             files.extend(is_match.then(|| entry.path()));

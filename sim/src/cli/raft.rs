@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// Default duration of the fault phase of a generated plan, in milliseconds.
-pub const DEFAULT_DURATION_MS: u64 = 16_000;
+pub const DEFAULT_DURATION_MS: u64 = 30_000;
 
 /// Subcommands of `sim raft`.
 #[derive(Subcommand)]

@@ -21,8 +21,6 @@ use wukong_core::Shard;
 const SEEDS_PER_FILE: u64 = 24;
 /// Minimum number of inputs in a generated run of the core simulator.
 const GENERATED_INPUTS: u64 = 10_000;
-/// Duration of the fault phase in a generated run of the Raft simulator.
-const GENERATED_RAFT_MS: u64 = 20_000;
 
 /// The kind of scenarios to run.
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -103,7 +101,7 @@ fn simulate_raft(file: Option<&PathBuf>, seed: u64) -> Result<Vec<Violation>> {
     use raft::plan::Plan;
     let plan = match file {
         Some(file) => super::raft::load(file).map(|p| Plan { seed: p.seed.wrapping_add(seed), ..p })?,
-        None => Plan::generate(seed, GENERATED_RAFT_MS),
+        None => Plan::generate(seed, super::raft::DEFAULT_DURATION_MS),
     };
     Ok(raft::run::run(&plan, raft::cluster::RunOptions::default()).violations)
 }

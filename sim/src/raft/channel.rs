@@ -71,6 +71,7 @@ impl Cluster {
         match self.nodes[n].groups[g].as_mut().filter(|_| is_led) {
             Some(live) => {
                 live.waiting_reads.push(ctx);
+                self.ghost.operations[ctx as usize].load_id = live.load_id;
                 self.queue_input(n, g, Input::Tick);
             }
             None => self.finish_read(n, g, ctx, None),
@@ -90,6 +91,15 @@ impl Cluster {
         for proposal in proposals {
             self.queue_input(n, g, proposal);
         }
+    }
+
+    /// If node `n` leads channel `g`, marks the committed entries as pushed to their recipients.
+    pub fn distribute(&mut self, n: NodeNo, g: GroupNo) {
+        let Some(live) = self.nodes[n].groups[g].as_mut().filter(|live| live.raft.is_leader()) else { return };
+        let hw = live.raft.hw();
+        live.raft.advance_distributed(hw);
+        let ghost = self.ghost.group((g, live.generation));
+        ghost.distributed = ghost.distributed.max(hw);
     }
 
     /// During an `Evict` fault on node `n`, evicts each of its channels with the probability `per_mille`.

@@ -77,6 +77,15 @@ pub enum Event {
         /// The node's `boot_id` when the sync started. The event is ignored if the node has crashed since then.
         boot_id: u32,
     },
+    /// A log read or a snapshot operation completes.
+    Io {
+        /// The node that started the operation.
+        node: u16,
+        /// The `load_id` of the replica that waits for the result. The event is ignored if that replica is gone.
+        load_id: u64,
+        /// The result.
+        input: Box<Input>,
+    },
     /// A node's timer fires.
     Timer {
         /// The node that armed the timer.
@@ -100,6 +109,8 @@ pub enum Event {
     /// Runs the periodic invariant checks and the simulated operator, which creates channels and changes the members of
     /// the slot. This event occurs every 250 ms.
     Check,
+    /// The operator takes an extra step, because the slot has a new leader or config.
+    Reconfigure,
 }
 
 /// Options that control how a plan is run.
@@ -154,6 +165,8 @@ pub struct Cluster {
     pub episodes: Vec<Episode>,
     /// Whether each entry of `episodes` is currently active.
     pub episode_active: Vec<bool>,
+    /// The episodes that wait for their trigger, at most one for each kind of message.
+    pub waiting_episodes: Vec<Episode>,
     /// All commands proposed to the slot so far. Entries of the slot's log refer to a command by its index here.
     pub commands: Vec<Command>,
     /// The content of each slot snapshot, by snapshot id.
@@ -183,9 +196,8 @@ pub struct Cluster {
     pub outputs: VecDeque<Output>,
     /// The epoch of the message that the current step handles, or `None` for another input.
     pub message_epoch: Option<wukong_core::ids::Epoch>,
-    /// Whether the current step handles a `Fetch` message, with which a follower requests entries. The oracles use this
-    /// flag to recognize the response to a fetch.
-    pub handling_fetch: bool,
+    /// The commit index in the `Fetch` message that the current step handles, or `None` for another input.
+    pub fetch_hw: Option<u64>,
     /// Whether the recovery phase has started. No new faults start in that phase.
     pub recovering: bool,
 }
@@ -206,12 +218,7 @@ impl Cluster {
             now: MS,
             heap: EventHeap::default(),
             links: vec![Link::default(); plan.nodes * plan.nodes],
-            net_conditions: NetConditions {
-                latency: plan.latency_us * 1_000,
-                loss_rate: 0,
-                duplicate_rate: 0,
-                reorder: false,
-            },
+            net_conditions: NetConditions { latency: plan.latency_us * 1_000, ..NetConditions::default() },
             net_rng: Rng::fork(plan.seed, "net", 0),
             disk_rng: Rng::fork(plan.seed, "disk", 0),
             choice_rng,
@@ -221,6 +228,7 @@ impl Cluster {
             initial_config: Arc::new(Config::with_voters(nodes[..plan.voters].iter().map(Node::me).collect())),
             episodes: Vec::new(),
             episode_active: Vec::new(),
+            waiting_episodes: Vec::new(),
             commands: Vec::new(),
             snapshots: BTreeMap::new(),
             ghost: Ghost::default(),
@@ -234,7 +242,7 @@ impl Cluster {
             last_writes: Vec::new(),
             outputs: VecDeque::new(),
             message_epoch: None,
-            handling_fetch: false,
+            fetch_hw: None,
             recovering: false,
             nodes,
             options,
@@ -252,7 +260,7 @@ impl Cluster {
             self.start(n);
         }
         for c in 0..self.plan.clients {
-            let at = self.now + self.choice_rng.around(self.plan.think_ms * MS);
+            let at = self.now + self.choice_rng.below(self.plan.think_ms.min(1_000) * MS);
             self.heap.push(at, Event::Client(c as u32));
         }
         self.schedule_episodes(self.plan.episodes.clone());
@@ -320,6 +328,8 @@ impl Cluster {
             Event::Message { header, message } => self.on_message(header, message),
             Event::Barrier { header, message } => self.on_barrier_message(header, message),
             Event::Synced { node, boot_id } => self.on_synced(usize::from(node), boot_id),
+            Event::Io { node, load_id, input } => self.on_io(usize::from(node), load_id, input),
+            Event::Reconfigure => (0..self.plan.nodes).for_each(|n| self.reconfigure_slot(n)),
             Event::Timer { node, boot_id, at } => self.on_timer(usize::from(node), boot_id, at),
             Event::Resume { node } => self.resume(usize::from(node)),
             Event::Client(c) => self.step_client(c as usize),
@@ -329,7 +339,10 @@ impl Cluster {
                 self.check_all();
                 self.run_operator();
                 self.write_past_deposed_leader();
-                (0..self.plan.nodes).for_each(|n| self.maybe_evict_channels(n, 500));
+                for n in 0..self.plan.nodes {
+                    (1..=self.plan.channels).for_each(|g| self.distribute(n, g));
+                    self.maybe_evict_channels(n, 500);
+                }
                 self.heap.push(self.now + 250 * MS, Event::Check);
             }
         }

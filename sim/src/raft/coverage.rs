@@ -14,6 +14,7 @@ pub const REQUIRED: &[&str] = &[
     "leadership transfer",
     "log truncated",
     "snapshot restored",
+    "snapshot needed",
     "log compacted",
     "joint config entered",
     "joint config left",

@@ -17,15 +17,23 @@ use wukong_core::raft::journal::WriteToken;
 use wukong_core::raft::message::{Body, Entry, Item, Snapshot};
 
 /// A Raft log together with the content of its entries.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct ItemLog {
     /// The metadata of the log: its base (the position before the first entry), its end and its epoch markers.
     pub log: Log,
     /// The entries after the log base, in index order.
     entries: VecDeque<Entry>,
+    /// The config in effect at the log base and the configs in `entries`, each with its index, oldest first.
+    configs: Vec<(u64, Arc<Config>)>,
 }
 
 impl ItemLog {
+    /// Returns the config in effect at `index`, and the index of that config.
+    #[must_use]
+    pub fn config_at(&self, index: u64) -> &(u64, Arc<Config>) {
+        self.configs.iter().rev().find(|(at, _)| *at <= index).unwrap_or(&self.configs[0])
+    }
+
     /// Returns the entry at `index`, or `None` if it is compacted or beyond the end of the log.
     #[must_use]
     pub fn get(&self, index: u64) -> Option<&Entry> {
@@ -40,6 +48,9 @@ impl ItemLog {
                 Item::EpochMarker { epoch, at } => self.log.append_marker(epoch, at),
                 Item::Entry(e) => {
                     self.log.extend(e.epoch, 1);
+                    if let Body::Config(config) = &e.body {
+                        self.configs.push((e.index, Arc::clone(config)));
+                    }
                     self.entries.push_back(e);
                 }
             }
@@ -50,19 +61,15 @@ impl ItemLog {
     pub fn truncate(&mut self, keep: Position) {
         self.log.truncate(keep);
         self.entries.truncate((self.log.end().index - self.log.base.index) as usize);
+        self.configs.truncate(self.configs.partition_point(|(at, _)| *at <= self.log.end().index).max(1));
     }
 
     /// Removes the entries up to and including `base`, which becomes the new log base.
-    pub fn compact_to(&mut self, base: Position) {
+    fn compact_to(&mut self, base: Position) {
         let removed = base.index.saturating_sub(self.log.base.index) as usize;
         self.entries.drain(..removed.min(self.entries.len()));
         self.log.rebase(base);
-    }
-
-    /// Discards the whole log and starts an empty one at `base`.
-    pub fn restart_at(&mut self, base: Position) {
-        self.log = Log::starting_at(base);
-        self.entries.clear();
+        self.configs.drain(..self.configs.iter().rposition(|(at, _)| *at <= base.index).unwrap_or(0));
     }
 
     /// Returns the entries in `from..=to` that fit in `max_bytes`. The first entry is returned even if it is larger.
@@ -86,7 +93,11 @@ impl ItemLog {
             Op::Append(items) => self.append(items.iter().cloned()),
             Op::Truncate(keep) => self.truncate(*keep),
             Op::ApplySnapshot { snapshot, keep_log: true } => self.compact_to(snapshot.base),
-            Op::ApplySnapshot { snapshot, keep_log: false } => self.restart_at(snapshot.base),
+            Op::ApplySnapshot { snapshot, keep_log: false } => {
+                self.log = Log::starting_at(snapshot.base);
+                self.entries.clear();
+                self.configs = vec![(snapshot.config_index, Arc::clone(&snapshot.config))];
+            }
             Op::Compact { base, .. } => self.compact_to(*base),
             Op::HardState { .. } | Op::CommitHint { .. } => {}
         }
@@ -104,8 +115,6 @@ pub struct DurableState {
     pub voted_for: Option<Replica>,
     /// The durable log.
     pub items: ItemLog,
-    /// The index and content of the config in effect at the log base.
-    pub base_config: (u64, Arc<Config>),
     /// The latest snapshot, if any.
     pub snapshot: Option<Arc<Snapshot>>,
     /// The highest persisted commit index. It may be behind the real commit index.
@@ -126,8 +135,7 @@ impl DurableState {
             generation,
             epoch: Epoch(0),
             voted_for: None,
-            items: ItemLog::default(),
-            base_config: (0, config),
+            items: ItemLog { log: Log::default(), entries: VecDeque::new(), configs: vec![(0, config)] },
             snapshot: None,
             commit_hint: 0,
             corrupt_at: None,
@@ -150,13 +158,11 @@ impl DurableState {
                     self.voted_for = voted_for;
                 }
                 Op::ApplySnapshot { snapshot, .. } => {
-                    self.base_config = (snapshot.config_index, Arc::clone(&snapshot.config));
                     self.commit_hint = self.commit_hint.max(snapshot.base.index);
                     self.snapshot = Some(snapshot);
                 }
-                Op::Compact { config, config_index, .. } => self.base_config = (config_index, config),
                 Op::CommitHint { hw } => self.commit_hint = hw.max(self.commit_hint),
-                Op::Append(_) | Op::Truncate(_) => {}
+                Op::Append(_) | Op::Truncate(_) | Op::Compact { .. } => {}
             }
         }
     }
@@ -188,12 +194,6 @@ impl DurableState {
     #[must_use]
     pub fn load(&self) -> StoredState {
         let log = self.items.log.clone();
-        let mut configs = vec![self.base_config.clone()];
-        for i in log.base.index + 1..=log.end().index {
-            if let Some(Entry { body: Body::Config(c), .. }) = self.items.get(i) {
-                configs.push((i, Arc::clone(c)));
-            }
-        }
         let hw = self.commit_hint.min(log.end().index).max(log.base.index);
         StoredState {
             epoch: self.epoch.max(log.end().epoch),
@@ -202,7 +202,7 @@ impl DurableState {
             distributed: 0,
             tail: Vec::new(),
             log,
-            configs,
+            configs: self.items.configs.clone(),
             snapshot: self.snapshot.clone(),
             corrupt: self.needs_repair,
         }

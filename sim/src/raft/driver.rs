@@ -7,10 +7,10 @@ use super::cluster::{Cluster, Event, Header};
 use super::disk::PendingWrite;
 use super::net::Arrivals;
 use super::node::LiveReplica;
-use super::slot::{Payload, SlotState};
-use super::{GroupNo, NodeNo, SLOT, node_of};
+use super::slot::Payload;
+use super::{GroupNo, MS, NodeNo, SLOT, node_of, steady};
 use std::sync::Arc;
-use wukong_core::raft::group::{Bounds, GroupConfig, Input, Mode, Output, RaftGroup, Role, Timing};
+use wukong_core::raft::group::{Bounds, GroupConfig, Input, Mode, Op, Output, RaftGroup, Role, Timing};
 use wukong_core::raft::message::{Body, Envelope, Message};
 
 impl Cluster {
@@ -42,6 +42,24 @@ impl Cluster {
         self.local_inputs.push_back((n, g, input));
     }
 
+    /// Passes the result of a log read or a snapshot operation to a replica, after the plan's `io_us`.
+    pub fn complete_io(&mut self, n: NodeNo, g: GroupNo, input: Input) {
+        let Some(live) = self.nodes[n].groups[g].as_ref().filter(|_| self.plan.io_us > 0) else {
+            return self.queue_input(n, g, input);
+        };
+        let at = self.now + self.disk_rng.around(self.plan.io_us * 1_000) + self.nodes[n].disk.extra_latency;
+        self.heap.push(at, Event::Io { node: n as u16, load_id: live.load_id, input: Box::new(input) });
+    }
+
+    /// Handles [`Event::Io`].
+    pub fn on_io(&mut self, n: NodeNo, load_id: u64, input: Box<Input>) {
+        if !self.defer_if_paused(n, || Event::Io { node: n as u16, load_id, input: input.clone() })
+            && let Some(g) = self.nodes[n].groups.iter().position(|l| l.as_ref().is_some_and(|l| l.load_id == load_id))
+        {
+            self.queue_input(n, g, *input);
+        }
+    }
+
     /// Passes one input to a replica and handles its outputs. Any resulting local inputs are only queued.
     fn step_once(&mut self, n: NodeNo, g: GroupNo, input: Input) {
         if self.nodes[n].groups[g].is_none() {
@@ -61,12 +79,22 @@ impl Cluster {
         if g == SLOT {
             live.config_before_step = Arc::clone(live.raft.membership());
         }
-        self.handling_fetch = matches!(&input, Input::Message(m) if matches!(m.message, Message::Fetch(_)));
+        self.fetch_hw = match &input {
+            Input::Message(Envelope { message: Message::Fetch(f), .. }) => Some(f.hw),
+            _ => None,
+        };
         self.message_epoch = if let Input::Message(m) = &input { Some(m.epoch) } else { None };
         let mut outputs = std::mem::take(&mut self.outputs);
+        let config_index = live.raft.config_index();
         match before.first() {
             Some(slot) => {
                 let slot = slot.as_ref().expect("a channel is in memory only while its slot is");
+                // The comparison clones the replica, so it checks only a sample of the steps. Half of those use a
+                // message in which one field is changed.
+                if self.inputs.is_multiple_of(4) {
+                    let change = (self.choice_rng.index(2 * steady::FIELDS), *self.choice_rng.pick(&[-1, 1]));
+                    steady::compare(&live.raft, local_now, &slot.raft, &input, change);
+                }
                 live.raft.step_inherited(local_now, &slot.raft, input, &mut outputs);
             }
             None => {
@@ -74,12 +102,14 @@ impl Cluster {
                 outputs.extend(std::iter::from_fn(|| live.raft.poll_output()));
             }
         }
-        if live.raft.is_leader() {
-            // In the real server, the `distributed` watermark shows up to which entry the messages have been pushed to
-            // their recipients. The simulator has no recipients, so it moves the watermark to the commit index.
-            live.raft.advance_distributed(live.raft.hw());
-        }
+        live.transfer_started_at = live.raft.is_transferring().then(|| live.transfer_started_at.unwrap_or(self.now));
         node.deadlines[g] = live.raft.deadline();
+        if live.raft.is_leader() && live.raft.config_index() > config_index {
+            self.schedule_reconfiguration();
+        }
+        if g != SLOT && self.plan.io_us == 0 {
+            self.distribute(n, g);
+        }
         while let Some(output) = outputs.pop_front() {
             self.handle_output(n, g, output);
         }
@@ -99,6 +129,9 @@ impl Cluster {
                 let Some(live) = self.nodes[n].groups[g].as_mut() else { return };
                 for op in &ops {
                     live.items.apply(op);
+                    if let Op::HardState { epoch, voted_for } = op {
+                        live.hard_state = (*epoch, *voted_for);
+                    }
                 }
                 let generation = live.generation;
                 self.nodes[n].disk.queue.push_back(PendingWrite { group: g, generation, token, ops });
@@ -112,40 +145,17 @@ impl Cluster {
                 } else {
                     self.nodes[n].groups[g].as_ref().map(|l| l.items.range(from, to, max_bytes))
                 };
-                self.queue_input(n, g, Input::LogRead { request, entries });
+                self.complete_io(n, g, Input::LogRead { request, entries });
             }
             Output::Committed { hw } => self.on_committed(n, g, hw),
             Output::Outcome { ctx, outcome } => self.on_outcome(n, g, ctx, outcome),
             Output::ReadReady { ctx, index } => self.on_read_confirmed(n, ctx, index.ok()),
             Output::Role { role, .. } => self.on_role(n, g, role),
-            Output::ReadSnapshot { to, id, offset } => {
-                // A snapshot has several chunks so that faults can interrupt the transfer. The chunks contain dummy
-                // bytes, because the follower looks up the real state in `self.snapshots` by snapshot id.
-                let chunk = self.snapshots.contains_key(&id).then(|| {
-                    let last = offset + 8 >= SNAPSHOT_BYTES;
-                    (bytes::Bytes::from_static(&[0; 8]), last)
-                });
-                self.queue_input(n, g, Input::SnapshotRead { to, id, offset, chunk });
-            }
-            Output::WriteSnapshot { snapshot, last, .. } => {
-                // While the disk has read faults, 30% of the received snapshots turn out to be corrupt.
-                let corrupt = last && self.nodes[n].disk.read_fault_rate > 0 && self.disk_rng.chance(300);
-                let outcome = if corrupt { Err(()) } else { Ok(last) };
-                self.queue_input(n, g, Input::SnapshotWritten { id: snapshot.id, outcome });
-            }
-            Output::Restore { snapshot } => {
-                self.coverage.hit("snapshot restored");
-                if self.nodes[n].groups[g].as_ref().is_some_and(|live| live.is_snapshot_resumed) {
-                    self.coverage.hit("snapshot resumed");
-                }
-                if let Some(state) = self.snapshots.get(&snapshot.id) {
-                    let state = SlotState::clone(state);
-                    self.nodes[n].slot = state;
-                }
-                self.queue_input(n, g, Input::Restored);
-            }
+            Output::SnapshotNeeded { .. } => self.on_snapshot_needed(n),
+            Output::ReadSnapshot { to, id, offset } => self.read_snapshot(n, to, id, offset),
+            Output::WriteSnapshot { snapshot, offset, last, .. } => self.write_snapshot(n, snapshot.id, offset, last),
+            Output::Restore { snapshot } => self.restore_snapshot(n, &snapshot),
             Output::Quiesced { .. } => self.coverage.hit("quiesced"),
-            Output::SnapshotNeeded { .. } => self.coverage.hit("snapshot needed"),
             // `check_output` has already checked the alarm.
             Output::Alarm(_) => {}
         }
@@ -165,7 +175,15 @@ impl Cluster {
     }
 
     fn send_message(&mut self, from: NodeNo, to: NodeNo, g: GroupNo, generation: u64, message: Envelope) {
-        let (header, arrivals) = self.route(from, to, g, generation);
+        let (header, mut arrivals) = self.route(from, to, g, generation);
+        let rate = self.net_conditions.late_rate;
+        let is_frequent =
+            matches!(message.message, Message::Heartbeat { .. } | Message::Fetch(_) | Message::Items { .. });
+        if rate > 0 && self.net_rng.chance(if is_frequent { rate } else { 500 }) {
+            let late = (self.now + self.net_rng.below(3_000 * MS)).min(self.plan.duration_ms * MS);
+            let late = arrivals.first.map(|at| at.max(late));
+            *(if self.net_rng.chance(500) { &mut arrivals.first } else { &mut arrivals.duplicate }) = late;
+        }
         let Some(at) = arrivals.first else { return };
         let message = Box::new(message);
         let copy = arrivals.duplicate.map(|at| (at, message.clone()));
@@ -219,24 +237,12 @@ impl Cluster {
             if matches!(&message.message, Message::Items { items, .. } if !items.is_empty()) {
                 self.msgs_with_entries += 1;
             }
-            let for_me = message.to == self.nodes[n].me();
-            let from_leader = for_me
-                && matches!(
-                    message.message,
-                    Message::BeginEpoch { .. } | Message::Heartbeat { .. } | Message::Items { .. }
-                );
-            let epoch = message.epoch;
-            if matches!(message.message, Message::LogItems { .. } | Message::LogDiverged { .. }) {
-                self.maybe_interrupt_recovery(n, node_of(message.from));
-            }
+            self.start_waiting_episode(message.message.name(), [node_of(message.from), n]);
+            let required = if g == SLOT { self.required_reaction(n, &message) } else { None };
             self.step(n, g, Input::Message(*message));
             self.arm_timer(n);
-            let still_campaigning = |l: &LiveReplica| l.raft.epoch() == epoch && l.raft.role() == Role::Candidate;
-            if from_leader && self.nodes[n].groups[g].as_ref().is_some_and(still_campaigning) {
-                self.report_violation(
-                    "liveness",
-                    format!("n{n} g{g} is still a candidate after a message from the leader of its epoch"),
-                );
+            if let Some(required) = required {
+                self.check_reaction(n, required);
             }
         }
     }
@@ -254,12 +260,12 @@ impl Cluster {
             timing,
             // The limits are small so that short runs reach them.
             bounds: Bounds {
-                fetch_bytes: 2_000,
-                tail_bytes: 4_000,
-                uncommitted_bytes: 60_000,
-                unsynced_bytes: 6_000,
+                fetch_bytes: self.plan.fetch_bytes,
+                tail_bytes: self.plan.tail_bytes,
+                uncommitted_bytes: 30 * self.plan.fetch_bytes,
+                unsynced_bytes: self.plan.unsynced_bytes,
+                pending_reads: 3,
                 catch_up_entries: CATCH_UP_ENTRIES,
-                ..Bounds::default()
             },
             preferred: n == 0,
             seed: self.plan.seed ^ (n as u64) << 40 ^ (g as u64) << 32 ^ node.incarnation,
@@ -269,8 +275,11 @@ impl Cluster {
         let hw = raft.hw();
         let role = raft.role();
         let deadline = raft.deadline();
+        self.ghost.loads += 1;
         let live = LiveReplica {
             generation: durable.generation,
+            load_id: self.ghost.loads,
+            hard_state: (raft.epoch(), raft.voted_for()),
             raft,
             items: durable.items.clone(),
             hw,
@@ -279,7 +288,8 @@ impl Cluster {
             config_before_step: Arc::default(),
             quorum_lost_since: None,
             checked_read_index: 0,
-            last_truncate_epoch: None,
+            transfer_started_at: None,
+            next_chunk: (0, 0),
             snapshot_offset: 0,
             is_snapshot_resumed: false,
             waiting_proposals: Vec::new(),
@@ -373,6 +383,9 @@ impl Cluster {
     }
 
     fn on_role(&mut self, n: NodeNo, g: GroupNo, role: Role) {
+        if g == SLOT && role == Role::Leader {
+            self.schedule_reconfiguration();
+        }
         if role == Role::Follower
             && let Some(d) = self.nodes[n].durable[g].as_mut()
             && std::mem::take(&mut d.needs_repair)
@@ -385,6 +398,3 @@ impl Cluster {
 
 /// Maximum number of entries by which a learner may lag behind the leader and still be promoted to voter.
 pub const CATCH_UP_ENTRIES: u64 = 8;
-
-/// Simulated size of a slot snapshot, in bytes. It is sent as 16 chunks of 8 bytes.
-pub const SNAPSHOT_BYTES: u64 = 128;

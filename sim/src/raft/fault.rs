@@ -2,15 +2,14 @@
 //! with a start time and a duration.
 
 use super::cluster::{Cluster, Event};
+use super::net::NetConditions;
 use super::plan::{Episode, FaultKind};
 use super::slot::{Command, SlotState};
 use super::{GroupNo, MS, NodeNo, SLOT};
-use std::sync::Arc;
-use wukong_core::ids::{Epoch, Position};
+use wukong_core::ids::Epoch;
 use wukong_core::raft::config::{Config, Replica};
 use wukong_core::raft::fast_election::CampaignOrder;
 use wukong_core::raft::group::{Input, Role};
-use wukong_core::raft::message::Snapshot;
 use wukong_core::time::Instant;
 
 impl Cluster {
@@ -149,11 +148,12 @@ impl Cluster {
     /// Passes `Input::PeerDown` for node `n` to the replicas on the other nodes. Skips nodes that are down or paused.
     fn notify_peer_down(&mut self, n: NodeNo) {
         let peer = self.nodes[n].me();
+        let order = if self.plan.seed.is_multiple_of(2) { CampaignOrder::Ascending } else { CampaignOrder::Descending };
         for other in (0..self.plan.nodes).filter(|o| *o != n) {
             for g in 0..=self.plan.channels {
                 if self.has_replica(other, g) && self.nodes[other].paused_until <= self.now {
                     self.coverage.hit("peer down notified");
-                    self.step(other, g, Input::PeerDown { peer, order: CampaignOrder::Ascending });
+                    self.step(other, g, Input::PeerDown { peer, order });
                 }
             }
             self.arm_timer(other);
@@ -181,6 +181,10 @@ impl Cluster {
     /// if the fault could destroy the data of a quorum.
     pub fn start_episode(&mut self, e: usize) {
         let episode = self.episodes[e];
+        if episode.trigger.is_some() {
+            self.waiting_episodes.retain(|other| other.trigger != episode.trigger);
+            return self.waiting_episodes.push(episode);
+        }
         if self.recovering || !self.is_allowed(episode.kind) {
             return;
         }
@@ -227,15 +231,15 @@ impl Cluster {
                 self.maybe_evict_channels(n, 1_000);
             }
             FaultKind::BlockChannels(n) => self.nodes[n].block_faults += 1,
-            // `maybe_interrupt_recovery` looks for the active episode.
-            FaultKind::InterruptRecovery => {}
+            FaultKind::StepDown(n) => self.set_stepped_down(n, true),
             FaultKind::Recreate(c) => self.recreate_channel(c),
             FaultKind::Compact => self.compact_logs(),
+            FaultKind::Burst => self.propose_burst(),
             FaultKind::Idle => self.client_pauses += 1,
             FaultKind::Partition(..) | FaultKind::OneWay(..) | FaultKind::Isolate(_) | FaultKind::Split(_) => {
                 self.set_partition(episode.kind, true)
             }
-            FaultKind::SlowNet(_) | FaultKind::LossyNet(_) => self.update_net_conditions(),
+            FaultKind::SlowNet(_) | FaultKind::LossyNet(_) | FaultKind::LateMessages(_) => self.update_net_conditions(),
         }
         if let (FaultKind::Crash(n) | FaultKind::Isolate(n) | FaultKind::Reset(n), true) =
             (episode.kind, self.plan.notify_peer_down)
@@ -244,17 +248,14 @@ impl Cluster {
         }
     }
 
-    /// Called when `leader` receives a part of the log of `source` during a channel's recovery.
-    ///
-    /// Ends an active `InterruptRecovery` episode by crashing or isolating one of the two nodes.
-    pub fn maybe_interrupt_recovery(&mut self, leader: NodeNo, source: NodeNo) {
-        let is_trigger = |e: &usize| self.episode_active[*e] && self.episodes[*e].kind == FaultKind::InterruptRecovery;
-        let Some(trigger) = (0..self.episodes.len()).find(is_trigger) else { return };
-        self.episode_active[trigger] = false;
-        self.coverage.hit("recovery interrupted");
-        let n = *self.choice_rng.pick(&[leader, source]);
-        let (kind, duration_ms) = *self.choice_rng.pick(&[(FaultKind::Crash(n), 100), (FaultKind::Isolate(n), 2_500)]);
-        self.schedule_episodes(vec![Episode { at_ms: self.now / MS, duration_ms, kind }]);
+    /// Schedules the episode that waits for a message of the kind `name`, if any. `nodes` are the sender and the
+    /// receiver of the message.
+    pub fn start_waiting_episode(&mut self, name: &str, nodes: [NodeNo; 2]) {
+        let Some(at) = self.waiting_episodes.iter().position(|episode| episode.trigger == Some(name)) else { return };
+        let episode = self.waiting_episodes.remove(at);
+        self.coverage.hit(if name == "LogItems" { "recovery interrupted" } else { "fault triggered" });
+        let kind = super::plan_text::with_nodes(episode.kind, nodes);
+        self.schedule_episodes(vec![Episode { at_ms: self.now / MS, kind, trigger: None, ..episode }]);
     }
 
     /// Removes the fault of episode `e`. Does nothing if the episode is not active.
@@ -272,12 +273,13 @@ impl Cluster {
             FaultKind::SlowDisk(n, _) => self.nodes[n].disk.extra_latency = 0,
             FaultKind::Evict(n) => self.nodes[n].evict_faults -= 1,
             FaultKind::BlockChannels(n) => self.nodes[n].block_faults -= 1,
+            FaultKind::StepDown(n) => self.set_stepped_down(n, false),
             FaultKind::Idle => self.client_pauses -= 1,
             FaultKind::Partition(..) | FaultKind::OneWay(..) | FaultKind::Isolate(_) | FaultKind::Split(_) => {
                 self.set_partition(kind, false);
                 self.notify_peers_up(super::plan_text::affected_nodes(kind));
             }
-            FaultKind::SlowNet(_) | FaultKind::LossyNet(_) => {
+            FaultKind::SlowNet(_) | FaultKind::LossyNet(_) | FaultKind::LateMessages(_) => {
                 self.update_net_conditions();
                 self.notify_peers_up(None);
             }
@@ -345,14 +347,11 @@ impl Cluster {
     /// Recomputes the network conditions from the active episodes.
     fn update_net_conditions(&mut self) {
         let kinds = self.episodes.iter().zip(&self.episode_active).filter(|(_, a)| **a).map(|(e, _)| e.kind);
-        let mut conditions = self.net_conditions;
-        conditions.latency = self.plan.latency_us * 1_000;
-        conditions.loss_rate = 0;
-        conditions.duplicate_rate = 0;
-        conditions.reorder = false;
+        let mut conditions = NetConditions { latency: self.plan.latency_us * 1_000, ..NetConditions::default() };
         for kind in kinds {
             match kind {
                 FaultKind::SlowNet(x) => conditions.latency = (conditions.latency * x).min(300 * MS),
+                FaultKind::LateMessages(x) => conditions.late_rate = x,
                 FaultKind::LossyNet(x) => {
                     conditions.loss_rate = x;
                     conditions.duplicate_rate = x / 2;
@@ -403,30 +402,23 @@ impl Cluster {
         self.propose_command(n, Command::Delete(g, generation));
     }
 
-    /// On about 70% of the running nodes, takes a snapshot of the slot and compacts its log.
-    fn compact_logs(&mut self) {
-        for n in 0..self.plan.nodes {
-            if !self.is_running(n) || self.choice_rng.chance(300) {
+    /// Makes node `n` give up its leaderships and stop campaigning, or lets it campaign again.
+    fn set_stepped_down(&mut self, n: NodeNo, is_stepped_down: bool) {
+        let is_running = self.is_running(n);
+        for g in 0..=self.plan.channels {
+            let Some(live) = self.nodes[n].groups[g].as_mut() else { continue };
+            live.raft.allow_campaigning(!is_stepped_down);
+            self.nodes[n].deadlines[g] = live.raft.deadline();
+            let Some(live) = self.nodes[n].groups[g].as_mut().filter(|_| is_stepped_down && is_running) else {
                 continue;
-            }
-            let Some(live) = self.nodes[n].groups[SLOT].as_ref() else { continue };
-            let index = self.nodes[n].slot.applied;
-            let config_index = live.raft.config_index();
-            if index <= live.items.log.base.index || index > live.raft.durable().index || config_index > index {
-                continue;
-            }
-            let base = Position { epoch: live.items.log.epoch_of(index), index };
-            let state = Arc::new(self.nodes[n].slot.clone());
-            let id = state.hash ^ index.rotate_left(32) | 1;
-            let config = Arc::clone(live.raft.membership());
-            self.snapshots.insert(id, state);
-            let snapshot = Arc::new(Snapshot { id, base, config, config_index, size: super::driver::SNAPSHOT_BYTES });
-            if let Some(d) = self.nodes[n].durable[SLOT].as_mut() {
-                d.snapshot = Some(Arc::clone(&snapshot));
-            }
-            let keep = self.choice_rng.below(8);
-            self.step(n, SLOT, Input::SnapshotTaken { snapshot, keep });
-            self.arm_timer(n);
+            };
+            live.raft.quiesce_soon();
+            live.raft.expire_transfer();
+            self.step(n, g, Input::Tick);
         }
+        if is_stepped_down && is_running {
+            self.step(n, SLOT, Input::Resign);
+        }
+        self.arm_timer(n);
     }
 }

@@ -48,6 +48,8 @@ pub struct GroupGhost {
     pub votes: BTreeMap<(Replica, u64), Replica>,
     /// The highest index that was acknowledged to a client.
     pub acked_index: u64,
+    /// The highest index up to which a leader has pushed the entries to their recipients.
+    pub distributed: u64,
     /// For each acknowledged proposal: the index of its last entry, its epoch and its operation id.
     pub acks: Vec<(u64, u64, u64)>,
     /// The logs that were wiped or deleted. Their replicas may have acknowledged entries before that.
@@ -72,16 +74,16 @@ pub struct Operation {
     pub group: GroupId,
     /// Index of the client, or [`super::workload::NO_CLIENT`].
     pub client: usize,
-    /// The node that the operation was sent to.
-    pub node: usize,
-    /// The `boot_id` of that node when the operation started.
-    pub boot_id: u32,
+    /// The `load_id` of the replica that must complete the operation.
+    pub load_id: u64,
+    /// The slot's highest epoch with a leader when the operation started. No earlier leader may confirm a read.
+    pub epoch_at_start: u64,
     /// `true` for a read, `false` for a proposal.
     pub is_read: bool,
     /// The highest acknowledged index when the operation started. A read must return an index that is at least this
     /// high.
     pub acked_at_start: u64,
-    /// Whether the operation has neither completed nor timed out.
+    /// Whether the operation has no result yet. Its client may have stopped waiting.
     pub pending: bool,
     /// The key of the first proposed entry. A key is a number that identifies a proposed entry. The other entries of
     /// the proposal have consecutive keys.
@@ -97,6 +99,10 @@ pub struct Ghost {
     pub groups: BTreeMap<GroupId, GroupGhost>,
     /// All client operations. The index is the operation id, which replicas receive as `ctx`.
     pub operations: Vec<Operation>,
+    /// The global time at which the leader of each epoch of the slot was elected.
+    pub elected_at: BTreeMap<u64, u64>,
+    /// Number of replicas that were loaded into memory.
+    pub loads: u64,
     /// The hash of the slot's state at each applied index.
     pub state_hashes: BTreeMap<u64, u64>,
     /// The generation of each channel that exists according to the committed entries of the slot.

@@ -13,6 +13,7 @@ pub mod disk_oracle;
 pub mod driver;
 pub mod exhaustive;
 pub mod fault;
+mod generate;
 pub mod ghost;
 pub mod net;
 pub mod node;
@@ -23,6 +24,9 @@ pub mod plan_text;
 pub mod recovery;
 pub mod run;
 pub mod slot;
+pub mod snapshot;
+pub mod steady;
+pub mod step_oracle;
 pub mod visibility;
 pub mod workload;
 

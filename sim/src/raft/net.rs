@@ -21,7 +21,7 @@ pub struct Link {
 }
 
 /// The latency and fault rates that apply to all links.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct NetConditions {
     /// Typical one-way latency, in nanoseconds.
     pub latency: u64,
@@ -31,6 +31,8 @@ pub struct NetConditions {
     pub duplicate_rate: u32,
     /// Whether messages can arrive out of order.
     pub reorder: bool,
+    /// The value of the active `LateMessages` fault, or 0.
+    pub late_rate: u32,
 }
 
 /// The arrival times of a message and of its duplicate, in nanoseconds.

@@ -19,10 +19,14 @@ use wukong_core::time::Instant;
 pub struct LiveReplica {
     /// The generation of the group. It increases when a channel is deleted and created again.
     pub generation: u64,
+    /// A number that no other replica of the run has, also not this one after a reload.
+    pub load_id: u64,
     /// The Raft state machine under test.
     pub raft: RaftGroup,
     /// The log with the content of its entries, including writes that are not durable yet.
     pub items: ItemLog,
+    /// The epoch and the vote that the replica last wrote, which need not be durable yet.
+    pub hard_state: (Epoch, Option<Replica>),
     /// The latest commit index that the oracle has checked.
     pub hw: u64,
     /// The commit index before the current step. A follower may advance its commit index only as far as its log is
@@ -37,8 +41,10 @@ pub struct LiveReplica {
     pub quorum_lost_since: Option<u64>,
     /// The highest index that `Cluster::check_visible` has checked for reads on this replica.
     pub checked_read_index: u64,
-    /// The replica's epoch at its last log truncation, or `None` if it has not truncated its log since it started.
-    pub last_truncate_epoch: Option<Epoch>,
+    /// The global time at which the leadership transfer in progress started, if any.
+    pub transfer_started_at: Option<u64>,
+    /// The snapshot id and the offset of the chunk that follows the last one written.
+    pub next_chunk: (u64, u64),
     /// The offset of the snapshot chunk that the replica last requested.
     pub snapshot_offset: u64,
     /// Whether the replica has repeated a request in the middle of the current snapshot download.

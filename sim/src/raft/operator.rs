@@ -171,9 +171,17 @@ impl Cluster {
         (config.voters != target).then_some(ConfChange::ReplaceVoters(target))
     }
 
+    /// Makes the operator act again within about one commit, when the leader may still have to reject a change.
+    pub fn schedule_reconfiguration(&mut self) {
+        let commit_us = 2 * self.plan.latency_us + self.plan.sync_us;
+        self.heap.push(self.now + self.choice_rng.around(commit_us * 1_000), Event::Reconfigure);
+    }
+
     /// If node `n` believes that it leads the slot, takes the next step toward the target voters.
     pub fn reconfigure_slot(&mut self, n: NodeNo) {
-        let Some(slot) = self.nodes[n].slot_replica().filter(|slot| slot.is_leader()) else { return };
+        let Some(slot) = self.nodes[n].slot_replica().filter(|slot| slot.is_leader() && self.is_running(n)) else {
+            return;
+        };
         if let Some(round) = slot.barrier_round() {
             return self.run_barriers(n, round);
         }

@@ -1,5 +1,5 @@
 //! The oracles of the Raft simulator, which check invariants I1 to I30 (docs/spec/cluster-and-raft.md, section 4.29).
-//! Some invariants are checked in other modules, such as `disk_oracle` and `workload`.
+//! Some invariants are checked in other modules, such as `disk_oracle`, `step_oracle` and `workload`.
 //!
 //! The checks do not trust the content of messages. They inspect the simulated disks and logs directly, and compare
 //! them with the *ghost state*, a global record of leaders and log entries that the replicas cannot see.
@@ -62,8 +62,8 @@ impl Cluster {
         }
     }
 
-    /// Checks that each epoch has at most one leader, and that a new leader has all entries committed up to its epoch
-    /// (I1, I8). A channel's leader must also be the leader of the slot in that epoch (I17).
+    /// Checks that each epoch has at most one leader, which a quorum has elected (I1) and which has all entries
+    /// committed up to its epoch (I8). A channel's leader must also be the leader of the slot in that epoch (I17).
     fn check_leader(&mut self, n: NodeNo, g: GroupNo, epoch: Epoch) {
         let id = self.group_id(n, g);
         let leader = (self.nodes[n].me(), self.nodes[n].incarnation());
@@ -81,6 +81,13 @@ impl Cluster {
             _ => {
                 ghost.leaders.insert(epoch.0, leader);
             }
+        }
+        let has_voted = |r: Replica| r == leader.0 || ghost.votes.get(&(r, epoch.0)) == Some(&leader.0);
+        if g == SLOT {
+            if !live.raft.membership().has_quorum(has_voted) {
+                return self.report_violation("I1", format!("n{n} leads epoch {epoch} without the votes of a quorum"));
+            }
+            self.ghost.elected_at.entry(epoch.0).or_insert(self.now);
         }
         let base = live.items.log.base.index;
         let missing = (1..).zip(&ghost.committed).find(|(i, c)| {
@@ -147,8 +154,8 @@ impl Cluster {
             Message::Refuse { kind: RefuseKind::Fenced, .. } => self.coverage.hit("stale epoch refused"),
             Message::Refuse { kind: RefuseKind::Removed, .. } => {
                 self.coverage.hit("removed replica notified");
-                if self.handling_fetch {
-                    self.check_removed(n, g, m.to);
+                if let Some(fetch_hw) = self.fetch_hw {
+                    self.check_removed(n, g, m.to, fetch_hw);
                 }
             }
             Message::EndEpoch { .. } => self.coverage.hit("stepped down"),
@@ -157,17 +164,15 @@ impl Cluster {
         }
     }
 
-    /// Called when a replica rejects a fetch from `to` because `to` was removed from the group. Checks that `to` has
-    /// already received the config entry that removed it (cluster-and-raft 4.16).
-    fn check_removed(&mut self, n: NodeNo, g: GroupNo, to: Replica) {
-        let Some(removal_index) = self.nodes[n].groups[g].as_ref().map(|l| l.raft.config_index()) else { return };
-        let misses_removal =
-            |l: &super::node::LiveReplica| l.raft.hw() < removal_index && l.raft.membership().is_member(to);
-        let is_unaware = self.locate(to).and_then(|p| self.nodes[p].groups[g].as_ref()).is_some_and(misses_removal);
-        if is_unaware {
-            let message = format!(
-                "n{n} g{g} rejects {to:?} as removed before it has received its removal at index {removal_index}"
-            );
+    /// Called when a replica rejects a fetch from `to` because `to` was removed from the group. Checks that `to` knew
+    /// of the commit of its removal when it sent the fetch (cluster-and-raft 4.16).
+    fn check_removed(&mut self, n: NodeNo, g: GroupNo, to: Replica, fetch_hw: u64) {
+        let Some((removal_index, _)) = self.nodes[n].groups[g].as_ref().map(|l| l.items.config_at(u64::MAX)) else {
+            return;
+        };
+        if fetch_hw < *removal_index {
+            let message =
+                format!("n{n} g{g} rejects {to:?} before it has received its removal at index {removal_index}");
             self.report_violation("removed", message);
         }
     }
@@ -254,11 +259,7 @@ impl Cluster {
                 }
                 Op::Truncate(keep) => {
                     self.coverage.hit("log truncated");
-                    let Some(live) = self.nodes[n].groups[g].as_mut() else { return };
-                    let epoch = live.raft.epoch();
-                    if live.last_truncate_epoch.replace(epoch) == Some(epoch) {
-                        self.coverage.hit("diverged twice");
-                    }
+                    let Some(live) = self.nodes[n].groups[g].as_ref() else { return };
                     if keep.index < live.hw_before_step && live.raft.role() != Role::Corrupt {
                         let message = format!(
                             "n{n} g{g} truncates its log to {keep:?}, below its commit index {}",
@@ -271,8 +272,15 @@ impl Cluster {
                     }
                 }
                 Op::Compact { .. } => self.coverage.hit("log compacted"),
-                Op::ApplySnapshot { snapshot, .. } => {
-                    let hw_before = self.nodes[n].groups[g].as_ref().map_or(0, |l| l.hw_before_step);
+                Op::ApplySnapshot { snapshot, keep_log } => {
+                    let Some(live) = self.nodes[n].groups[g].as_ref() else { return };
+                    let hw_before = live.hw_before_step;
+                    if *keep_log != live.items.get(snapshot.base.index).is_some_and(|e| e.epoch == snapshot.base.epoch)
+                    {
+                        let message =
+                            format!("n{n} installs a snapshot at {:?} with keep_log={keep_log}", snapshot.base);
+                        self.report_violation("I27", message);
+                    }
                     if snapshot.base.index < hw_before {
                         let message = format!(
                             "n{n} g{g} installs a snapshot at {:?}, below its commit index {hw_before}",
@@ -349,9 +357,15 @@ impl Cluster {
         if !legal {
             return Some(format!("I19: invalid config change from {previous:?} to {c:?}"));
         }
+        let is_near_end = |end: Position| end.index + super::driver::CATCH_UP_ENTRIES + 1 >= index;
+        let lost_logs = &self.ghost.groups.get(&(SLOT, 0))?.lost_logs;
         let lagging = c.voters.iter().filter(|r| !previous.is_voter(**r)).find(|r| {
             let disk = self.locate(**r).and_then(|p| self.nodes[p].durable[g].as_ref());
-            disk.is_none_or(|d| d.items.log.end().index + super::driver::CATCH_UP_ENTRIES + 1 < index)
+            // The leader may not know yet that the replica has lost its log since its last fetch.
+            let lost_ends = lost_logs.iter().filter(|lost| lost.replica == **r).map(|lost| lost.end);
+            let mut ends =
+                lost_ends.chain(disk.map(|d| d.items.log.end())).chain(disk.and_then(|d| d.end_before_corruption));
+            !ends.any(is_near_end)
         });
         lagging.map(|r| format!("{r:?} becomes a voter before it has caught up"))
     }
@@ -369,7 +383,8 @@ impl Cluster {
     fn check_commit(&mut self, n: NodeNo, g: GroupNo, hw: u64) {
         let id = self.group_id(n, g);
         let Some(live) = self.nodes[n].groups[g].as_mut() else { return };
-        let is_leader = live.raft.is_leader() || live.role_before_step == Role::Leader;
+        // The leader of a slot resigns in the step in which it commits its own removal.
+        let is_leader = live.raft.is_leader() || g == SLOT && live.role_before_step == Role::Leader;
         let epoch = live.raft.epoch();
         let was_recovering = live.role_before_step == Role::Recovering;
         if hw < live.hw {
@@ -449,33 +464,6 @@ impl Cluster {
                 "I9",
                 format!("n{n}: slot state differs from another replica's at applied index {applied}"),
             );
-        }
-    }
-
-    /// Checks after each input that a quiesced leader (the leader of an idle group that has stopped its timers) has no
-    /// deadline (I30).
-    pub fn check_step(&mut self, n: NodeNo, g: GroupNo) {
-        let Some(live) = self.nodes[n].groups[g].as_ref() else { return };
-        if live.raft.is_quiesced()
-            && live.raft.role() == Role::Leader
-            && live.raft.deadline() != wukong_core::time::Instant::NEVER
-        {
-            let message = format!("n{n} g{g} is quiesced but has the deadline {:?}", live.raft.deadline());
-            self.report_violation("I30", message);
-        }
-    }
-
-    /// Checks that a tick moved the replica's deadline into the future. Otherwise, the production runtime would tick
-    /// the replica in a busy loop.
-    pub fn check_deadline(&mut self, n: NodeNo, g: GroupNo, local_now: wukong_core::time::Instant) {
-        let Some(live) = self.nodes[n].groups[g].as_ref() else { return };
-        if live.raft.deadline() <= local_now {
-            let message = format!(
-                "n{n} g{g} ({:?}) still has the expired deadline {:?} after a tick at {local_now:?}",
-                live.raft.role(),
-                live.raft.deadline()
-            );
-            self.report_violation("busy-loop", message);
         }
     }
 

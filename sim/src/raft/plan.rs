@@ -8,7 +8,6 @@
 //! numbered from 1, because group 0 is the slot.
 
 use super::NodeNo;
-use wukong_check::rng::Rng;
 
 /// A fault to inject, or an action of the simulated operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,6 +30,9 @@ pub enum FaultKind {
     /// Loses, duplicates and reorders messages. The value is the loss probability, per mille. The duplication
     /// probability is half of that value.
     LossyNet(u32),
+    /// Delivers messages or their duplicates up to three seconds late. The value is the probability for heartbeats,
+    /// fetches and items, per mille. Half of the other messages are affected, because they are rare.
+    LateMessages(u32),
     /// Crashes a node. It restarts when the episode ends.
     Crash(NodeNo),
     /// Crashes all nodes at the same time.
@@ -59,12 +61,14 @@ pub enum FaultKind {
     /// Makes a node discard the Raft messages from and for its channels. The slot is not affected, so the node can
     /// become the leader although it lacks entries of the channels.
     BlockChannels(NodeNo),
-    /// Waits until a new leader copies a channel's log from a voter, and then crashes or isolates one of the two.
-    InterruptRecovery,
+    /// Makes a node give up its leaderships, as it does before a shutdown. It does not campaign during the episode.
+    StepDown(NodeNo),
     /// Deletes this channel. The simulated operator then creates it again with a new generation.
     Recreate(usize),
-    /// Makes a random subset of the nodes take a snapshot of the slot and compact its log.
+    /// Makes a random subset of the nodes compact the slot's log.
     Compact,
+    /// Makes each node that believes that it leads the slot propose up to 12 entries to every group.
+    Burst,
     /// Pauses all clients, so that the channels become idle and quiesce (stop their timers).
     Idle,
 }
@@ -78,7 +82,28 @@ pub struct Episode {
     pub duration_ms: u64,
     /// The fault to inject.
     pub kind: FaultKind,
+    /// One of [`TRIGGERS`]. If set, the fault starts only when the next message of this kind has been handled. Node 0
+    /// in `kind` then means the sender of that message, and node 1 its receiver.
+    pub trigger: Option<&'static str>,
 }
+
+/// The kinds of messages for which an episode can wait. The sender of a `Heartbeat` is the slot's leader.
+pub const TRIGGERS: [&str; 14] = [
+    "PreVoteResp",
+    "VoteReq",
+    "VoteResp",
+    "BeginEpoch",
+    "Heartbeat",
+    "Items",
+    "Fetch",
+    "Diverged",
+    "TimeoutNow",
+    "NeedSnapshot",
+    "SnapshotChunk",
+    "ProbeResp",
+    "LogItems",
+    "Quiesce",
+];
 
 /// The complete description of a run. The same plan always produces the same run.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -97,6 +122,8 @@ pub struct Plan {
     pub think_ms: u64,
     /// Probability that an operation is a read, per mille.
     pub read_share: u32,
+    /// Whether the clients also use the slot during the fault phase. Otherwise they use only the channels.
+    pub has_slot_load: bool,
     /// Whether replicas receive `PeerDown` at the start of a `Crash`, `Isolate` or `Reset` fault.
     pub notify_peer_down: bool,
     /// Maximum number of entries in one proposal.
@@ -107,149 +134,50 @@ pub struct Plan {
     pub latency_us: u64,
     /// Typical duration of a disk sync, in microseconds.
     pub sync_us: u64,
+    /// Typical duration of a log read or a snapshot operation, in microseconds. With 0, these operations and the
+    /// distribution of committed entries complete before any other event.
+    pub io_us: u64,
     /// Maximum clock drift of a node in either direction, in parts per million.
     pub drift_ppm: u64,
     /// Idle time after which a channel quiesces, in milliseconds.
     pub quiesce_after_ms: u64,
+    /// The replicas' `Bounds::fetch_bytes`. An entry has 40 bytes.
+    pub fetch_bytes: usize,
+    /// The replicas' `Bounds::tail_bytes`.
+    pub tail_bytes: usize,
+    /// The replicas' `Bounds::unsynced_bytes`.
+    pub unsynced_bytes: usize,
     /// Duration of the fault phase, in milliseconds. The recovery phase follows it.
     pub duration_ms: u64,
     /// The faults to inject.
     pub episodes: Vec<Episode>,
 }
 
-/// Number of fault families, which are the groups of related faults in `generate_fault`. Each plan enables about half
-/// of the families.
-const FAULT_FAMILIES: usize = 9;
-
-impl Plan {
-    /// Generates a random plan from `seed`, with a fault phase of `duration_ms` milliseconds.
-    #[must_use]
-    pub fn generate(seed: u64, duration_ms: u64) -> Self {
-        let mut rng = Rng::fork(seed, "plan", 0);
-        let voters = *rng.pick(&[2, 3, 3, 4, 5, 5, 5, 5]);
-        let mut plan = Self {
-            seed,
-            nodes: (voters + 1 + Rng::fork(seed, "spare", 0).index(2)).min(6),
-            voters,
-            channels: 1 + rng.index(4),
-            clients: 2 + rng.index(8),
-            think_ms: 0,
-            read_share: rng.between(30, 150) as u32,
-            notify_peer_down: Rng::fork(seed, "notice", 0).chance(500),
-            batch: *rng.pick(&[1, 1, 3, 16]),
-            pipeline: *rng.pick(&[1, 32, 64, 64, 64, 128, 128, 128, 128, 128]),
-            // Make disks slower than links in most plans, so that one sync covers several appends.
-            latency_us: *rng.pick(&[50, 50, 50, 50, 200, 200, 200, 200, 500, 2_000]),
-            sync_us: *rng.pick(&[50, 2_000, 5_000, 5_000, 10_000, 10_000, 10_000, 10_000, 10_000, 20_000]),
-            drift_ppm: rng.below(50_000),
-            quiesce_after_ms: *rng.pick(&[300, 1_000, 10_000]),
-            duration_ms,
+impl Default for Plan {
+    /// Returns a plan with three voters, one channel, a light load and no faults.
+    fn default() -> Self {
+        Self {
+            seed: 0,
+            nodes: 3,
+            voters: 3,
+            channels: 1,
+            clients: 4,
+            think_ms: 30,
+            read_share: 100,
+            has_slot_load: true,
+            notify_peer_down: false,
+            batch: 1,
+            pipeline: 1,
+            latency_us: 500,
+            sync_us: 1_000,
+            io_us: 0,
+            drift_ppm: 0,
+            quiesce_after_ms: 1_000,
+            fetch_bytes: 2_000,
+            tail_bytes: 4_000,
+            unsynced_bytes: 6_000,
+            duration_ms: 0,
             episodes: Vec::new(),
-        };
-        // Proposals per second, summed over all clients.
-        let proposal_rate = if plan.pipeline > 1 { rng.between(1_300, 2_400) } else { rng.between(60, 150) };
-        plan.think_ms = (plan.clients as u64 * plan.pipeline.div_ceil(2) * 1_000 / proposal_rate).max(5);
-        // The first fault starts after 1.5 s.
-        plan.episodes = plan.generate_episodes(1_500, duration_ms, &mut rng);
-        plan
-    }
-
-    /// Generates episodes that start in `at_ms..until`, in milliseconds.
-    fn generate_episodes(&self, mut at_ms: u64, until: u64, rng: &mut Rng) -> Vec<Episode> {
-        let families: Vec<usize> = {
-            let enabled: Vec<usize> = (0..FAULT_FAMILIES).filter(|_| rng.chance(550)).collect();
-            if enabled.is_empty() { vec![0] } else { enabled }
-        };
-        // Mean time between the starts of two episodes, in milliseconds.
-        let mean_interval = rng.between(150, 900);
-        let mut episodes = Vec::new();
-        while at_ms < until {
-            let family = *rng.pick(&families);
-            let kind = self.generate_fault(family, rng);
-            let duration_ms = self.generate_duration(kind, rng);
-            episodes.push(Episode { at_ms, duration_ms, kind });
-            if let FaultKind::BlockChannels(n) = kind
-                && rng.chance(500)
-            {
-                // The node becomes the leader and appends entries that reach no other replica. It loses the leadership,
-                // gets it back when the fault ends, and must then replace those entries.
-                let other = (n + 1) % self.voters;
-                let targets = [(at_ms.saturating_sub(400), n), (at_ms + 300, other), (at_ms + duration_ms, n)];
-                let transfer = |(at_ms, to)| Episode { at_ms, duration_ms: 0, kind: FaultKind::Transfer(to) };
-                episodes.extend(targets.map(transfer));
-            }
-            at_ms += rng.around(mean_interval);
-        }
-        episodes.retain(|episode| episode.at_ms < until);
-        episodes.sort_by_key(|episode| episode.at_ms);
-        episodes
-    }
-
-    fn generate_fault(&self, family: usize, rng: &mut Rng) -> FaultKind {
-        let n = self.nodes;
-        let a = rng.index(n);
-        let b = (a + 1 + rng.index(n - 1)) % n;
-        let channel = 1 + rng.index(self.channels);
-        let kinds: &[FaultKind] = match family {
-            0 => &[
-                FaultKind::Partition(a, b),
-                FaultKind::Isolate(a),
-                FaultKind::Split(1 + a % (n - 1)),
-                FaultKind::OneWay(a, b),
-                FaultKind::OneWay(b, a),
-            ],
-            1 => &[FaultKind::Stall(a, b), FaultKind::Reset(a), FaultKind::SlowNet(20)],
-            2 => &[FaultKind::LossyNet(rng.between(5, 300) as u32)],
-            3 => &[
-                FaultKind::Crash(a),
-                FaultKind::Crash(a),
-                FaultKind::Crash(a),
-                FaultKind::Crash(b),
-                FaultKind::CrashAll,
-            ],
-            4 => &[FaultKind::Pause(a)],
-            5 => &[FaultKind::SlowDisk(a, rng.between(5, 800)), FaultKind::FailSync(a), FaultKind::ReadFaults(a, 500)],
-            6 => &[FaultKind::Wipe(a), FaultKind::Corrupt(a)],
-            7 => &[
-                FaultKind::Transfer(a),
-                FaultKind::SlotVotersWithout(a),
-                FaultKind::SlotVoters(self.generate_voters(rng)),
-                FaultKind::Compact,
-            ],
-            _ => &[
-                FaultKind::Transfer(a),
-                FaultKind::Transfer(b),
-                FaultKind::BlockChannels(a),
-                FaultKind::BlockChannels(b),
-                FaultKind::Evict(a),
-                FaultKind::InterruptRecovery,
-                FaultKind::Recreate(channel),
-                FaultKind::Idle,
-            ],
-        };
-        *rng.pick(kinds)
-    }
-
-    /// Returns the mask of a random set of up to five nodes. Three is the most likely size.
-    fn generate_voters(&self, rng: &mut Rng) -> u64 {
-        let count = (*rng.pick(&[1, 2, 3, 3, 3, 3, 4, 5])).min(self.nodes);
-        let mut mask = 0_u64;
-        while (mask.count_ones() as usize) < count {
-            mask |= 1 << rng.index(self.nodes);
-        }
-        mask
-    }
-
-    fn generate_duration(&self, kind: FaultKind, rng: &mut Rng) -> u64 {
-        match kind {
-            FaultKind::Reset(_) | FaultKind::Compact | FaultKind::Recreate(_) => 0,
-            // Clients wait up to 2 s for a blocked leader before they try its successor.
-            FaultKind::BlockChannels(_) => 2_000 + rng.around(1_500),
-            FaultKind::InterruptRecovery => rng.around(6_000),
-            FaultKind::Crash(_) | FaultKind::CrashAll | FaultKind::FailSync(_) => rng.around(400),
-            FaultKind::Idle => self.quiesce_after_ms * 3 + rng.around(1_000),
-            FaultKind::Wipe(_) | FaultKind::Corrupt(_) => rng.around(600),
-            _ => rng.around(1_200),
         }
     }
 }

@@ -2,15 +2,19 @@
 //! replicas must converge.
 
 use super::cluster::Cluster;
-use super::{GroupNo, MS};
+use super::{GroupNo, MS, SLOT};
+use wukong_core::raft::group::Input;
+use wukong_core::time::Instant;
 
 /// Time limit for each of the two steps of the recovery phase. The limit is 20 times the minimum election timeout.
 const RECOVERY_TIMEOUT_MS: u64 = 20_000;
 /// Time limit for the first step while the target voters keep catching up. An empty replica fetches all entries of the
 /// run in small pages, first for the slot and then for the channels, which can take longer than the faults lasted.
 const CATCH_UP_TIMEOUT_MS: u64 = 3 * RECOVERY_TIMEOUT_MS;
-/// Number of entries by which the lag must fall between two checks to count as catching up.
-const CATCH_UP_ENTRIES_MIN: u64 = 200;
+/// Number of pages by which the lag must fall between two checks to count as catching up.
+const CATCH_UP_PAGES_MIN: usize = 4;
+/// Size of a client's entry in a page.
+const ENTRY_BYTES: usize = 40;
 /// Time that the cluster has to become healthy after the voters have last been catching up.
 const CATCH_UP_MARGIN_MS: u64 = 5_000;
 
@@ -36,7 +40,7 @@ impl Cluster {
                 self.coverage.hit("recovery extended for a catch-up");
             }
             let previous_lag = std::mem::replace(&mut lag, self.target_voter_lag());
-            if lag + CATCH_UP_ENTRIES_MIN <= previous_lag {
+            if lag + (CATCH_UP_PAGES_MIN * self.plan.fetch_bytes / ENTRY_BYTES) as u64 <= previous_lag {
                 deadline = (self.now + CATCH_UP_MARGIN_MS * MS).clamp(deadline, started_at + CATCH_UP_TIMEOUT_MS * MS);
             }
             match self.find_liveness_problem(&acked_before) {
@@ -62,6 +66,7 @@ impl Cluster {
         }
         // Stop the clients, so that all replicas can reach the same log end.
         self.client_pauses += 1;
+        self.wake_channels_for_silent_voters();
         let deadline = self.now + RECOVERY_TIMEOUT_MS * MS;
         let mut divergence = Some(String::new());
         while self.now < deadline && self.violations.is_empty() && divergence.is_some() {
@@ -79,6 +84,21 @@ impl Cluster {
             self.report_violation("convergence", reason);
         }
         self.check_all();
+    }
+
+    /// Makes the channels' leader contact each target voter that has never responded or has no replica in memory. Such
+    /// a voter may have ignored the leader while its slot was behind. In the server, the bulk sync finds those voters.
+    fn wake_channels_for_silent_voters(&mut self) {
+        let Some(leader) = self.slot_leader() else { return };
+        for g in 1..=self.plan.channels {
+            for n in self.target_voters.clone() {
+                let voter = self.nodes[n].me();
+                let last_seen = self.nodes[leader].groups[g].as_ref().and_then(|live| live.raft.peer_last_seen(voter));
+                if n != leader && (last_seen.is_none() || !self.has_replica(n, g)) {
+                    self.queue_input(leader, g, Input::WakeForRepair(voter));
+                }
+            }
+        }
     }
 
     /// Returns the total number of entries that the target voters lack, compared with the longest log of each group.
@@ -120,7 +140,7 @@ impl Cluster {
 
     /// Returns a description of the first replica that has not converged, or `None` if all have. A replica has
     /// converged if its whole log is committed and durable, its log ends at the same position as the other logs of the
-    /// group, and it has no pending request or leadership transfer.
+    /// group, and it has no pending request. The replica of a channel must also have stopped its timers.
     fn find_divergence(&self) -> Option<String> {
         for g in 0..=self.plan.channels {
             let mut first_end = None;
@@ -135,8 +155,8 @@ impl Cluster {
                         "n{n} g{g} not converged: end {end:?}, hw {hw}, durable {durable:?}, {pending} pending requests"
                     ));
                 }
-                if live.raft.is_transferring() {
-                    return Some(format!("n{n} g{g} still rejects proposals because of a leadership transfer"));
+                if g != SLOT && live.raft.deadline() != Instant::NEVER {
+                    return Some(format!("n{n} g{g} ({:?}) still runs a timer", live.raft.role()));
                 }
                 if *first_end.get_or_insert(end) != end {
                     return Some(format!(
@@ -145,6 +165,8 @@ impl Cluster {
                 }
             }
         }
-        None
+        let load_ids: Vec<u64> = self.nodes.iter().flat_map(|n| n.groups.iter().flatten()).map(|l| l.load_id).collect();
+        let pending = self.ghost.operations.iter().position(|op| op.pending && load_ids.contains(&op.load_id));
+        pending.map(|op| format!("operation {op} has no result"))
     }
 }

@@ -11,6 +11,7 @@ use super::slot::{Command, Payload};
 use super::{GroupNo, MS, NodeNo, SLOT, node_of};
 use wukong_check::rng::Rng;
 use wukong_core::raft::group::{Input, Outcome, Role};
+use wukong_core::raft::message::Body;
 
 /// The first `ctx` value for slot commands. `ctx` is the request id that a replica returns with the result.
 ///
@@ -62,8 +63,13 @@ impl Cluster {
             let next = self.now + self.clients[c].rng.around(self.plan.latency_us * 6_000);
             self.heap.push(next, Event::Client(c as u32));
         } else {
-            let think_ms = if self.recovering { self.plan.think_ms.clamp(20, 100) } else { self.plan.think_ms };
-            let next = self.now + self.clients[c].rng.around(think_ms * MS);
+            let next = if self.recovering {
+                // Each group gets about ten operations per second.
+                self.now
+                    + self.clients[c].rng.around(100 * MS * self.plan.clients as u64 / (self.plan.channels as u64 + 1))
+            } else {
+                (self.now + self.clients[c].rng.around(self.plan.think_ms * MS)).min((self.plan.duration_ms + 1) * MS)
+            };
             self.heap.push(next, Event::Client(c as u32));
         }
         if self.client_pauses > 0 {
@@ -72,22 +78,19 @@ impl Cluster {
         if let Some(t) = pipeline {
             return self.continue_pipeline(c, t);
         }
-        if let Some((op, deadline)) = self.clients[c].pending {
-            if self.now < deadline {
-                return;
-            }
-            // The operation timed out. The client never learns its outcome.
-            self.ghost.operations[op as usize].pending = false;
-            self.clients[c].pending = None;
+        if self.clients[c].pending.is_some_and(|(_, deadline)| self.now < deadline) {
+            return;
         }
-        let groups = self.plan.channels + 1;
+        let first_group = usize::from(!self.plan.has_slot_load && !self.recovering).min(self.plan.channels);
         let nodes = self.plan.nodes;
         let read_share = self.plan.read_share;
         let batch = self.plan.batch;
         let client = &mut self.clients[c];
-        let g = client.rng.index(groups);
-        // For 3% of the operations, try a random node, so that followers and stale leaders also receive requests.
-        if client.rng.chance(30) {
+        let g = first_group + client.rng.index(self.plan.channels + 1 - first_group);
+        // Try a random node after half of the timeouts, and for 5% of the other operations, so that followers and stale
+        // leaders also receive requests.
+        let has_timed_out = client.pending.take().is_some();
+        if client.rng.chance(if has_timed_out { 500 } else { 50 }) {
             client.leader_hint = client.rng.index(nodes);
         }
         let node = client.leader_hint;
@@ -159,14 +162,14 @@ impl Cluster {
         let generation = self.nodes[node].slot.channels.get(&g).copied().unwrap_or(0);
         let group = (g, generation);
         let acked_at_start = self.ghost.group(group).acked_index;
-        let boot_id = self.nodes[node].boot_id;
+        let first_replica = &self.nodes[node].groups[if is_read { SLOT } else { g }];
         let first_key = self.ghost.next_key;
         self.ghost.next_key += entries;
         self.ghost.operations.push(Operation {
             group,
             client,
-            node,
-            boot_id,
+            load_id: first_replica.as_ref().map_or(0, |live| live.load_id),
+            epoch_at_start: self.ghost.elected_at.last_key_value().map_or(0, |(epoch, _)| *epoch),
             is_read,
             acked_at_start,
             pending: true,
@@ -175,15 +178,16 @@ impl Cluster {
         });
         let op = self.ghost.operations.len() as u64 - 1;
         if let Some(client) = self.clients.get_mut(client) {
-            client.pending = Some((op, self.now + 2_000 * MS));
+            client.pending = Some((op, self.now + client.rng.between(100, 1_000) * MS));
         }
         op
     }
 
-    /// Marks the operation as completed and returns it. Returns `None` if it is unknown or no longer pending.
+    /// Marks the operation as completed and returns it. Reports a violation if it already was (I26).
     fn finish_operation(&mut self, ctx: u64) -> Option<Operation> {
         let op = self.ghost.operations.get_mut(ctx as usize)?;
         if !std::mem::take(&mut op.pending) {
+            self.report_violation("I26", format!("operation {ctx} has two results"));
             return None;
         }
         let op = *op;
@@ -209,6 +213,7 @@ impl Cluster {
             }
             if matches!(outcome, Outcome::Refused { .. }) {
                 self.redirect_client(op.client, n);
+                self.check_refused(n, g, ctx, op.first_key + op.entries - 1);
             }
             self.finish_operation(ctx);
             return;
@@ -239,6 +244,26 @@ impl Cluster {
         }
     }
 
+    /// Checks that the last entry of the rejected proposal `ctx` was not appended (I26).
+    fn check_refused(&mut self, n: NodeNo, g: GroupNo, ctx: u64, last_key: u64) {
+        let last = self.nodes[n].groups[g].as_ref().and_then(|live| live.items.get(live.items.log.end().index));
+        if last.is_some_and(|entry| entry.body == Body::Data(Payload::Op(last_key).to_bytes())) {
+            self.report_violation("I26", format!("n{n} g{g} rejects operation {ctx}, but has appended it"));
+        }
+    }
+
+    /// Performs the fault `Burst`.
+    pub fn propose_burst(&mut self) {
+        for n in 0..self.plan.nodes {
+            if self.is_running(n) && self.nodes[n].is_slot_leader() {
+                for g in usize::from(!self.plan.has_slot_load)..=self.plan.channels {
+                    let entries = self.choice_rng.between(1, 12);
+                    self.propose(NO_CLIENT, n, g, entries);
+                }
+            }
+        }
+    }
+
     /// If two nodes believe that they lead the slot, proposes an entry on the newer one. Its acknowledgment triggers a
     /// read on the other. The clients rarely do this, because most of them still wait for the deposed leader.
     pub fn write_past_deposed_leader(&mut self) {
@@ -260,8 +285,14 @@ impl Cluster {
     }
 
     /// Handles the slot's result for a read. `index` is `None` if the slot has rejected the read.
+    ///
+    /// Checks that the read is not confirmed by a leader that was deposed before the read started (I21).
     pub fn on_read_confirmed(&mut self, n: NodeNo, ctx: u64, index: Option<u64>) {
-        let group = self.ghost.operations[ctx as usize].group;
+        let Operation { group, epoch_at_start, .. } = self.ghost.operations[ctx as usize];
+        if index.is_some() && self.nodes[n].slot_replica().is_some_and(|slot| slot.epoch().0 < epoch_at_start) {
+            let message = format!("n{n} confirms read {ctx}, but a later leader was elected before the read started");
+            self.report_violation("I21", message);
+        }
         if group.0 != SLOT && index.is_some() {
             self.read_channel(n, group, ctx);
         } else {

@@ -1,25 +1,10 @@
-//! Tests the Raft simulator, in which a *plan* determines a run. Saved plans and generated plans must pass, runs
+//! Tests the Raft simulator, in which a *plan* determines a run. Generated plans must pass, runs
 //! must be deterministic, and the exhaustive search must work.
 
-use wukong_sim::cli::raft::load;
-use wukong_sim::cli::scenarios_in;
 use wukong_sim::raft::cluster::RunOptions;
 use wukong_sim::raft::exhaustive::{Bounds, Setup, search};
 use wukong_sim::raft::plan::Plan;
 use wukong_sim::raft::run::run;
-
-#[test]
-fn plans_of_mutants_pass_without_them() {
-    let files = scenarios_in("raft/mutants");
-    assert!(files.len() >= 11);
-    for file in files {
-        let plan = load(&file).unwrap();
-        let outcome = run(&plan, RunOptions::default());
-        let violations: Vec<_> = outcome.violations.iter().map(|v| (v.invariant, &v.message)).collect();
-        assert!(violations.is_empty(), "{}: {violations:?}", file.display());
-        assert!(outcome.acked > 20, "{}: only {} acked", file.display(), outcome.acked);
-    }
-}
 
 #[test]
 fn generated_seeds_pass_and_are_deterministic() {

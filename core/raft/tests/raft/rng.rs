@@ -13,10 +13,6 @@ impl Rng {
         ((z ^ (z >> 31)) % n as u64) as usize
     }
 
-    pub fn choose<T: Clone>(&mut self, list: &[T]) -> T {
-        list[self.below(list.len())].clone()
-    }
-
     /// Returns `true` with a probability of `chance` percent.
     pub fn percent(&mut self, chance: usize) -> bool {
         self.below(100) < chance

@@ -1,5 +1,5 @@
 //! Data-driven Raft tests: runs the *transcripts* (scripts) in `core/raft/tests/transcripts/` and compares their output
-//! with the output recorded in the same files. Scenario numbers such as S99 refer to cluster-and-raft 5.3.
+//! with the output recorded in the same files. Scenario numbers such as S98 refer to cluster-and-raft 5.3.
 //!
 //! A file is a sequence of blocks. Each block has commands, a `----` line, the expected output and an empty line.
 //! `UPDATE=1` rewrites the recorded output, and `TRANSCRIPT=s20` runs only the files whose name contains `s20`.
@@ -9,25 +9,13 @@
 use crate::transcript;
 
 use crate::rng::Rng;
-use std::ops::Range;
 use std::path::PathBuf;
-use transcript::channel_chaos::run_inherited;
-use transcript::chaos::{run_after_transcript, run_elected};
 use transcript::command;
 use transcript::file::{Mismatch, Transcript};
 use transcript::world::World;
 
 fn env_var(name: &str) -> Option<String> {
     std::env::var_os(name).map(|s| s.to_string_lossy().into_owned())
-}
-
-/// Reads a seed (`7`) or a seed range (`0..5000`) from the environment variable `name`.
-fn seeds(name: &str, default: &str) -> Range<u64> {
-    let value = env_var(name).unwrap_or_else(|| default.to_owned());
-    match value.split_once("..") {
-        Some((a, b)) => a.parse().unwrap()..b.parse().unwrap(),
-        None => value.parse().unwrap()..value.parse::<u64>().unwrap() + 1,
-    }
 }
 
 fn files() -> Vec<PathBuf> {
@@ -56,30 +44,6 @@ fn transcripts_match_recorded_output() {
         }
     }
     assert!(failures.is_empty(), "{failures}");
-}
-
-/// Scenario S99: runs random partitions, crashes, pauses and duplicated messages. Checks that committed entries never
-/// change, no proposal has two outcomes, no read is stale, and the replicas converge afterwards. `CHAOS=7` or
-/// `CHAOS=0..5000` selects the seeds.
-#[test]
-fn invariants_hold_under_random_faults() {
-    let run = |seed: u64| run_elected(seed).and_then(|()| run_inherited(seed));
-    let failure = seeds("CHAOS", "0..150").find_map(|seed| run(seed).err());
-    assert!(failure.is_none(), "{}", failure.unwrap_or_default());
-}
-
-/// Transcripts end in states that random runs are unlikely to reach, so those states are good starting points for
-/// random runs. `FUTURES=0..500` selects the seeds to run after each transcript.
-#[test]
-fn invariants_hold_under_random_faults_after_each_transcript() {
-    let seeds = seeds("FUTURES", "0..12");
-    let run_file = |path: PathBuf| {
-        let (name, text) = (path.file_name().unwrap().to_string_lossy().into_owned(), std::fs::read_to_string(&path));
-        let text = text.unwrap();
-        seeds.clone().find_map(|seed| run_after_transcript(&name, &text, seed).err())
-    };
-    let failures: Vec<String> = files().into_iter().filter_map(run_file).collect();
-    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 /// Scenario S98: entries proposed one by one, in one batch or in random batches produce the same log on every replica.

@@ -106,8 +106,7 @@ impl SearchState {
             Setup::Channel => (3, 3, 1, vec![0, 1, 2]),
             Setup::Barrier => (4, 3, 1, vec![0, 1, 3]),
         };
-        let plan =
-            Plan { nodes, voters, channels, clients: 0, drift_ppm: 0, episodes: Vec::new(), ..Plan::generate(1, 0) };
+        let plan = Plan { nodes, voters, channels, seed: 1, clients: 0, ..Plan::default() };
         let mut cluster = Cluster::new(plan, RunOptions { trace: false, ..RunOptions::default() });
         cluster.target_voters = target_voters;
         let in_flight = Vec::new();

@@ -41,7 +41,8 @@
 //!
 //! - `propose A x [y ..]` proposes one batch.
 //! - `read A r1` starts a read with the label `r1`, and `transfer A B` transfers leadership from A to B.
-//! - `snapshot A [size=] [keep=]` takes a snapshot, and `peer-up A B` tells A that B is reachable again.
+//! - `snapshot A [size=] [keep=]` takes a snapshot, and `compact A upto=3` compacts the log without one.
+//! - `peer-up A B` tells A that B is reachable again.
 //! - `config A add-learner|remove-learner D`, `config A replace B,C,D` and `config A leave-joint` change the members.
 //!
 //! Inspection:
@@ -374,6 +375,7 @@ fn parse_input(world: &mut World, r: Replica, verb: &str, args: &Args) -> Input 
             node.disk.snapshot = Some(Arc::clone(&snapshot));
             Input::SnapshotTaken { snapshot, keep: args.number("keep").unwrap_or(0) }
         }
+        "compact" => Input::Compact { upto: args.number("upto").expect("`compact` requires upto=N"), keep: 0 },
         "peer-up" => Input::PeerUp(replica(args.at(2))),
         other => panic!("unknown command {other}"),
     }

@@ -47,20 +47,15 @@ impl Disk {
             Op::Truncate(keep) => self.truncate(*keep),
             Op::ApplySnapshot { snapshot, keep_log } => {
                 if *keep_log {
-                    self.log.rebase(snapshot.base);
+                    self.compact(snapshot.base);
                 } else {
                     self.log = Log::starting_at(snapshot.base);
                     self.entries.clear();
+                    self.configs = vec![(snapshot.config_index, Arc::clone(&snapshot.config))];
                 }
-                let end = self.log.end().index;
-                self.truncate_configs(end);
-                self.set_base(snapshot.base.index, snapshot.config_index, &snapshot.config);
                 self.snapshot = Some(Arc::clone(snapshot));
             }
-            Op::Compact { base, config, config_index } => {
-                self.log.rebase(*base);
-                self.set_base(base.index, *config_index, config);
-            }
+            Op::Compact { base, .. } => self.compact(*base),
             Op::CommitHint { hw } => self.hw = self.hw.max(*hw),
         }
     }
@@ -83,19 +78,15 @@ impl Disk {
         self.log.truncate(keep);
         let end = self.log.end().index;
         self.entries.split_off(&(end + 1));
-        self.truncate_configs(end);
-    }
-
-    fn truncate_configs(&mut self, end: u64) {
         while self.configs.len() > 1 && self.configs.last().is_some_and(|(at, _)| *at > end) {
             self.configs.pop();
         }
     }
 
-    fn set_base(&mut self, base: u64, config_index: u64, config: &Arc<Config>) {
-        self.entries = self.entries.split_off(&(base + 1));
-        self.configs.retain(|(at, _)| *at > config_index);
-        self.configs.insert(0, (config_index, Arc::clone(config)));
+    fn compact(&mut self, base: Position) {
+        self.log.rebase(base);
+        self.entries = self.entries.split_off(&(base.index + 1));
+        self.configs.drain(..self.configs.iter().rposition(|(at, _)| *at <= base.index).unwrap_or(0));
     }
 
     pub fn stored_state(&self) -> StoredState {

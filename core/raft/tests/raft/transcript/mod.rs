@@ -1,8 +1,6 @@
 //! The transcript interpreter: file format, commands, simulated cluster and invariant checks.
 
 pub mod channel;
-pub mod channel_chaos;
-pub mod chaos;
 pub mod check;
 pub mod command;
 pub mod disk;

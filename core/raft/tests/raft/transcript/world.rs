@@ -5,6 +5,7 @@ use super::check::Invariants;
 use super::disk::Disk;
 use super::names::{name, names};
 use super::print;
+use crate::steady;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use wukong_base::ids::Incarnation;
@@ -71,6 +72,8 @@ pub struct World {
     pub settings: Settings,
     /// The slot that this group inherits from, if this group is a channel.
     pub slot: Option<Box<Self>>,
+    /// Number of the channel's steps for which no steady step exists.
+    pub general_steps: usize,
     /// Results of log reads and snapshot operations that have not been passed to their replica yet.
     pending: VecDeque<(Replica, Input)>,
     /// The label of each request (its name in the transcript), by request context (its number in the Raft group).
@@ -85,6 +88,17 @@ pub struct Settings {
     pub timing: Timing,
     pub bounds: Bounds,
     pub preferred: Vec<Replica>,
+}
+
+/// Compares the steady step for `input` with the general step, also for all small changes of a message. Returns whether
+/// a steady step exists for the unchanged input.
+fn compare_steady_steps(group: &RaftGroup, now: Instant, slot: &RaftGroup, input: &Input) -> bool {
+    if matches!(input, Input::Message(_)) {
+        for change in (0..steady::FIELDS).flat_map(|field| [(field, -1), (field, 1), (field, 2)]) {
+            steady::compare(group, now, slot, input, change);
+        }
+    }
+    steady::compare(group, now, slot, input, (0, 0))
 }
 
 impl World {
@@ -205,7 +219,7 @@ impl World {
                         slot.memory.configs.last().map(|(_, c)| (0, Arc::clone(c))).into_iter().collect();
                 }
                 let slot = slot.group.as_ref().expect("the slot runs");
-                crate::steady::compare(group, now, slot, &input, (0, 0));
+                self.general_steps += usize::from(!compare_steady_steps(group, now, slot, &input));
                 group.step_inherited(now, slot, input, &mut outputs);
             }
             None => group.step_into(now, input, &mut outputs),
@@ -317,6 +331,7 @@ impl World {
                 self.node_mut(r).memory.restored = snapshot.base.index;
                 self.pending.push_back((r, Input::Restored));
             }
+            Output::SnapshotNeeded { to } => self.print_line(format!("{} needs a snapshot for {}", name(r), name(to))),
             _ => unreachable!("not a snapshot output"),
         }
     }
