@@ -15,6 +15,7 @@
 use crate::register_kind::Kind;
 use crate::variants;
 use std::collections::{BTreeMap, BTreeSet};
+use wukong_check::generator;
 use wukong_check::scenario::PopulationKind;
 use wukong_check::scenario::line::Value as _;
 use wukong_check::scenario::phase::ProtocolPhase;
@@ -297,7 +298,7 @@ impl Coverage {
     pub fn count_input(&mut self, input: &Input) {
         self.count_variant("input", variants::input_name(input));
         if let Input::Call { request, .. } = input {
-            self.count_variant("request", variants::request_name(request));
+            self.count_variant("request", generator::kind_of(request));
         }
     }
 
@@ -501,25 +502,10 @@ const REQUIRED: &[&str] = &[
     "revoked JWT rejected",
     "JWT session renewed",
     "close.TokenExpired",
-    "repeated update acknowledged",
-    "edit with version conflict",
-    "edit rejected by interceptor",
-    "feed corrected a device that was offline",
-    "feed removed a cached message",
     "row redacted",
     "subscription revoked",
     "hint sent as command",
     "SUB rejected",
-    "room closed with subscribers",
-    "removed chat member refused",
-    "update by blocked author rejected",
-    "conversation settings synced",
-    "group has a new owner",
-    "sync removed a conversation",
-    "device kept an omitted conversation",
-    "read limited by history floor",
-    "push in group with history floors",
-    "group recreated in strict mode",
     core_counter!(receipts.receipt_notifications),
     "login with replaced token",
     "request costs checked",
@@ -689,12 +675,12 @@ pub fn missing_required(coverage: &Coverage) -> Vec<String> {
     let (cluster_states, phases) =
         if is_cluster { (REQUIRED_IN_CLUSTERS, ProtocolPhase::COMMON) } else { (&[][..], &[][..]) };
     let required_variants = (variants::INPUTS.iter().map(|name| ("input", *name)))
-        .chain(variants::REQUESTS.iter().map(|name| ("request", *name)))
+        .chain(generator::KINDS.iter().map(|name| ("request", *name)))
         .chain(Kind::ALL.map(|(_, name)| ("register", name)))
         .chain(Site::ALL.iter().filter(|_| has_changes(coverage)).map(|(_, name)| ("site", *name)))
         .chain(phases.iter().chain(ProtocolPhase::SATURATION).map(|phase| ("phase", phase.name())))
         .chain(LOCAL_WAITERS.iter().chain(REMOTE_WAITERS.iter().filter(|_| is_cluster)).map(|name| ("waiter", *name)))
-        .filter(|(_, name)| !variants::MEMBERSHIP_ONLY.contains(name) && !variants::PLUGIN_HOST_ONLY.contains(name))
+        .filter(|(_, name)| !variants::MEMBERSHIP_ONLY.contains(name))
         .filter(|(_, name)| is_cluster || !variants::CLUSTER_ONLY.contains(name));
     let missing_variants = required_variants.filter(|key| !coverage.variants.contains_key(key));
     let states = missing(coverage, &[REQUIRED, RETENTION_REQUIRED, cluster_states].concat());

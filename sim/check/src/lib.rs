@@ -7,7 +7,9 @@
 
 pub mod clock;
 pub mod external;
+pub mod generator;
 pub mod history;
+mod model;
 pub mod oracle;
 pub mod rng;
 pub mod scenario;

@@ -36,7 +36,7 @@ impl<M: SimStateMachine> World<M> {
     /// otherwise.
     #[must_use]
     pub fn with_runtime(scenario: Scenario, options: RunOptions, runtime: Option<RuntimeAdapter>) -> Self {
-        // The production runtime supports no hook receivers, retention, chat or device sync workload, registers,
+        // The production runtime supports no hook receivers, retention, request workload, registers,
         // operator actions, membership changes, upgrades, drains or faults that wait for a phase.
         let scenario = if runtime.is_some() {
             let mut s = Scenario { retention: <_>::default(), registers: <_>::default(), ..scenario.without_hooks() };
@@ -44,9 +44,7 @@ impl<M: SimStateMachine> World<M> {
             s.changes = Vec::new();
             s.node.initial = 0;
             s.node.upgrade_until = Default::default();
-            s.chat = Default::default();
-            s.device_sync = Default::default();
-            s.notifications = Default::default();
+            s.requests = Default::default();
             s.node.drain_time.0 = 0;
             s
         } else {
@@ -91,9 +89,7 @@ impl<M: SimStateMachine> World<M> {
             operator: crate::world::hooks::Operator::default(),
             retention: crate::world::retention::RetentionWorkload::new(&scenario),
             registers: super::registers::RegisterWorkload::new(&scenario),
-            chat: super::chat::ChatWorkload::new(scenario.seed, scenario.node.slots),
-            device_sync: super::device_sync::DeviceSyncWorkload::new(scenario.seed),
-            notifications: super::notifications::NotificationWorkload::new(scenario.seed),
+            requests: super::requests::RequestWorkload::new(&scenario),
             jwt: super::jwt::JwtWorkload::new(scenario.seed),
             history: History { hooks: wukong_check::history::hooks::HookHistory::new(&scenario), ..History::default() },
             coverage: crate::sometimes::Coverage::default(),
@@ -167,9 +163,7 @@ impl<M: SimStateMachine> World<M> {
             self.schedule(self.scenario.retention.think.0, Event::RetentionAction);
         }
         self.start_registers();
-        self.start_chat();
-        self.start_device_sync();
-        self.start_notifications();
+        self.start_requests();
         if self.has_upgrade() {
             self.schedule(2 * SEC, Event::UpgradeTick);
         }

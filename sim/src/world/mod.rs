@@ -14,7 +14,6 @@
 pub mod actions;
 mod admin;
 pub mod bad_stores;
-mod chat;
 pub mod client;
 mod clocks;
 pub mod cluster;
@@ -22,7 +21,6 @@ mod cluster_state;
 mod corruption;
 pub mod deferred_inputs;
 mod degraded_links;
-mod device_sync;
 mod fairness;
 pub mod faults;
 pub mod ground_truth;
@@ -38,12 +36,12 @@ pub mod launch;
 mod membership;
 pub mod net;
 pub mod node_links;
-mod notifications;
 pub mod process;
 mod quorums;
 pub mod recovery;
 pub mod registers;
 pub mod replicas;
+mod requests;
 pub mod retention;
 pub mod runtime_adapter;
 mod saturation;
@@ -215,12 +213,15 @@ pub enum Event {
     RetentionAction,
     /// The JWT workload makes its next calls.
     JwtAction,
-    /// The chat workload runs its next action.
-    ChatAction,
-    /// The device sync workload runs its next step.
-    DeviceSyncStep,
-    /// Runs the next step of the notification workload.
-    NotificationStep,
+    /// The request workload runs an action.
+    RequestAction {
+        /// The number of the burst.
+        burst: u64,
+        /// The position of the action in its burst.
+        position: u64,
+    },
+    /// The request workload repeats its failed calls and polls for notifications.
+    RequestTick,
     /// The register workload, which tests for stale reads, acts on one register.
     RegisterAction {
         /// Index of the register.
@@ -495,9 +496,7 @@ pub struct World<M> {
     pub(crate) retention: retention::RetentionWorkload,
     registers: registers::RegisterWorkload,
     jwt: jwt::JwtWorkload,
-    chat: chat::ChatWorkload,
-    device_sync: device_sync::DeviceSyncWorkload,
-    notifications: notifications::NotificationWorkload,
+    requests: requests::RequestWorkload,
     /// The record of the run that the oracles check afterward.
     pub history: History,
     /// The record from which the page of a failure is made. `None` in ordinary runs.
@@ -603,9 +602,8 @@ impl<M: SimStateMachine> World<M> {
             Event::BackendAction { index } => self.on_backend_action(index),
             Event::OperatorAction => self.on_operator_action(),
             Event::RetentionAction => self.on_retention_action(),
-            Event::ChatAction => self.on_chat_action(),
-            Event::DeviceSyncStep => self.on_device_sync_step(),
-            Event::NotificationStep => self.on_notification_step(),
+            Event::RequestAction { burst, position } => self.on_request_action(burst, position),
+            Event::RequestTick => self.on_request_tick(),
             Event::JwtAction => self.on_jwt_action(),
             Event::RegisterAction { index, action } => self.on_register_action(index, action),
             Event::CheckQuorums { slot } => self.check_quorums(slot),

@@ -441,6 +441,7 @@ impl<M: SimStateMachine> World<M> {
         self.break_all_conns(n);
         self.break_all_links(n);
         self.mark_calls_lost(n);
+        self.mark_requests_lost(n);
         self.nodes[n].armed_crash = None;
         let incarnation = self.nodes[n].process.incarnation;
         self.schedule(downtime.max(1), Event::Boot { node: n, incarnation });

@@ -14,7 +14,7 @@ use crate::state_machine::{ChannelStatus, SimStateMachine};
 use crate::world::client::{Device, DeviceState};
 use std::ops::Range;
 use wukong_check::clock::SEC;
-use wukong_check::history::{Channel, Event as HistoryEvent, chat};
+use wukong_check::history::{Channel, Event as HistoryEvent, requests};
 use wukong_check::oracle::pagination::FULL_LIST_LIMIT;
 use wukong_check::scenario::fault::FaultKind;
 use wukong_check::scenario::{RecoveryLength, Size};
@@ -173,7 +173,7 @@ impl<M: SimStateMachine> World<M> {
     /// The numbers are only identifiers. The stages run in this order:
     /// - 0: keeps the event heap non-empty until the active phase ends.
     /// - 1: waits until clients and nodes have recovered.
-    /// - 9: measures the cost of requests.
+    /// - 9: waits for the final reads of the request workload, then measures the cost of requests.
     /// - 2: waits until the pending hook events are delivered, then starts the final reads.
     /// - 8: starts the next batch of final reads.
     /// - 3: waits for the responses to the final reads.
@@ -198,6 +198,7 @@ impl<M: SimStateMachine> World<M> {
                 }
             }
             1 => self.check_recovered(),
+            9 if self.has_pending_final_requests() => self.schedule(SEC, Event::Check { stage }),
             2 if self.advance_hook_drain() => self.start_final_reads(),
             2 => self.schedule(SEC, Event::Check { stage }),
             3 => self.check_final_reads(),
@@ -241,10 +242,7 @@ impl<M: SimStateMachine> World<M> {
                 && (!matches!(d.state, DeviceState::Active(_)) || !d.pending.is_empty() || d.pending_resends > 0)
         };
         let waiting = self.devices.iter().filter(is_waiting).count();
-        let pending_calls = self.retried_calls.iter().filter(|d| !d.done).count()
-            + self.chat.pending_calls()
-            + self.notifications.pending_calls()
-            + self.device_sync.pending_calls();
+        let pending_calls = self.retried_calls.iter().filter(|d| !d.done).count() + self.requests.pending_calls();
         let shards = self.nodes.iter().flat_map(|node| &node.process.shards);
         let catching_up: usize = shards.map(|s| s.machine.catching_up()).sum();
         let is_healthy = self.is_cluster_healthy();
@@ -275,7 +273,6 @@ impl<M: SimStateMachine> World<M> {
                 return;
             }
             self.recovery.recovered = true;
-            self.history.chat.is_complete = true;
             self.phase = Phase::Checking;
             self.schedule(DELIVERY_WAIT, Event::Check { stage: 9 });
             return;
@@ -378,9 +375,9 @@ impl<M: SimStateMachine> World<M> {
     fn read_users(&mut self, users: Range<u32>) {
         for user in users {
             let uid = self.history.users[user as usize].clone();
-            // The conversations of the listener and the chat users are channels that the history does not know.
+            // The conversations of the listener and the users of the request workload are channels that the history does not know.
             if [SYSTEM_UID, MANAGER_UID, super::retention::LISTENER].contains(&uid.as_str())
-                || uid.starts_with(chat::PREFIX)
+                || uid.starts_with(requests::PREFIX)
                 || self.start_action("final-reads/user", user.into()).is_none()
             {
                 continue;

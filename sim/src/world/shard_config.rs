@@ -41,8 +41,8 @@ impl<M: SimStateMachine> World<M> {
             shards: node.shards,
             slots: node.slots,
             token_auth: node.token_auth,
-            read_receipts: self.scenario.chat.is_enabled(),
-            hint_commands: self.scenario.chat.is_enabled() && self.scenario.seed % 2 == 1,
+            read_receipts: self.scenario.requests.is_enabled(),
+            hint_commands: self.scenario.requests.is_enabled() && self.scenario.seed % 2 == 1,
             jwt_login: node.token_auth,
             prune_delay: (self.scenario.retention.channels > 0)
                 .then(|| std::time::Duration::from_nanos(self.scenario.retention.delay.0)),

@@ -261,10 +261,7 @@ impl<M: SimStateMachine> World<M> {
         if !self.pending_writes.remove(&call.0) {
             self.check_corruption_avoided(&response);
         }
-        if self.try_take_chat_response(call, &response)
-            || self.try_take_role_response(call, &response)
-            || self.try_take_device_sync_response(call, &response)
-            || self.try_take_notification_response(call, &response)
+        if self.try_take_request_response(call, &response)
             || self.try_take_jwt_response(call, &response)
             || self.try_take_change_response(call, &response)
             || self.try_take_register_response(call, &response)

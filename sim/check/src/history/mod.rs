@@ -11,9 +11,7 @@
 //!
 //! Unless stated otherwise, times are nanoseconds since the start of the run.
 
-pub mod chat;
 pub mod cluster;
-pub mod device_sync;
 mod event;
 pub mod fault_windows;
 pub mod hooks;
@@ -21,6 +19,7 @@ pub mod intervals;
 pub mod model;
 mod node_set;
 pub mod payloads;
+pub mod requests;
 pub mod scope;
 pub mod sessions;
 mod violation;
@@ -290,12 +289,8 @@ pub struct History {
     pub fault_free: bool,
     /// How often each exemption was used, by name.
     pub exemptions: std::cell::RefCell<BTreeMap<&'static str, u64>>,
-    /// The record of the chat workload, whose calls and messages are not in the other fields.
-    pub chat: chat::ChatHistory,
-    /// The record of the device sync workload, whose calls and messages are not in the other fields.
-    pub device_sync: device_sync::DeviceSyncHistory,
-    /// The calls of the notification workload, in the order in which they started.
-    pub notification_calls: Vec<chat::ChatCall>,
+    /// The record of the request workload, whose calls and messages are not in the other fields.
+    pub requests: requests::RequestHistory,
     /// The time and the node of each rejection because a queue was full or the disk was too slow, in time order.
     pub overload_refusals: Vec<(u64, u8)>,
     /// The time and the node of each turn in which a full write queue has caused such a refusal.

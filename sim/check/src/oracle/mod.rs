@@ -21,7 +21,6 @@ mod availability;
 mod batch_send;
 mod call_deadlines;
 mod canonical_channel_ids;
-mod chat;
 mod command_isolation;
 mod command_sync;
 mod conversation_sync;
@@ -29,7 +28,6 @@ mod cursors;
 mod deduplication;
 mod delivery;
 mod delivery_latency;
-mod device_sync;
 mod disband;
 mod durability;
 mod error_causes;
@@ -55,7 +53,6 @@ pub mod message_sync;
 mod no_echo;
 mod no_persist;
 mod noisy_neighbor;
-mod notifications;
 mod online_query;
 pub mod pagination;
 mod permission_bypass;
@@ -274,16 +271,16 @@ impl ConnsByUser {
 }
 
 /// The lifetime of each client connection. All fields are indexed by connection.
-struct ConnLifetimes {
+pub(crate) struct ConnLifetimes {
     /// Time of the successful CONNACK. `None` if the connection never logged in.
-    connected: Vec<Option<u64>>,
+    pub connected: Vec<Option<u64>>,
     /// Time at which the connection was closed or broke. `None` if it was still open at the end of the run.
-    ended: Vec<Option<u64>>,
+    pub ended: Vec<Option<u64>>,
     /// Whether the client stopped reading from the connection at any time.
     frozen: Vec<bool>,
 }
 
-fn conn_lifetimes(h: &History) -> ConnLifetimes {
+pub(crate) fn conn_lifetimes(h: &History) -> ConnLifetimes {
     let n = h.conns.len();
     let mut lifetimes = ConnLifetimes { connected: vec![None; n], ended: vec![None; n], frozen: vec![false; n] };
     for (at, event) in &h.events {

@@ -2,7 +2,7 @@
 //! uid that certainly is not.
 
 use super::{Logs, violation};
-use crate::history::{History, Violation};
+use crate::history::{History, Violation, requests};
 use wukong_api::api::{ApiRequest, ApiResponse, SystemUids};
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
@@ -13,8 +13,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             continue;
         };
         let at = call.ended.unwrap_or(call.started);
-        // Skip the server's built-in uids, which start with four underscores.
-        for uid in h.users.iter().filter(|uid| !uid.starts_with("____")) {
+        // Skip the server's built-in uids, which start with four underscores, and those that the model checks.
+        for uid in h.users.iter().filter(|uid| !uid.starts_with("____") && !uid.starts_with(requests::PREFIX)) {
             checked += 1;
             let possible = h.model().is_system(uid, call.started, at);
             let is_returned = returned.contains(uid);

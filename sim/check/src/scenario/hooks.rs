@@ -175,11 +175,7 @@ impl Scenario {
     #[must_use]
     pub fn hook_config(&self) -> HookConfig {
         let if_nonzero = |nanos: Nanos| (nanos.0 > 0).then_some(duration(nanos));
-        let mut own_types = self.chat.own_types();
-        own_types.extend(self.device_sync.is_enabled().then_some(super::device_sync::GROUP_TYPE));
-        own_types.extend(self.notifications.is_enabled().then_some(super::notifications::GROUP_TYPE));
-        let without =
-            |kind| ChannelTypes::Except([vec![kind, super::registers::CHANNEL_TYPE], own_types.clone()].concat());
+        let without = |kind| ChannelTypes::Except(vec![kind, super::registers::CHANNEL_TYPE]);
         HookConfig {
             feeds: self.feeds.iter().map(|feed| feed.config(without(feed.exclude_type))).collect(),
             interceptors: self.interceptors.iter().map(|line| line.config(without(line.exclude_type))).collect(),

@@ -12,15 +12,13 @@
 
 pub mod actions;
 pub mod change;
-pub mod chat;
-pub mod device_sync;
 pub mod fault;
 pub mod generate;
 pub mod hooks;
 pub mod line;
-pub mod notifications;
 pub mod phase;
 pub mod registers;
+pub mod requests;
 pub mod retention;
 pub mod script;
 pub mod zones;
@@ -501,12 +499,8 @@ pub struct Scenario {
     pub retention: retention::Retention,
     /// The `registers` line.
     pub registers: registers::Registers,
-    /// The `chat` line.
-    pub chat: chat::Chat,
-    /// The `device-sync` line.
-    pub device_sync: device_sync::DeviceSync,
-    /// The `notifications` line.
-    pub notifications: notifications::Notifications,
+    /// The `requests` line.
+    pub requests: requests::Requests,
     /// The `feed` lines.
     pub feeds: Vec<hooks::Feed>,
     /// The `interceptor` lines.
@@ -554,7 +548,7 @@ impl Scenario {
         }
         s.validate()?;
         s.check_hooks()?;
-        s.check_chat()?;
+        s.check_requests()?;
         s.check_changes()?;
         Ok(s)
     }
@@ -573,9 +567,7 @@ impl Scenario {
             "hooks" => self.hooks.read(rest)?,
             "retention" => self.retention.read(rest)?,
             "registers" => self.registers.read(rest)?,
-            "chat" => self.chat.read(rest)?,
-            "device-sync" => self.device_sync.read(rest)?,
-            "notifications" => self.notifications.read(rest)?,
+            "requests" => self.requests.read(rest)?,
             "feed" => self.feeds.push(line::parse_fields(rest)?),
             "interceptor" => self.interceptors.push(line::parse_fields(rest)?),
             "fault" => self.faults.push(Fault::parse(rest)?),
@@ -638,14 +630,7 @@ impl Scenario {
     #[must_use]
     pub fn to_text(&self) -> String {
         let mut out = format!("{MAGIC}\nseed {:#x}\n", self.seed);
-        let workloads = [
-            self.hooks.line(),
-            self.retention.line(),
-            self.registers.line(),
-            self.chat.line(),
-            self.device_sync.line(),
-            self.notifications.line(),
-        ];
+        let workloads = [self.hooks.line(), self.retention.line(), self.registers.line(), self.requests.line()];
         for line in [self.node.line(), self.time.line(), self.run.line()].into_iter().chain(workloads) {
             // A line without a space is only a keyword: all its keys have their defaults.
             if line.contains(' ') {
@@ -713,7 +698,7 @@ mod tests {
             ("wukong-scenario 1\nat 1s d1 connect", "no device"),
             ("wukong-scenario 1\nactions backend0", "missing numbers"),
             ("wukong-scenario 1\ngroups population=0", "no population"),
-            ("wukong-scenario 1\nchat think=1s room_type=2", "room_type must be"),
+            ("wukong-scenario 1\nrequests think=1s room_type=2", "room_type must be"),
             ("wukong-scenario 1\npopulation kind=herd", "herd"),
             ("wukong-scenario 1\nnode nodes=3 initial=4", "cannot bootstrap"),
             ("wukong-scenario 1\nnode nodes=3 zones=3", "expected letters"),

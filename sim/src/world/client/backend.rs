@@ -215,7 +215,7 @@ impl<M: SimStateMachine> World<M> {
             self.history.channels[channel as usize].key.clone()
         };
         // The flag opens a data or live channel to all readers, until the change is reverted.
-        let allow_stranger = (self.scenario.chat.is_enabled() || self.scenario.node.strict) && !is_person;
+        let allow_stranger = (self.scenario.requests.is_enabled() || self.scenario.node.strict) && !is_person;
         let allow_comments = large && !is_person;
         let flags = ChannelFlags { ban, send_ban, large, allow_stranger, allow_comments, ..ChannelFlags::default() };
         self.set_flags_with_undo(index, key, flags);

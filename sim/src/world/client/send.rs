@@ -265,8 +265,8 @@ impl<M: SimStateMachine> World<M> {
         for device in 0..self.devices.len() as u32 {
             let d = &self.devices[device as usize];
             let super::DeviceState::Active(conn) = d.state else { continue };
-            // A scripted device must not send anything after the end of its script.
-            if d.is_impostor || d.is_scripted {
+            // A scripted device must not send anything after the end of its script. The model knows no SEND frames.
+            if d.is_impostor || d.is_scripted || self.requests.has_device(device) {
                 continue;
             }
             let user = d.user;

@@ -32,8 +32,7 @@ impl<M: SimStateMachine> World<M> {
         self.trace_hook_call(n, shard, id, &call);
         if self.try_take_register_hook(n, shard, id, &call)
             || self.try_take_jwt_hook(n, shard, id, &call)
-            || self.try_take_chat_hook(n, shard, id, &call)
-            || self.try_take_notification_hook(n, shard, id, &call)
+            || self.try_take_request_hook(n, shard, id, &call)
         {
             return;
         }

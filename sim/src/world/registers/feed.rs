@@ -51,8 +51,7 @@ impl<M: SimStateMachine> World<M> {
             let channel_types = ChannelTypes::Only(vec![CHANNEL_TYPE]);
             config.feeds.push(FeedConfig { channel_types, ..FeedConfig::new(RECEIVER, FeedKind::Stored) });
         }
-        self.add_chat_hooks(&mut config);
-        self.add_notification_feed(&mut config);
+        self.add_request_hooks(&mut config);
         config
     }
 

@@ -26,8 +26,7 @@ impl<M: SimStateMachine> World<M> {
             .iter()
             .find(|model| model.key == *key)
             .map(|model| model.deleted.clone())
-            .or_else(|| self.device_sync.deleted_seqs(key))
-            .unwrap_or_else(|| self.deleted_chat_seqs(key))
+            .unwrap_or_else(|| self.history.requests.deleted_seqs(key))
     }
 
     /// Returns `true` if the channel belongs to the retention workload.
@@ -38,8 +37,10 @@ impl<M: SimStateMachine> World<M> {
     /// Checks the deletions and the pruning in a batch that node `n` has written.
     pub(crate) fn check_retention_batch(&mut self, n: usize, batch: &WriteBatch) {
         let has_retention = !self.retention.models.is_empty();
-        for write in batch.iter().take(if has_retention || self.scenario.chat.is_enabled() { usize::MAX } else { 0 }) {
-            if self.try_take_chat_write(n, &write) || !has_retention || self.is_device_sync_deletion(n, &write) {
+        for write in
+            batch.iter().take(if has_retention || self.scenario.requests.is_enabled() { usize::MAX } else { 0 })
+        {
+            if self.try_take_request_write(n, &write) || !has_retention {
                 continue;
             }
             if let Err(message) = self.check_retention_write(n, write) {

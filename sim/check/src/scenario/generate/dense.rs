@@ -22,6 +22,7 @@ pub(super) const DRAWS: &[Draw] = &[
     ("unread expiry", 60, 40, unread_expiry),
     ("strict", 300, 300, |g| g.s.node.strict = true),
     ("hooks", 250, 250, hooks::hooks),
+    ("requests", 500, 500, workloads::requests),
     ("injection", 400, 400, injection),
 ];
 

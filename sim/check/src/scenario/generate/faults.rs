@@ -331,10 +331,6 @@ fn large_snapshot(g: &mut Generator) {
 fn upgrade(g: &mut Generator) {
     g.s.node.upgrade_until = Nanos(20 * SEC);
     g.extend_to(25_000);
-    // Only the chat workload has requests that need the new level.
-    if g.rng.chance(500) {
-        workloads::chat(g);
-    }
 }
 
 /// A node starts on an older copy of its disk, alone or with faults that make this harder to detect.

@@ -62,11 +62,9 @@ const DRAWS: &[Draw] = &[
     ("changes", 0, 300, changes::changes),
     ("faults", 880, 940, faults::faults),
     ("registers", 330, 500, workloads::registers),
-    ("chat", 300, 300, workloads::chat),
-    ("device sync", 300, 250, workloads::device_sync),
-    ("notifications", 150, 150, workloads::notifications),
     ("strict", 300, 300, |g| g.s.node.strict = true),
     ("hooks", 380, 380, hooks::hooks),
+    ("requests", 900, 900, workloads::requests),
     ("load", 1000, 1000, settings::limit_load),
     ("injection", 500, 500, injection),
     ("changes", 0, 1000, stored_data::hosts_for_repairs),
@@ -290,8 +288,7 @@ mod tests {
         for kind in "join remove cancel-remove replace repair cancel-repair replicas move pause resume".split(' ') {
             assert!(texts.iter().any(|text| text.contains(&format!("change {kind} "))), "no seed has `{kind}`");
         }
-        let features =
-            ["\nchange ", "upgrade_until", "fault rollback", "\nchat", "\nretention", "\nregisters", "\nfeed"];
+        let features = ["\nchange ", "upgrade_until", "fault rollback", "\nretention", "\nregisters", "\nfeed"];
         for (a, b) in features.iter().flat_map(|a| features.map(|b| (*a, b))) {
             assert!(texts.iter().any(|text| text.contains(a) && text.contains(b)), "no seed has {a:?} and {b:?}");
         }

@@ -2,10 +2,10 @@
 
 use super::{Generator, settings};
 use crate::clock::{MS, SEC};
-use crate::scenario::chat::Chat;
 use crate::scenario::fault::{FaultKind, Target};
 use crate::scenario::line::Nanos;
 use crate::scenario::registers::Registers;
+use crate::scenario::requests::Requests;
 use crate::scenario::retention::Retention;
 use crate::scenario::{Backend, Groups, Population, Size};
 
@@ -189,22 +189,11 @@ pub(super) fn registers(g: &mut Generator) {
     }
 }
 
-/// Adds about 400 actions of the chat workload.
-pub(super) fn chat(g: &mut Generator) {
-    let think = Nanos((g.length() / 400).max(40) * MS);
-    let room_type = g.pick(&g.s.unused_open_types());
-    g.s.chat = Chat { think, room_type, floors: g.rng.chance(750), roles: true, ..Chat::default() };
-    g.s.node.history_joined = g.rng.chance(750) && g.s.chat.floors && g.s.groups.is_empty();
-    g.s.chat.files = true;
-    g.s.chat.pins = true;
-}
-
-/// Adds about 90 actions and 60 syncs of the device sync workload.
-pub(super) fn device_sync(g: &mut Generator) {
-    g.s.device_sync.think = Nanos((g.length() / 150).max(40) * MS);
-}
-
-/// Adds about 120 steps of the notification workload.
-pub(super) fn notifications(g: &mut Generator) {
-    g.s.notifications.think = Nanos((g.length() / 120).max(60) * MS);
+/// Adds about 500 requests, unless the scenario has hooks that would see the workload's channels.
+pub(super) fn requests(g: &mut Generator) {
+    if g.s.feeds.is_empty() && g.s.interceptors.is_empty() {
+        let think = Nanos((g.length() / 160).max(20) * MS);
+        g.s.requests = Requests { think, room_type: g.pick(&g.s.unused_open_types()) };
+        g.s.node.history_joined = g.rng.chance(500) && g.s.groups.is_empty();
+    }
 }

@@ -1,0 +1,153 @@
+//! The record of the request workload (`sim/src/world/requests`), which the [model](crate::model) checks.
+
+use super::ConnIx;
+use crate::clock::SEC;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use wukong_api::api::hooks::HookItem;
+use wukong_api::api::{ApiRequest, ApiResponse, SendResult};
+use wukong_api::error::Refusal;
+use wukong_api::ids::{CallId, ChannelKey, FeedKind};
+use wukong_api::store::Record;
+use wukong_api::store::retention::SeqSet;
+use wukong_proto::{Frame, ReasonCode};
+
+/// The prefix of the workload's uids and channel IDs.
+pub const PREFIX: &str = "chat-";
+/// The word for which the interceptor rejects a payload.
+pub const SPAM: &str = "spam";
+/// The reason with which the interceptor rejects a payload.
+pub const SPAM_REASON: ReasonCode = ReasonCode(200);
+/// The time without faults within which a call with an unknown outcome takes effect, if it ever does.
+pub const UNKNOWN_OUTCOME_TIMEOUT: u64 = 3 * SEC;
+
+/// Returns whether the interceptor rejects `payload`.
+#[must_use]
+pub fn is_spam(payload: &[u8]) -> bool {
+    payload.windows(SPAM.len()).take(100).any(|word| word == SPAM.as_bytes())
+}
+
+/// One attempt of an API call.
+#[derive(Clone, Debug)]
+pub struct RequestCall {
+    /// The request.
+    pub request: ApiRequest,
+    /// The index of the call whose response has supplied the cursor or the progress of this request.
+    pub previous: Option<usize>,
+    /// The node that got the call.
+    pub node: usize,
+    /// Time of the request.
+    pub started: u64,
+    /// Time of the response or of the end of the node's process, or `u64::MAX` before that.
+    pub ended: u64,
+    /// The bounds of the servers' wall clocks during the call, in Unix milliseconds.
+    pub wall_ms: (u64, u64),
+    /// Whether all earlier calls have ended, together with their effects in other slots.
+    pub is_quiet: bool,
+    /// The response, if any.
+    pub response: Option<ApiResponse>,
+}
+
+/// The meaning of a response for its caller.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CallOutcome {
+    /// The request has taken effect.
+    Succeeded,
+    /// The request violates a rule, and has changed nothing.
+    Rejected(Refusal),
+    /// The server could not execute the request, and has changed nothing.
+    Unavailable,
+    /// The request may have taken effect, or may still do so.
+    Unknown,
+}
+
+impl RequestCall {
+    /// Returns the ID with which the server gets the call at `index` of [`RequestHistory::calls`].
+    #[must_use]
+    pub const fn id(index: usize) -> CallId {
+        CallId((1 << 46) + index as u64)
+    }
+
+    /// Classifies the response.
+    #[must_use]
+    pub fn outcome(&self) -> CallOutcome {
+        let refusal = match &self.response {
+            None => return CallOutcome::Unknown,
+            Some(ApiResponse::Refused(refusal)) => refusal.clone(),
+            Some(ApiResponse::Sent(SendResult { reason, .. })) if *reason != ReasonCode::SUCCESS => {
+                Refusal::Reason(*reason)
+            }
+            Some(_) => return CallOutcome::Succeeded,
+        };
+        match refusal {
+            Refusal::Timeout | Refusal::Store(_) | Refusal::Reason(ReasonCode::SYSTEM_ERROR) => CallOutcome::Unknown,
+            Refusal::Busy | Refusal::Reason(ReasonCode::RATE_LIMIT) => CallOutcome::Unavailable,
+            _ => CallOutcome::Rejected(refusal),
+        }
+    }
+
+    /// Returns whether the same request may succeed later.
+    #[must_use]
+    pub fn has_failed(&self) -> bool {
+        matches!(self.outcome(), CallOutcome::Unavailable | CallOutcome::Unknown)
+    }
+}
+
+/// A message that some node has written to its log. It may never have been committed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoredMessage {
+    /// The first copy.
+    pub record: Record,
+    /// The bounds of the timestamps of all copies, because two leaders can store the same SEND at the same seq.
+    pub timestamp_ms: (u64, u64),
+    /// Time of the first write.
+    pub at: u64,
+}
+
+/// One item of a call to the workload's hook receiver.
+#[derive(Clone, Debug)]
+pub struct ReportedItem {
+    /// Time of the call.
+    pub at: u64,
+    /// The kind of the feed.
+    pub feed: FeedKind,
+    /// The reported event.
+    pub item: HookItem,
+    /// Whether the receiver accepted the call.
+    pub is_accepted: bool,
+}
+
+/// The calls, frames and writes of the request workload.
+#[derive(Clone, Debug, Default)]
+pub struct RequestHistory {
+    /// All attempts of API calls, in the order in which they started.
+    pub calls: Vec<RequestCall>,
+    /// The SUB, SUBACK, EVENT and decrypted RECV frames of both directions, with the time at which each was written.
+    pub frames: Vec<(u64, ConnIx, Frame)>,
+    /// The items of all hook calls.
+    pub hook_items: Vec<ReportedItem>,
+    /// The messages that were written, by channel and seq.
+    pub stored: BTreeMap<ChannelKey, BTreeMap<u64, Vec<Arc<StoredMessage>>>>,
+    /// The time at which the first node applied the deletion of each message, by channel and seq.
+    pub deleted: BTreeMap<ChannelKey, BTreeMap<u64, u64>>,
+    /// The channel types that have an interceptor.
+    pub intercepted_types: Vec<u8>,
+    /// Whether the cluster starts below the newest feature level.
+    pub has_upgrade: bool,
+    /// Whether the run has recovered from its faults, so that all deliveries must be complete.
+    pub is_complete: bool,
+}
+
+impl RequestHistory {
+    /// Returns the seqs of a channel whose deletion some node has applied.
+    #[must_use]
+    pub fn deleted_seqs(&self, key: &ChannelKey) -> SeqSet {
+        self.deleted.get(key).into_iter().flat_map(BTreeMap::keys).copied().collect()
+    }
+
+    /// Returns the calls that `call` continues, newest first.
+    pub fn predecessors<'a>(&'a self, call: &RequestCall) -> impl Iterator<Item = &'a RequestCall> + use<'a> {
+        let first = call.previous.map(|index| &self.calls[index]);
+        std::iter::successors(first, |call| call.previous.map(|index| &self.calls[index]))
+    }
+}

@@ -1,0 +1,82 @@
+//! The sequential model of the product's rules, and the oracles that compare the request workload with it.
+//!
+//! The model's state is a set of *rows* ([`state`]). Each request has one [`Rule`](rules::Rule): plain sequential code
+//! that reads and changes rows, and compares the response with them. A rule knows nothing of concurrency or faults:
+//!
+//! - The checker keeps the possible values of each row ([`versions`]). There are several while calls overlap, and after
+//!   a call with an unknown outcome.
+//! - It runs a rule once for each combination of the values that the rule reads ([`execution`]). One of these
+//!   *executions* must match the response. The changes of the matching ones become the new possible values.
+//!
+//! Each row is therefore linearizable, and a response equals the model's at some moment of its call. Two rows are read
+//! and changed at independent moments, because the server has no transactions across slots or logs.
+
+mod calls;
+mod execution;
+mod frames;
+mod hooks;
+mod notifications;
+mod rules;
+mod state;
+mod subscriptions;
+#[cfg(test)]
+mod tests;
+mod versions;
+
+use crate::history::fault_windows::FaultWindows;
+use crate::history::requests::StoredMessage;
+use crate::history::{History, Violation};
+use crate::oracle::Logs;
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use versions::Rows;
+use wukong_api::ids::ChannelKey;
+
+/// A period of simulated time in nanoseconds, including both ends.
+type Window = (u64, u64);
+
+/// The model's state throughout one run.
+struct Checker<'a> {
+    h: &'a History,
+    faults: FaultWindows,
+    rows: Rows,
+    /// The channel and the row of each message that was written, by message ID.
+    messages: BTreeMap<i64, (&'a ChannelKey, &'a Arc<StoredMessage>)>,
+    /// Whether an enumeration has exceeded its limit since this flag was last cleared.
+    has_overflowed: Cell<bool>,
+    /// The number of executions beyond the first one of each rule.
+    extra_executions: Cell<usize>,
+}
+
+impl<'a> Checker<'a> {
+    fn new(h: &'a History) -> Self {
+        let mut messages = BTreeMap::new();
+        for (key, log) in &h.requests.stored {
+            messages.extend(log.values().flatten().map(|stored| (stored.record.message_id, (key, stored))));
+        }
+        Self {
+            h,
+            faults: FaultWindows::whole_run(h),
+            rows: Rows::default(),
+            messages,
+            has_overflowed: false.into(),
+            extra_executions: 0.into(),
+        }
+    }
+}
+
+/// Checks MODEL: the responses, frames, hook calls and notifications of the request workload are those of the model.
+/// Returns the number of checked calls, frames and items.
+pub(crate) fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
+    if h.requests.calls.is_empty() {
+        return Ok(0);
+    }
+    let mut checker = Checker::new(h);
+    let calls = calls::check(&mut checker)?;
+    if h.exempts("MODEL: too many possible states", checker.has_overflowed.get()) {
+        return Ok(calls);
+    }
+    checker.extra_executions.set(0);
+    Ok(calls + frames::check(&checker)? + hooks::check(&checker)? + notifications::check(&checker)?)
+}

@@ -1,0 +1,201 @@
+//! Groups that their users manage, and profiles (docs/guide/groups.md).
+
+use super::{Reply, Result, Rule, expect, limit, require};
+use crate::model::execution::Model;
+use crate::model::state::{Channel, Usage};
+use std::collections::BTreeSet;
+use wukong_api::api::{
+    ChangeGroup, CreateGroup, GroupOp, GroupPatch, Profile, ProfilePatch, ReadMembers, ReadProfile, Role,
+    SetUserProfile,
+};
+use wukong_api::error::ErrorCode;
+use wukong_api::ids::access_rules::HistoryVisibility;
+use wukong_api::ids::channel::person_key;
+use wukong_api::ids::{ChannelKey, channel_type, kind};
+use wukong_api::store::access::Action;
+use wukong_api::store::lists::{ChannelFlags, ListKind};
+use wukong_api::tables::members::groups::group_key;
+use wukong_proto::{Actor, ReasonCode, Text};
+
+fn patch_profile(profile: &mut Profile, patch: &ProfilePatch) -> Result {
+    let Profile { name, avatar, extra } = profile;
+    for (field, new, max) in [(name, &patch.name, 128), (avatar, &patch.avatar, 1_024), (extra, &patch.extra, 1_024)] {
+        *field = new.clone().unwrap_or_else(|| field.clone());
+        limit(field.len(), max)?;
+    }
+    Ok(())
+}
+
+fn patch_group(group: &mut Channel, patch: &GroupPatch) -> Result {
+    group.is_announcement = patch.is_announcement.unwrap_or(group.is_announcement);
+    group.flags.history = patch.history.or(group.flags.history);
+    patch_profile(&mut group.profile, &patch.profile)
+}
+
+/// Checks that `actor` may reach `uids` with an invitation, which counts like a message.
+fn check_invitations(m: &Model<'_>, actor: &Text, uids: &[Text]) -> Result {
+    require(!kind::is_visitor(actor), ReasonCode::NOT_ALLOW_SEND)?;
+    let ban = if m.is_system_account(actor) { Ok(()) } else { m.check_bans(actor) };
+    let is_rejected = |m: &Model<'_>, uid: &Text| m.reach(actor, uid, false).is_err();
+    let others = || uids.iter().filter(|uid| *uid != actor);
+    let must_fail = others().any(|uid| !m.could(|m| !is_rejected(m, uid)));
+    let is_unreachable = must_fail || (others().any(|uid| m.could(|m| is_rejected(m, uid))) && m.either());
+    // The lookups are concurrent, so either refusal can come first.
+    require(!is_unreachable || (ban.is_err() && m.either()), ErrorCode::UserNotReachable)?;
+    Ok(ban?)
+}
+
+impl Rule for CreateGroup {
+    fn apply(&self, m: &Model<'_>, reply: Reply<'_, Self>) -> Result {
+        limit(self.uids.len(), 100)?;
+        limit(self.request_id.len(), 64)?;
+        check_invitations(m, &self.owner, &self.uids)?;
+        let key = group_key(&self.owner, &self.request_id, m.h.slots);
+        reply.expect("the group", Clone::clone, key.clone())?;
+        let admission = m.admission(&key);
+        m.modify(&key, |group: &mut Channel| {
+            if group.exists {
+                return Ok(());
+            }
+            m.modify(&self.owner, |usage: &mut Usage| {
+                usage.groups += 1;
+                require(usage.groups <= 20 || m.may_be_another_day(), ErrorCode::TooManyGroups)
+            })?;
+            group.exists = true;
+            group.flags.history = Some(HistoryVisibility::Joined);
+            group.holders = vec![self.owner.clone()];
+            m.add_members(&key, group, &Vec::from_iter(self.uids.iter().chain([&self.owner])), admission);
+            patch_group(group, &self.patch)
+        })
+    }
+}
+
+impl Model<'_> {
+    /// Returns whether a clock jump has started a new period for the daily quotas.
+    pub(super) fn may_be_another_day(&self) -> bool {
+        self.h.has_clock_jump(self.context.window.1) && self.either()
+    }
+
+    fn require_member(&self, viewer: &Actor, key: &ChannelKey) -> Result {
+        Ok(require(self.authorize(viewer, key, Action::KeepConversation).is_ok(), ErrorCode::ChannelNotAccessible)?)
+    }
+}
+
+/// Checks that the role of `actor` allows the request.
+fn check_role(request: &ChangeGroup, group: &Channel, actor: &Text, uids: &[&Text]) -> Result {
+    require(group.members.contains_key(actor), ErrorCode::ChannelNotAccessible)?;
+    require(!group.holders.is_empty(), ErrorCode::RoleRequired)?;
+    let role = group.role_of(actor);
+    if request.op == GroupOp::Remove && uids.contains(&actor) {
+        let is_last_user = group.flags.disband || group.members.len() == 1;
+        require(role != Role::Owner || is_last_user, ErrorCode::OwnerMustTransfer)?;
+        if uids.len() == 1 {
+            return Ok(());
+        }
+    }
+    let is_for_admins = match request.op {
+        GroupOp::Add | GroupOp::Update(_) => true,
+        GroupOp::Remove => uids.iter().all(|uid| group.role_of(uid) == Role::Member),
+        _ => false,
+    };
+    require(role == Role::Owner || (role == Role::Admin && is_for_admins), ErrorCode::RoleRequired)?;
+    Ok(require(!group.flags.ban, ReasonCode::BAN)?)
+}
+
+fn set_role(group: &mut Channel, uid: &Text, role: Role) -> Result {
+    require(group.members.contains_key(uid), ErrorCode::MemberNotFound)?;
+    if group.role_of(uid) == role {
+        return Ok(());
+    }
+    let keeps_owner = group.holders.first().is_some_and(|owner| owner != uid);
+    require(role == Role::Owner || keeps_owner, ErrorCode::OwnerMustTransfer)?;
+    group.holders.retain(|holder| holder != uid);
+    match role {
+        Role::Member => {}
+        Role::Owner => group.holders.insert(0, uid.clone()),
+        Role::Admin => group.holders.push(uid.clone()),
+    }
+    Ok(require(group.holders.len() <= 21, ErrorCode::TooManyAdmins)?)
+}
+
+impl Rule for ChangeGroup {
+    fn apply(&self, m: &Model<'_>, _: Reply<'_, Self>) -> Result {
+        let Self { actor, channel: key, op, .. } = self;
+        limit(self.uids.len(), 100)?;
+        let uids = Vec::from_iter(BTreeSet::from_iter(&self.uids));
+        if let Some(actor) = actor.uid() {
+            if matches!(op, GroupOp::Add | GroupOp::Update(_)) {
+                check_invitations(m, actor, &self.uids)?;
+            }
+            let is_leaving = *op == GroupOp::Remove && uids == [actor];
+            require(
+                is_leaving || !m.derive(|m| m.get::<Channel>(key).denied.contains(actor)),
+                ReasonCode::IN_BLACKLIST,
+            )?;
+        }
+        let admission = (*op == GroupOp::Add).then(|| m.admission(key));
+        m.modify(key, |group: &mut Channel| {
+            actor.uid().map_or(Ok(()), |actor| check_role(self, group, actor, &uids))?;
+            require(group.exists, ErrorCode::ChannelNotFound)?;
+            let works_after_end = matches!(op, GroupOp::Remove | GroupOp::Disband);
+            require(!group.flags.disband || works_after_end, ErrorCode::ChannelDisbanded)?;
+            let count = group.members.len();
+            group.has_had_members |= *op != GroupOp::Remove;
+            match (op, admission) {
+                (_, Some(admission)) => m.add_members(key, group, &uids, admission),
+                (GroupOp::Remove, _) => {
+                    let are_members = uids.iter().all(|uid| group.members.contains_key(*uid));
+                    require(are_members || actor.is_backend(), ErrorCode::MemberNotFound)?;
+                    m.remove_members(key, group, &uids);
+                }
+                (GroupOp::SetRole(role), _) => set_role(group, uids[0], *role)?,
+                (GroupOp::Update(patch), _) => patch_group(group, patch)?,
+                _ => group.flags.disband = true,
+            }
+            Ok(require(actor.is_backend() || group.members.len() <= count.max(500), ErrorCode::GroupFull)?)
+        })
+    }
+}
+
+impl Rule for ReadMembers {
+    fn apply(&self, m: &Model<'_>, reply: Reply<'_, Self>) -> Result {
+        m.require_member(&self.viewer, &self.channel)?;
+        let page = reply.get()?;
+        let group = m.get::<Channel>(&self.channel);
+        group.expect_record(&page.record, group.flags)?;
+        group.expect_page(&page.list, ListKind::Members, &self.after, self.limit)
+    }
+}
+
+impl Rule for SetUserProfile {
+    fn apply(&self, m: &Model<'_>, _: Reply<'_, Self>) -> Result {
+        // Despite a send ban, a user may clear a field or repeat its value.
+        let old = &m.user(&self.uid).profile;
+        let new = &self.patch;
+        let fields = [(&new.name, &old.name), (&new.avatar, &old.avatar), (&new.extra, &old.extra)];
+        let adds_text = fields.iter().any(|(new, old)| new.iter().any(|new| !new.is_empty() && new != *old));
+        require(!adds_text || self.by_backend || !m.user(&self.uid).flags.send_ban, ReasonCode::SEND_BAN)?;
+        m.modify(&person_key(&self.uid), |user: &mut Channel| patch_profile(&mut user.profile, new))
+    }
+}
+
+impl Rule for ReadProfile {
+    fn apply(&self, m: &Model<'_>, reply: Reply<'_, Self>) -> Result {
+        let Self { viewer, channel: key } = self;
+        if key.kind == channel_type::PERSON {
+            let is_reachable = viewer.uid().is_none_or(|viewer| {
+                let is_public = *viewer == key.id || m.is_system_account(&key.id);
+                is_public || (!kind::is_visitor(viewer) && m.reach(viewer, &key.id, false).is_ok())
+            });
+            expect("is_reachable", reply.get()?.is_reachable, is_reachable)?;
+            return expect("the profile", &reply.get()?.profile, &m.user(&key.id).profile);
+        }
+        m.require_member(viewer, key)?;
+        let group = m.get::<Channel>(key);
+        require(group.exists, ErrorCode::ChannelNotFound)?;
+        let view = reply.get()?;
+        let flags = ChannelFlags { history: group.flags.history.or(Some(m.default_history())), ..group.flags };
+        group.expect_record(&view.record.clone().unwrap_or_default(), flags)?;
+        expect("the profile", &view.profile, &group.profile)
+    }
+}

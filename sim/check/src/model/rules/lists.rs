@@ -1,0 +1,229 @@
+//! The flags and the lists of channels, as the backend changes them (http-api 6).
+
+use super::{INVALID, Reply, Result, Rule, expect, limit, require};
+use crate::model::execution::Model;
+use crate::model::state::{Channel, Conversation, Log, Member};
+use std::collections::{BTreeMap, BTreeSet};
+use wukong_api::api::{
+    BlockUsers, ChangeList, Disband, ListChange, ListPage, ReadChannel, ReadList, SendBanVersion, SetChannel,
+    SetSendBan,
+};
+use wukong_api::error::ErrorCode;
+use wukong_api::ids::access_rules::HistoryVisibility;
+use wukong_api::ids::channel::person_key;
+use wukong_api::ids::{ChannelKey, channel_type, kind};
+use wukong_api::store::lists::{ChannelFlags, ChannelRecord, ListKind};
+use wukong_proto::Text;
+
+impl Channel {
+    fn set_flags(&mut self, flags: ChannelFlags) {
+        let send_ban = if flags.keep_send_ban { self.flags.send_ban } else { flags.send_ban };
+        self.send_ban_version += u64::from(send_ban != self.flags.send_ban);
+        let history = flags.history.or(self.flags.history);
+        self.flags = ChannelFlags { send_ban, keep_send_ban: false, history, ..flags };
+        self.exists = true;
+    }
+
+    pub(super) fn expect_record(&self, record: &ChannelRecord, flags: ChannelFlags) -> Result {
+        expect("the flags", record.flags, flags)?;
+        let counts = ListKind::ALL.map(|list| self.list(list).len() as u64);
+        expect("the lengths of the lists", record.lists.map(|list| list.count), counts)?;
+        expect("the owner and admins", record.roles.as_ref().map_or(&[][..], |roles| &roles.holders), &self.holders)?;
+        expect("is_announcement", record.is_announcement, self.is_announcement)?;
+        expect("send_ban_version", record.send_ban_version, self.send_ban_version)
+    }
+
+    pub(super) fn expect_page(&self, page: &ListPage, list: ListKind, after: &Text, limit: u32) -> Result {
+        let mut uids = self.list(list).into_iter().filter(|uid| *uid > after);
+        let expected = Vec::from_iter(uids.by_ref().take(limit.clamp(1, 10_000) as usize));
+        expect("the uids", page.entries.iter().map(|entry| &entry.uid).collect(), expected)?;
+        expect("more", page.more, uids.next().is_some())
+    }
+}
+
+/// The state of a channel that new members start with.
+#[derive(Clone, Copy)]
+pub(super) struct Admission {
+    last_seq: u64,
+    member: Member,
+}
+
+impl Model<'_> {
+    pub(super) fn default_history(&self) -> HistoryVisibility {
+        if self.h.history_joined { HistoryVisibility::Joined } else { HistoryVisibility::All }
+    }
+
+    pub(super) fn admission(&self, key: &ChannelKey) -> Admission {
+        let last_seq = self.get::<Log>(key).len() as u64;
+        let floor = self.derive(|m| {
+            let channel = m.get::<Channel>(key);
+            let has_ended = m.h.strict && channel.flags.disband && channel.has_had_members;
+            let hides_history = channel.flags.history.unwrap_or(m.default_history()) == HistoryVisibility::Joined;
+            if hides_history || has_ended { last_seq } else { channel.floor }
+        });
+        Admission { last_seq, member: Member { floor, since: self.call().started } }
+    }
+
+    /// Adds members. The existing messages count as read for them.
+    pub(super) fn add_members(&self, key: &ChannelKey, channel: &mut Channel, uids: &[&Text], admission: Admission) {
+        channel.has_had_members = true;
+        for uid in uids {
+            if !channel.members.contains_key(*uid) {
+                channel.members.insert((*uid).clone(), admission.member);
+                self.join(uid, key, admission.last_seq, true);
+            }
+        }
+    }
+
+    /// Removes members with their roles. If the owner and all admins leave, the oldest member becomes the owner.
+    pub(super) fn remove_members(&self, key: &ChannelKey, channel: &mut Channel, uids: &[&Text]) {
+        let had_owner = !channel.holders.is_empty();
+        channel.members.retain(|uid, _| !uids.contains(&uid));
+        channel.holders.retain(|uid| !uids.contains(&uid));
+        if had_owner && channel.holders.is_empty() && !channel.members.is_empty() {
+            // The servers' clocks decide which call was the earliest. Within one call, the uids decide.
+            let firsts =
+                BTreeMap::from_iter(channel.members.iter().rev().map(|(uid, member)| (member.since, uid.clone())));
+            let index = self.choose(firsts.len());
+            channel.holders.extend(firsts.into_values().nth(index));
+        }
+        uids.iter().for_each(|uid| self.leave(uid, key));
+    }
+
+    fn replace_members(&self, key: &ChannelKey, channel: &mut Channel, uids: &[&Text], admission: Admission) {
+        channel.has_had_members = true;
+        // The server ends these conversations in the background, unless the users are added again before that.
+        if channel.members.keys().any(|uid| !uids.contains(&uid)) && self.either() {
+            channel.members.keys().filter(|uid| !uids.contains(uid)).for_each(|uid| self.leave(uid, key));
+        }
+        channel.members.retain(|uid, _| uids.contains(&uid));
+        channel.holders.retain(|uid| uids.contains(&uid));
+        for uid in uids {
+            channel.members.entry((*uid).clone()).or_insert(admission.member);
+            self.join(uid, key, admission.last_seq, false);
+        }
+    }
+
+    fn join(&self, uid: &Text, key: &ChannelKey, last_seq: u64, is_added: bool) {
+        let is_named = kind::names(key, uid);
+        self.update_eventually((uid, key), move |c: &mut Conversation| {
+            if c.is_live != Some(true) && !(is_named && last_seq > 0) {
+                *c = Conversation { read_seq: last_seq, deleted_to: c.deleted_to, ..Conversation::default() };
+            } else if is_added {
+                c.read_seq = c.read_seq.max(last_seq);
+                c.is_read_seq_in_feed = false;
+            }
+            c.is_live = Some(true);
+            c.has_joined = true;
+        });
+    }
+
+    fn leave(&self, uid: &Text, key: &ChannelKey) {
+        if !kind::names(key, uid) {
+            self.update_eventually((uid, key), |c: &mut Conversation| c.is_live = Some(false));
+        }
+    }
+}
+
+impl Rule for SetChannel {
+    fn apply(&self, m: &Model<'_>, _: Reply<'_, Self>) -> Result {
+        let Self { channel: key, flags } = self;
+        limit(key.id.len(), 255)?;
+        if flags.ban && key.kind == channel_type::PERSON {
+            m.end_registrations(&key.id, |_| true);
+        }
+        // With strict rules, the members of a new group must not read a disbanded one that had the same ID.
+        let may_hide = m.h.strict && !flags.disband && !kind::is_two_party(key.kind);
+        let floor = if may_hide && m.get::<Channel>(key).flags.disband { m.get::<Log>(key).len() as u64 } else { 0 };
+        let flags = *flags;
+        m.update(key, move |channel: &mut Channel| {
+            channel.floor = channel.floor.max(if channel.flags.disband { floor } else { 0 });
+            channel.set_flags(flags);
+        });
+        Ok(())
+    }
+}
+
+impl Rule for Disband {
+    fn apply(&self, m: &Model<'_>, _: Reply<'_, Self>) -> Result {
+        m.update(&self.channel, |channel: &mut Channel| channel.flags.disband = channel.exists);
+        Ok(())
+    }
+}
+
+impl Rule for SetSendBan {
+    fn apply(&self, m: &Model<'_>, reply: Reply<'_, Self>) -> Result {
+        m.modify(&self.channel, |channel: &mut Channel| {
+            if self.channel.kind != channel_type::PERSON {
+                require(channel.exists, ErrorCode::ChannelNotFound)?;
+                require(!channel.flags.disband, ErrorCode::ChannelDisbanded)?;
+            }
+            let is_expected = self.expected_version.is_none_or(|version| version == channel.send_ban_version);
+            require(is_expected, ErrorCode::SendBanConflict)?;
+            if channel.flags.send_ban != self.send_ban {
+                channel.set_flags(ChannelFlags { send_ban: self.send_ban, ..channel.flags });
+            }
+            reply.expect("the version", |version| *version, SendBanVersion(channel.send_ban_version))
+        })
+    }
+}
+
+impl Rule for ReadChannel {
+    fn apply(&self, m: &Model<'_>, reply: Reply<'_, Self>) -> Result {
+        let channel = m.get::<Channel>(&self.channel);
+        let record = reply.get()?;
+        expect("the existence", record.is_some(), channel.exists)?;
+        record.as_ref().map_or(Ok(()), |record| channel.expect_record(record, channel.flags))
+    }
+}
+
+impl Rule for ChangeList {
+    fn apply(&self, m: &Model<'_>, _: Reply<'_, Self>) -> Result {
+        let (ListChange::Add(uids) | ListChange::Remove(uids) | ListChange::Set(uids)) = &self.change;
+        let uids = Vec::from_iter(BTreeSet::from_iter(uids.iter().filter(|uid| !uid.trim().is_empty())));
+        uids.iter().try_for_each(|uid| limit(uid.len(), 120))?;
+        if let ListChange::Set(_) = self.change {
+            return change_list(m, self, &uids);
+        }
+        require(!uids.is_empty(), INVALID)?;
+        // Only a replacement is atomic.
+        let batches = Vec::from_iter(uids.chunks(m.h.page_sizes.command_uids as usize));
+        m.for_each(&batches, |uids| change_list(m, self, uids))
+    }
+}
+
+fn change_list(m: &Model<'_>, ChangeList { channel: key, list, change }: &ChangeList, uids: &[&Text]) -> Result {
+    let adds_members = *list == ListKind::Members && !matches!(change, ListChange::Remove(_));
+    let admission = adds_members.then(|| m.admission(key));
+    m.modify(key, |channel: &mut Channel| {
+        channel.exists = true;
+        let entries = if *list == ListKind::Denied { &mut channel.denied } else { &mut channel.allowed };
+        match (change, admission) {
+            (ListChange::Add(_), Some(admission)) => m.add_members(key, channel, uids, admission),
+            (_, Some(admission)) => m.replace_members(key, channel, uids, admission),
+            _ if *list == ListKind::Members => m.remove_members(key, channel, uids),
+            (ListChange::Add(_), None) => entries.extend(uids.iter().copied().cloned()),
+            (ListChange::Remove(_), None) => entries.retain(|uid| !uids.contains(&uid)),
+            (ListChange::Set(_), None) => *entries = uids.iter().copied().cloned().collect(),
+        }
+        Ok(())
+    })
+}
+
+impl Rule for ReadList {
+    fn apply(&self, m: &Model<'_>, reply: Reply<'_, Self>) -> Result {
+        m.get::<Channel>(&self.channel).expect_page(reply.get()?, self.list, &self.after, self.limit)
+    }
+}
+
+impl Rule for BlockUsers {
+    fn apply(&self, m: &Model<'_>, _: Reply<'_, Self>) -> Result {
+        limit(self.uids.len(), 100)?;
+        m.modify(&person_key(&self.uid), |user: &mut Channel| {
+            let count = user.denied.len();
+            user.exists = true;
+            user.denied.extend(self.uids.iter().cloned());
+            Ok(require(user.denied.len() <= count.max(1_000), ErrorCode::TooManyBlocked)?)
+        })
+    }
+}

@@ -1,0 +1,150 @@
+//! The rule of each API request. The simulator does not compile until a new request has one.
+//!
+//! A rule states what users and backends expect (docs/spec/http-api.md). It takes only the validation of single fields
+//! and the conversion of channel IDs from the server's code.
+
+pub(super) mod access;
+mod admin;
+mod conversation_lists;
+pub(super) mod conversations;
+mod deletions;
+mod files;
+mod groups;
+mod lists;
+pub(super) mod messages;
+mod notifications;
+mod reactions;
+pub(super) mod send;
+mod updates;
+mod users;
+
+use super::Checker;
+use super::execution::{Context, Model, Trace};
+use crate::history::History;
+use crate::history::requests::{CallOutcome, RequestCall};
+use std::fmt::Debug;
+use wukong_api::api::{ApiRequest, ApiResponse, RequestSpec, ResponseData};
+use wukong_api::error::{ErrorCode, IdError, Refusal};
+use wukong_proto::ReasonCode;
+
+/// The refusal of a malformed request. The model does not compare its text.
+const INVALID: Refusal = Refusal::invalid("invalid");
+
+/// The reason why an execution of a rule does not end with a matching success.
+pub(super) enum Failure {
+    /// The request must be rejected.
+    Rejected(Refusal),
+    /// The request must succeed, but with another response. The text says what was expected.
+    Mismatch(String),
+}
+
+macro_rules! failure_from {
+    ($($source:ty => $convert:expr,)*) => {$(
+        impl From<$source> for Failure {
+            fn from(source: $source) -> Self {
+                Self::Rejected($convert(source))
+            }
+        }
+    )*};
+}
+
+failure_from! {
+    Refusal => std::convert::identity,
+    ErrorCode => Refusal::Coded,
+    ReasonCode => Refusal::Reason,
+    IdError => Refusal::from,
+}
+
+type Result<T = (), E = Failure> = std::result::Result<T, E>;
+
+type Executions = Vec<(Result, Trace)>;
+
+/// The expected behavior of a request.
+pub(super) trait Rule: RequestSpec {
+    /// Executes the valid request on the model, and compares the result with `reply`.
+    fn apply(&self, m: &Model<'_>, reply: Reply<'_, Self>) -> Result;
+
+    /// Returns all executions of the rule. `response` is `None` unless the call has succeeded.
+    fn execute(&self, checker: &Checker<'_>, context: Context<'_>, response: Option<&ApiResponse>) -> Executions {
+        let data = response.map(|response| Self::Response::from_response(response.clone()));
+        checker.enumerate(context, &|m| {
+            self.check()?;
+            ensure(!matches!(data, Some(None)), format_args!("a response of another type"))?;
+            self.apply(m, Reply(data.as_ref().and_then(Option::as_ref)))
+        })
+    }
+}
+
+/// The data with which the server has responded to a request of type `R`, if the call has succeeded.
+pub(super) struct Reply<'a, R: RequestSpec>(Option<&'a R::Response>);
+
+impl<'a, R: RequestSpec> Reply<'a, R> {
+    /// Returns the data. A rule calls this once it knows that the request succeeds, and has no change left to make.
+    fn get(&self) -> Result<&'a R::Response> {
+        self.0.ok_or_else(|| Failure::Mismatch("a success".to_owned()))
+    }
+
+    /// Compares a field of the data, unless the outcome is unknown.
+    fn expect<T: PartialEq + Debug>(&self, name: &str, field: impl Fn(&'a R::Response) -> T, expected: T) -> Result {
+        self.0.map_or(Ok(()), |data| expect(name, field(data), expected))
+    }
+}
+
+/// Rejects the request unless `condition` holds.
+fn require<E>(condition: bool, refusal: E) -> Result<(), E> {
+    if condition { Ok(()) } else { Err(refusal) }
+}
+
+/// Rejects the request if a size exceeds its documented limit.
+fn limit(size: usize, max: usize) -> Result<(), Refusal> {
+    require(size <= max, INVALID)
+}
+
+/// Compares a value of the response with that of the model.
+fn expect<T: PartialEq + Debug>(name: &str, actual: T, expected: T) -> Result {
+    if actual == expected { Ok(()) } else { Err(Failure::Mismatch(format!("{name} {expected:?}, not {actual:?}"))) }
+}
+
+/// Checks a property of the response. `expectation` describes it.
+fn ensure(condition: bool, expectation: std::fmt::Arguments<'_>) -> Result {
+    if condition { Ok(()) } else { Err(Failure::Mismatch(expectation.to_string())) }
+}
+
+macro_rules! dispatch {
+    ($($name:ident,)*) => {
+        /// Calls [`Rule::execute`] for any request.
+        pub(super) fn execute(
+            checker: &Checker<'_>,
+            context: Context<'_>,
+            request: &ApiRequest,
+            response: Option<&ApiResponse>,
+        ) -> Executions {
+            match request {
+                $(ApiRequest::$name(request) => request.execute(checker, context, response),)*
+            }
+        }
+    };
+}
+
+wukong_api::with_api_requests!(dispatch);
+
+/// Returns the outcome of a call for the model, which differs from that of its response in a few cases.
+pub(super) fn effective_outcome(h: &History, call: &RequestCall) -> CallOutcome {
+    match (call.outcome(), &call.request) {
+        // These depend on the progress of an upgrade and on a rate limiter, which have their own checks.
+        (CallOutcome::Rejected(Refusal::FeatureLevelTooLow { required, .. }), request)
+            if h.requests.has_upgrade && required == request.min_level() =>
+        {
+            CallOutcome::Unavailable
+        }
+        (CallOutcome::Rejected(Refusal::Coded(ErrorCode::TooManyInvitations)), _) if h.rate_limits.new_chats < 100 => {
+            CallOutcome::Unavailable
+        }
+        // A registration may already have removed the address from its previous user.
+        (CallOutcome::Unavailable, ApiRequest::RegisterTarget(_)) => CallOutcome::Unknown,
+        // The response does not tell whether the message is stored.
+        (CallOutcome::Succeeded, ApiRequest::Send(send)) if !send::waits(send) => CallOutcome::Unknown,
+        (CallOutcome::Succeeded, ApiRequest::SendBatch(_)) if send::has_unknown_result(call) => CallOutcome::Unknown,
+        (outcome, _) => outcome,
+    }
+}

@@ -1,0 +1,137 @@
+//! The devices that are notified, and the mentions that are listed (docs/guide/notifications.md).
+//!
+//! These rules reject surplus notifications. `model/notifications.rs` finds the missing ones.
+
+use super::messages::Message;
+use super::{Failure, Reply, Result, Rule, ensure, expect, require};
+use crate::history::requests::RequestCall;
+use crate::model::execution::Model;
+use crate::model::state::{Channel, Conversation, Settings, Targets};
+use std::collections::BTreeSet;
+use wukong_api::api::notifications::{
+    DeviceNotification, ListMentions, PrepareNotification, ReadNotifiedMembers, RegisterTarget, UnregisterTarget,
+};
+use wukong_api::api::{ApiRequest, Role};
+use wukong_api::ids::{ChannelKey, kind};
+use wukong_api::store::access::Action;
+use wukong_proto::mentions::Mentions;
+use wukong_proto::{Actor, ReasonCode, Text};
+
+impl Model<'_> {
+    /// Removes the registrations of a user whose device type is selected. `None` stands for any type.
+    pub(super) fn end_registrations(&self, uid: &Text, selects: impl Fn(Option<u8>) -> bool + 'static) {
+        self.update(uid, move |targets: &mut Targets| targets.retain(|target| !selects(target.device_flag)));
+    }
+
+    /// Returns whether a message may have mentioned `uid`. Only the backend, the owner and the admins mention all.
+    fn may_mention(&self, uid: &Text, key: &ChannelKey, message: &Message) -> bool {
+        let Mentions { all, uids } = Mentions::parse(&message.payload);
+        let has_role = |m: &Model<'_>| m.get::<Channel>(key).role_of(&message.from_uid) != Role::Member;
+        let mentions_all = all && (message.by_backend || self.could_since(message.stored.at, has_role));
+        !kind::is_two_party(key.kind) && (uids.contains(uid) || mentions_all)
+    }
+
+    /// Returns the unread messages of a user that are worth a notification.
+    fn noteworthy(&self, uid: &Text, key: &ChannelKey) -> Vec<Message> {
+        let reader = Actor::from_login_uid(uid.clone());
+        let view = self.view(&reader, key, self.authorize(&reader, key, Action::Receive), 0);
+        let position = self.get::<Conversation>((uid, key)).position(&view);
+        view.messages.into_iter().filter(|m| m.seq > position && m.counts() && m.from_uid != *uid).collect()
+    }
+}
+
+impl Rule for RegisterTarget {
+    fn apply(&self, m: &Model<'_>, _: Reply<'_, Self>) -> Result {
+        require(!m.user(&self.uid).flags.ban, ReasonCode::BAN)?;
+        let other_user = |call: &RequestCall| match &call.request {
+            ApiRequest::RegisterTarget(other) if other.target.address == self.target.address => Some(other.uid.clone()),
+            _ => None,
+        };
+        for uid in BTreeSet::from_iter(m.h.requests.calls.iter().filter_map(other_user)) {
+            let is_own = uid == self.uid;
+            let new = self.target.clone();
+            m.update(&uid, move |targets: &mut Targets| {
+                targets.retain(|old| old.address != new.address && !(is_own && old.device_id == new.device_id));
+                targets.extend(is_own.then(|| new.clone()));
+                targets.sort_by(|a, b| a.address.cmp(&b.address));
+            });
+        }
+        Ok(())
+    }
+}
+
+impl Rule for UnregisterTarget {
+    fn apply(&self, m: &Model<'_>, _: Reply<'_, Self>) -> Result {
+        let device_id = self.device_id.clone();
+        m.update(&self.uid, move |targets: &mut Targets| targets.retain(|target| target.device_id != device_id));
+        Ok(())
+    }
+}
+
+impl Rule for PrepareNotification {
+    fn apply(&self, m: &Model<'_>, reply: Reply<'_, Self>) -> Result {
+        let uid = &self.entry.uid;
+        let key = &self.entry.channel;
+        m.for_each(&reply.get()?.devices, |DeviceNotification { registration, message: record, is_mention }| {
+            ensure(m.get::<Targets>(uid).contains(&registration.target), format_args!("that the device is gone"))?;
+            let unread = m.noteworthy(uid, key);
+            let message = unread.iter().find(|message| message.seq == record.seq);
+            let message = message.ok_or_else(|| Failure::Mismatch("that the message is read or hidden".to_owned()))?;
+            if message.content().len() <= 64 * 1_024 {
+                message.expect_same(record)?;
+            }
+            ensure(!is_mention || m.may_mention(uid, key, message), format_args!("no mention"))?;
+            ensure(!m.get::<Settings>((uid, key)).is_muted(m, *is_mention), format_args!("that the chat is muted"))?;
+            let is_blockable = kind::is_two_party(key.kind) && !message.by_backend;
+            let is_blocked = is_blockable && m.user(uid).denied.contains(&message.from_uid);
+            ensure(!is_blocked || m.is_system_account(&message.from_uid), format_args!("that the sender is blocked"))
+        })
+    }
+}
+
+impl Rule for ListMentions {
+    fn apply(&self, m: &Model<'_>, reply: Reply<'_, Self>) -> Result {
+        let listed = reply.get()?;
+        let uid = &self.uid;
+        let mut channels = m.conversation_channels();
+        channels.extend(listed.iter().map(|(key, _)| key.clone()));
+        m.for_each(&Vec::from_iter(channels), |key| {
+            let seq = listed.iter().find(|(other, _)| other == key).map(|(_, seq)| *seq);
+            let unread = m.noteworthy(uid, key);
+            let is_mention = |seq| unread.iter().any(|message| message.seq == seq && m.may_mention(uid, key, message));
+            ensure(seq.is_none_or(is_mention), format_args!("no unread mention at seq {seq:?} of {}", key.id))?;
+            if !m.call().is_quiet || kind::is_two_party(key.kind) || kind::is_short_lived(key.kind) {
+                return Ok(());
+            }
+            // The server searches the 50 messages before a mention that is gone.
+            let newest_seq = m.h.requests.stored.get(key).and_then(|log| log.keys().next_back()).copied().unwrap_or(0);
+            let is_certain = |message: &&Message| {
+                let was_outsider = |m: &Model<'_>| m.authorize_user(uid, key, Action::Receive).is_err();
+                Mentions::parse(&message.payload).uids.contains(uid)
+                    && message.update.edits.is_empty()
+                    && message.seq + 50 >= newest_seq
+                    && !m.could_since(message.stored.at, was_outsider)
+            };
+            let newest = unread.iter().rfind(is_certain).map(|message| message.seq);
+            ensure(seq >= newest, format_args!("a mention at seq {newest:?} of {}", key.id))
+        })
+    }
+}
+
+impl Rule for ReadNotifiedMembers {
+    fn apply(&self, m: &Model<'_>, reply: Reply<'_, Self>) -> Result {
+        let response = reply.get()?;
+        let channel = m.get::<Channel>(&self.channel);
+        let may_announce = |uid: &&Text| uid.is_empty() || channel.role_of(uid) != Role::Member;
+        expect(
+            "the announcers",
+            &response.announcers,
+            &self.announcers.iter().filter(may_announce).cloned().collect(),
+        )?;
+        expect("is_large", response.is_large, channel.members.len() > 500)?;
+        let is_needed =
+            |uid: &&Text| !response.is_large || !response.announcers.is_empty() || self.mentioned.contains(*uid);
+        let members = m.get::<Channel>(&self.channel);
+        expect("the members", Vec::from_iter(&response.uids), members.members.keys().filter(is_needed).collect())
+    }
+}

@@ -1,0 +1,136 @@
+//! Edits, recalls and the update feed (docs/guide/editing.md).
+
+use super::{Reply, Result, Rule, ensure, expect, limit, require};
+use crate::history::requests::{RequestCall, SPAM_REASON, is_spam};
+use crate::model::execution::Model;
+use crate::model::state::{Deleted, Update, Updates};
+use std::rc::Rc;
+use wukong_api::api::{ApiResponse, MessageChange, ReadUpdates, UpdateMessage, UpdatePage};
+use wukong_api::error::ErrorCode;
+use wukong_api::ids::ChannelKey;
+use wukong_api::store::access::Action;
+use wukong_proto::Actor;
+
+/// Returns the version that `change` has already created if it is a retry, or the reason why it cannot be applied.
+fn earlier_result(update: &Update, change: &MessageChange) -> Result<Option<u64>> {
+    let MessageChange::Edit { expected_version, request_id, payload, .. } = change else {
+        return Ok(update.is_recalled.then(|| update.version()));
+    };
+    let mut recent = update.edits.iter().enumerate().rev().take(16);
+    if let Some((version, (_, earlier))) = recent.find(|(_, (id, _))| id == request_id) {
+        require(earlier == payload && version as u64 == *expected_version, ErrorCode::IdempotencyConflict)?;
+        return Ok(Some(expected_version + 1));
+    }
+    require(!update.is_recalled, ErrorCode::MessageNotUpdatable)?;
+    require(update.version() == *expected_version, ErrorCode::VersionConflict)?;
+    Ok(None)
+}
+
+impl Rule for UpdateMessage {
+    fn apply(&self, m: &Model<'_>, reply: Reply<'_, Self>) -> Result {
+        let Self { locator, change, author_rule, .. } = self;
+        let key = locator.resolve()?;
+        let mut edit = None;
+        if let MessageChange::Edit { expected_content_epoch, request_id, payload, .. } = change {
+            limit(request_id.len(), 128)?;
+            require(*expected_content_epoch == 0, ErrorCode::ContentEpochConflict)?;
+            edit = Some((request_id.clone(), payload.clone()));
+        }
+        let access =
+            m.authorize(&locator.actor, &key, if author_rule.is_some() { Action::Read } else { Action::Moderate });
+        let view = m.view(&locator.actor, &key, access, 0).require_access()?;
+        let message = view.by_id(self.message_id).ok_or(ErrorCode::MessageNotFound)?;
+        require(author_rule.is_none() || locator.actor.is_user(&message.from_uid), ErrorCode::EditNotAllowed)?;
+        let is_stream = message.setting.stream() && !message.update.is_recalled;
+        require(!message.flags.sync_once() && !(edit.is_some() && is_stream), ErrorCode::MessageNotUpdatable)?;
+        let expect_version = |version| {
+            let expected = (message.seq, version, edit.is_none());
+            reply.expect("the result", |r| (r.seq, r.revision.version, r.revision.is_recalled), expected)
+        };
+        // A retry succeeds even if the user has lost the right to make the change.
+        if let Some(version) = earlier_result(&message.update, change)? {
+            return expect_version(version);
+        }
+        if let Some(rule) = author_rule {
+            let is_backends = message.by_backend || message.update.is_moderated;
+            require(edit.is_none() || !is_backends, ErrorCode::EditNotAllowed)?;
+            let (earliest, latest) = message.stored.timestamp_ms;
+            let window_end = (earliest.saturating_add(rule.window_ms), latest.saturating_add(rule.window_ms));
+            require(rule.window_ms > 0 && !m.has_passed(window_end), ErrorCode::EditWindowExpired)?;
+        }
+        let actor = if author_rule.is_some() { &locator.actor } else { &Actor::Backend };
+        m.authorize_author(actor, &key, if edit.is_some() { Action::Edit } else { Action::Recall })?;
+        let is_intercepted = m.h.requests.intercepted_types.contains(&key.kind) && author_rule.is_some();
+        let is_rejected = is_intercepted && edit.as_ref().is_some_and(|(_, payload)| is_spam(payload));
+        require(!is_rejected || m.is_system_account(actor.login_uid()), SPAM_REASON)?;
+        m.modify(&key, |updates: &mut Updates| {
+            let update = Rc::make_mut(updates.entry(message.seq).or_default());
+            if let Some(version) = earlier_result(update, change)? {
+                return expect_version(version);
+            }
+            update.is_recalled = edit.is_none();
+            update.is_moderated |= edit.is_some() && author_rule.is_none();
+            update.edits.extend(edit.clone());
+            expect_version(update.version())
+        })
+    }
+}
+
+impl<'a> Model<'a> {
+    /// Returns this call and the calls that it continues, newest first.
+    pub(super) fn chain(&self) -> impl Iterator<Item = &'a RequestCall> + use<'a> {
+        std::iter::once(self.call()).chain(self.h.requests.predecessors(self.call()))
+    }
+
+    /// Returns the start of the first call of [`Self::chain`].
+    pub(super) fn chain_start(&self) -> u64 {
+        self.chain().last().map_or(0, |first| first.started)
+    }
+
+    /// Returns whether `seq` may have been hidden from `reader` during an earlier page of a feed.
+    pub(super) fn was_hidden(&self, reader: &Actor, key: &ChannelKey, seq: u64) -> bool {
+        self.could_since(self.chain_start(), |m| m.authorize(reader, key, Action::Read).is_ok_and(|floor| seq <= floor))
+    }
+}
+
+impl Rule for ReadUpdates {
+    fn apply(&self, m: &Model<'_>, reply: Reply<'_, Self>) -> Result {
+        let key = self.locator.resolve()?;
+        let reader = &self.locator.actor;
+        let view = m.read(reader, &key, self.floor).require_access()?;
+        let page = reply.get()?;
+        expect("reset_required", page.reset_required, m.call().previous.is_none())?;
+        ensure(page.updates.len() <= self.page_size(), format_args!("at most {} updates", self.page_size()))?;
+        page.updates.iter().try_for_each(|record| view.expect_visible(record).map(drop))?;
+        let deleted = m.get::<Deleted>(&key);
+        let kept = page.deleted.runs().iter().cloned().flatten().find(|seq| !deleted.contains(seq));
+        expect("a message that is reported as deleted, but exists", kept, None)?;
+        for (seq, id) in &page.deleted_ids {
+            let is_public = m.checker.messages.get(id).is_some_and(|(_, stored)| stored.record.audience().is_empty());
+            ensure(is_public && *seq > view.floor, format_args!("that the ID of seq {seq} stays hidden"))?;
+        }
+        if page.more || page.reset_required {
+            return Ok(());
+        }
+        // The reader has read the messages after its first call, and has learned everything else from the feed.
+        let pages = Vec::from_iter(m.chain().filter_map(update_page));
+        let first_call = m.chain().last().map_or((0, 0), |call| (call.started, call.ended));
+        let at_first = m.possible(first_call, |m| m.get::<Updates>(&key));
+        for (seq, update) in m.get::<Updates>(&key).iter().filter(|(seq, _)| view.by_seq(**seq).is_some()) {
+            let listed = pages.iter().flat_map(|page| &page.updates).filter(|record| record.seq == *seq);
+            let known = at_first.iter().filter_map(|updates| Some(updates.get(seq)?.version()));
+            let is_known =
+                listed.map(|record| record.version()).chain(known).any(|version| version >= update.version());
+            ensure(is_known || m.was_hidden(reader, &key, *seq), format_args!("an update of seq {seq}"))?;
+        }
+        let at_first = m.possible(first_call, |m| m.get::<Deleted>(&key));
+        let is_known = |seq: &u64| {
+            pages.iter().any(|page| page.deleted.contains(*seq)) || at_first.iter().any(|seqs| seqs.contains(seq))
+        };
+        expect("an unreported deletion", m.get::<Deleted>(&key).iter().find(|seq| !is_known(seq)), None)
+    }
+}
+
+fn update_page(call: &RequestCall) -> Option<&UpdatePage> {
+    if let Some(ApiResponse::Updates(page)) = &call.response { Some(page) } else { None }
+}

@@ -1,0 +1,83 @@
+//! Tokens, logouts and system accounts (http-api 8, semantics 3.9).
+
+use super::{Reply, Result, Rule, expect, limit, require};
+use crate::history::requests::PREFIX;
+use crate::model::execution::Model;
+use crate::model::state::{Credentials, SystemAccounts};
+use wukong_api::api::auth::{Authenticate, Credential};
+use wukong_api::api::{ChangeSystemUids, QuitDevices, SetToken, SystemUids};
+use wukong_api::error::{JwtError, LoginError};
+use wukong_api::ids::kind;
+use wukong_proto::ReasonCode;
+
+impl Rule for SetToken {
+    fn apply(&self, m: &Model<'_>, _: Reply<'_, Self>) -> Result {
+        let Self { uid, token, device_flag, device_level } = self.clone();
+        limit(token.len(), 16_384)?;
+        let flags = m.user(&uid).flags;
+        require(!flags.ban, ReasonCode::BAN)?;
+        require(!flags.disband, ReasonCode::DISBAND)?;
+        // A new master device replaces the previous one, and a visitor's token ends the anonymous sessions.
+        if device_level == 1 {
+            m.end_registrations(&uid, move |flag| flag == Some(device_flag));
+        } else if kind::is_visitor(&uid) {
+            m.end_registrations(&uid, |_| true);
+        }
+        m.update(&uid, move |credentials: &mut Credentials| _ = credentials.tokens.insert(device_flag, token.clone()));
+        Ok(())
+    }
+}
+
+impl Rule for QuitDevices {
+    fn apply(&self, m: &Model<'_>, _: Reply<'_, Self>) -> Result {
+        let Some(&first) = self.flags.first() else { return Ok(()) };
+        let flags = self.flags.clone();
+        m.end_registrations(&self.uid, move |flag| flag.is_none_or(|flag| flags.contains(&flag)));
+        let flags = self.flags.clone();
+        m.update(&self.uid, move |credentials: &mut Credentials| {
+            credentials.tokens.retain(|flag, _| !flags.contains(flag));
+            credentials.logouts.insert(flags.iter().all(|flag| *flag == first).then_some(first));
+        });
+        Ok(())
+    }
+}
+
+/// The times in the generated claims are 0 or in the far future, so the results do not depend on the clocks.
+impl Rule for Authenticate {
+    fn apply(&self, m: &Model<'_>, reply: Reply<'_, Self>) -> Result {
+        let Credentials { tokens, logouts } = &*m.get(&self.uid);
+        let error = match &self.credential {
+            Credential::Stored { token, device_flag } => {
+                (tokens.get(device_flag) != Some(token)).then_some(LoginError::WrongToken)
+            }
+            Credential::Jwt(claims) if claims.expires_ms == 0 => Some(LoginError::Jwt(JwtError::Expired)),
+            Credential::Jwt(claims) if claims.not_before_ms > 0 => Some(LoginError::Jwt(JwtError::NotYetValid)),
+            Credential::Jwt(claims) => {
+                let applies = |logout: &Option<u8>| logout.zip(claims.device_flag).is_none_or(|(a, b)| a == b);
+                (claims.issued_ms == 0 && logouts.iter().any(applies)).then_some(LoginError::Jwt(JwtError::Revoked))
+            }
+        };
+        // Only a caller with a valid credential learns of a ban.
+        expect("the error", *reply.get()?, error.or(m.user(&self.uid).flags.ban.then_some(LoginError::Banned)))
+    }
+}
+
+impl Rule for ChangeSystemUids {
+    fn apply(&self, m: &Model<'_>, _: Reply<'_, Self>) -> Result {
+        let add = self.add;
+        let uids = SystemAccounts::from_iter(self.uids.iter().filter(|uid| uid.starts_with(PREFIX)).cloned());
+        uids.iter().try_for_each(|uid| limit(uid.len(), 120))?;
+        limit(uids.len(), 1_000)?;
+        m.update_eventually((), move |accounts: &mut SystemAccounts| {
+            *accounts = if add { &*accounts | &uids } else { &*accounts - &uids };
+        });
+        Ok(())
+    }
+}
+
+impl Rule for SystemUids {
+    fn apply(&self, m: &Model<'_>, reply: Reply<'_, Self>) -> Result {
+        let own = reply.get()?.iter().filter(|uid| uid.starts_with(PREFIX));
+        expect("the accounts", &own.cloned().collect(), &*m.get::<SystemAccounts>(()))
+    }
+}

@@ -1,0 +1,52 @@
+//! The `requests` line of a scenario. The workload itself is in `sim/src/world/requests`.
+
+use super::Scenario;
+use super::line::{Nanos, lines};
+use anyhow::{Result, bail};
+use wukong_api::ids::channel_type::{DATA, INFO, LIVE};
+
+/// The channel type of the workload's group that has an interceptor.
+pub const GROUP_TYPE: u8 = 201;
+
+lines! {
+    /// The `requests` line: six users and a backend that send any API request. They have their own channels and their
+    /// own hook receiver, and the [model](crate::model) checks the results.
+    Requests "requests" {
+        /// Mean duration between two bursts of requests. 0 disables the workload.
+        think: Nanos = Nanos(0),
+        /// The channel type of the open channel: 6, 7 or 9. No `groups` line may have this type.
+        room_type: u8 = LIVE,
+    }
+}
+
+impl Requests {
+    /// Returns whether the scenario has this workload.
+    #[must_use]
+    pub const fn is_enabled(&self) -> bool {
+        self.think.0 > 0
+    }
+}
+
+impl Scenario {
+    pub(super) fn unused_open_types(&self) -> Vec<u8> {
+        let is_unused = |kind: &u8| self.groups.iter().all(|groups| groups.channel_type != *kind);
+        [LIVE, DATA, INFO].into_iter().filter(is_unused).collect()
+    }
+
+    pub(super) fn check_requests(&self) -> Result<()> {
+        if self.node.history_joined && !self.groups.is_empty() {
+            bail!("node: history_joined=on does not support `groups` lines; use a `requests` line");
+        }
+        if !self.requests.is_enabled() {
+            return Ok(());
+        }
+        if !self.feeds.is_empty() || !self.interceptors.is_empty() {
+            bail!("requests: the workload has its own hooks; remove the `feed` and `interceptor` lines");
+        }
+        let shares_group_type = self.groups.iter().any(|groups| groups.channel_type == GROUP_TYPE);
+        if shares_group_type || !self.unused_open_types().contains(&self.requests.room_type) {
+            bail!("requests: room_type must be 6, 7 or 9, and no groups may have that type or {GROUP_TYPE}");
+        }
+        Ok(())
+    }
+}
