@@ -182,7 +182,8 @@ pub fn stored_key_for_send(from: &str, id: &str, kind: u8) -> Result<ChannelKey,
 /// participants cannot be determined or `login_uid` is not one of them.
 pub fn stored_key_for_read(login_uid: &str, id: &str, kind: u8) -> Result<ChannelKey, ReasonCode> {
     let base = base_id(id);
-    if base.len() > limits::CHANNEL_ID_MAX {
+    let has_long_uid = kind == channel_type::PERSON && base.split('@').any(|uid| uid.len() > limits::UID_MAX);
+    if has_long_uid || base.len() > limits::CHANNEL_ID_MAX {
         return Err(ReasonCode::CHANNEL_ID_ERROR);
     }
     let composed = matches!(kind, channel_type::PERSON | channel_type::AGENT) && split(base).is_some();
@@ -239,6 +240,16 @@ pub fn person_key(uid: &Text) -> ChannelKey {
 #[cfg(test)]
 mod tests {
     use crate::ids::channel::*;
+
+    #[test]
+    fn stored_form_of_a_chat_has_only_valid_uids() {
+        for login_uid in ["", "ann"] {
+            let key =
+                |length| stored_key_for_read(login_uid, &compose("ann", &"b".repeat(length)), channel_type::PERSON);
+            assert!(key(limits::UID_MAX).is_ok());
+            assert_eq!(key(limits::UID_MAX + 1), Err(ReasonCode::CHANNEL_ID_ERROR));
+        }
+    }
 
     #[test]
     fn compose_is_symmetric_and_split_reverses_it() {
