@@ -30,12 +30,6 @@ impl<T> CommitWaiters<T> {
         self.queue.pop_front_if(|(index, _)| *index <= hw)
     }
 
-    /// Returns the number of waiters in the queue.
-    #[must_use]
-    pub fn len(&self) -> usize {
-        self.queue.len()
-    }
-
     /// Returns `true` if the queue holds no waiters.
     #[must_use]
     pub fn is_empty(&self) -> bool {

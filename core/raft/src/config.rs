@@ -212,14 +212,8 @@ impl ConfigHistory {
         self.configs.insert(0, (index, config));
     }
 
-    /// Returns the configuration that was active at `index`, or the oldest retained one if `index` is before the
-    /// history.
-    #[must_use]
-    pub fn at(&self, index: u64) -> &Arc<Config> {
-        &self.entry_at(index).1
-    }
-
-    /// Like [`Self::at`], but also returns the log index of the configuration.
+    /// Returns the configuration that was active at `index` and its log index, or the oldest retained one if `index` is
+    /// before the history.
     #[must_use]
     pub fn entry_at(&self, index: u64) -> &(u64, Arc<Config>) {
         &self.configs[self.configs.iter().rposition(|(at, _)| *at <= index).unwrap_or(0)]
@@ -298,7 +292,7 @@ mod tests {
         let mut h = ConfigHistory::new(alloc::vec![(0, c(0))]);
         h.push(4, c(1));
         h.push(9, c(2));
-        assert_eq!((h.index(), h.at(8).version, h.at(3).version), (9, 1, 0));
+        assert_eq!((h.index(), h.entry_at(8).1.version, h.entry_at(3).1.version), (9, 1, 0));
         h.commit_to(5);
         assert_eq!(h.all().len(), 2);
         assert!(h.roll_back(6));

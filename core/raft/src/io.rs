@@ -5,7 +5,7 @@
 //! Some variants apply to only one mode. An *elected* group (a slot) elects its leader. An *inherited* group (a
 //! channel) takes its epoch (Raft term), leader and members from its slot.
 
-use super::config::{Config, Replica};
+use super::config::Replica;
 use super::group::Role;
 use super::journal::WriteToken;
 use super::message::{Entry, Envelope, Item, RefuseKind, Snapshot};
@@ -164,10 +164,6 @@ pub enum Op {
     Compact {
         /// Position of the last removed entry, which becomes the base of the log.
         base: Position,
-        /// The configuration that was active at `base`.
-        config: Arc<Config>,
-        /// Log index of `config`.
-        config_index: u64,
     },
     /// Stores the commit index, so that the replica starts from it when it is loaded again.
     CommitHint {

@@ -87,10 +87,9 @@ impl RaftGroup {
     fn compact_log(&mut self, new_base: u64) {
         if new_base > self.log.base.index && self.install.is_none() {
             let base = Position { epoch: self.log.epoch_of(new_base), index: new_base };
-            let (config_index, config) = self.config_history.entry_at(new_base).clone();
             self.log.rebase(base);
             self.tail.trim(new_base, 0);
-            self.persist([Op::Compact { base, config, config_index }]);
+            self.persist([Op::Compact { base }]);
         }
     }
 

@@ -192,7 +192,7 @@ impl Slot {
                 let to = keys::table_end(self.id, keys::table::EPOCH_MARKER);
                 ctx.batch().delete_range(Family::Raft, &from, &to);
             }
-            Op::Compact { base, .. } => self.compact(ctx, base),
+            Op::Compact { base } => self.compact(ctx, base),
             Op::CommitHint { hw } => {
                 let hint = CommitHint { hw, base: self.group.as_ref().map_or(Position::default(), |g| g.log().base) };
                 ctx.batch().put_with(Family::Raft, &keys::singleton(self.id, COMMIT_HINT), |out| hint.encode(out));

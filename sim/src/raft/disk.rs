@@ -98,7 +98,7 @@ impl ItemLog {
                 self.entries.clear();
                 self.configs = vec![(snapshot.config_index, Arc::clone(&snapshot.config))];
             }
-            Op::Compact { base, .. } => self.compact_to(*base),
+            Op::Compact { base } => self.compact_to(*base),
             Op::HardState { .. } | Op::CommitHint { .. } => {}
         }
     }

@@ -55,7 +55,7 @@ impl Disk {
                 }
                 self.snapshot = Some(Arc::clone(snapshot));
             }
-            Op::Compact { base, .. } => self.compact(*base),
+            Op::Compact { base } => self.compact(*base),
             Op::CommitHint { hw } => self.hw = self.hw.max(*hw),
         }
     }

@@ -125,7 +125,7 @@ pub fn op(op: &Op) -> Option<String> {
             format_position(snapshot.base),
             if *keep_log { ", keeping its log" } else { "" }
         )),
-        Op::Compact { base, .. } => Some(format!("compacts its log up to {}", format_position(*base))),
+        Op::Compact { base } => Some(format!("compacts its log up to {}", format_position(*base))),
     }
 }
 
