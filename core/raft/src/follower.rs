@@ -11,7 +11,7 @@
 use super::config::Replica;
 use super::group::{Alarm, Mode, Op, RaftGroup, Role};
 use super::message::{Body, Fetch, Item, Message, RefuseKind};
-use crate::limits::PRUNED_INDEX_MAX;
+use crate::limits::{PRUNED_INDEX_MAX, REMOVED_CAMPAIGN_DELAY_FACTOR};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -346,10 +346,10 @@ impl RaftGroup {
                 self.follower_state.retry_at = Instant::NEVER;
                 self.emit_role();
             }
-            // This replica was removed from the group, so postpone its next campaign for a long time. If it is added
-            // again, the leader will contact it.
+            // This replica was removed from the group, so postpone its next campaign. The delay is limited, because
+            // the message may have arrived only after this replica was added again.
             RefuseKind::Removed if self.config.mode == Mode::Elected => {
-                self.election_at = self.now + self.config.timing.election_timeout * 60;
+                self.election_at = self.now + self.config.timing.election_timeout * REMOVED_CAMPAIGN_DELAY_FACTOR;
                 if matches!(self.role, Role::PreCandidate | Role::Candidate) {
                     self.role = Role::Follower;
                 }

@@ -10,6 +10,8 @@ pub const PROBE_BYTES: usize = 4 * KIB;
 /// Delay between the election campaigns of two followers whose links to the leader broke. The followers start one after
 /// the other, which avoids split votes.
 pub const ELECTION_STAGGER: Duration = Duration::from_millis(50);
+/// Number of election timeouts for which a replica does not campaign after a leader has rejected it as removed.
+pub const REMOVED_CAMPAIGN_DELAY_FACTOR: u32 = 5;
 /// Multiplier of `SLOT_LOG_MAX` for a replica that was sent a snapshot and has not caught up yet.
 pub const SNAPSHOT_CATCH_UP_FACTOR: u64 = 20;
 /// Time for which the new leader of a fully committed channel log waits for a proposal before it contacts its peers.

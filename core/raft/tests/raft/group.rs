@@ -97,6 +97,14 @@ fn sole_voter_stays_confirmed_while_its_learner_is_unreachable() {
     assert!(world.now.since(confirmed_at).as_millis() <= 100, "{confirmed_at:?}");
 }
 
+#[test]
+fn late_notice_of_removal_does_not_leave_group_without_leader() {
+    let mut world = start("cluster voters=A learners=B; time 1s; hold A>B Refuse; config A remove-learner B; time 1s");
+    assert!(world.net.iter().any(|m| m.message.name() == "Refuse"), "A must have rejected B as removed");
+    run(&mut world, "config A add-learner B; time 1s; config A replace B; time 1s; partition A>B EndEpoch");
+    run(&mut world, "config A leave-joint; stabilize; expect no-leader; heal; time 10s; expect leader B");
+}
+
 /// The world compares each steady step with the general step. This test shows that the steady steps are taken.
 #[test]
 fn ordinary_appends_need_only_steady_steps() {
