@@ -5,11 +5,12 @@
 //! ones of its shard. This is the contract of the storage thread in docs/internals/storage.md.
 
 use bytes::Bytes;
+use std::borrow::Cow;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 use wukong_core::error::StoreFault;
-use wukong_core::store::{Family, HeldSnapshots, Load, QueryResult, Snapshot, Write, WriteBatch, visit_rows};
+use wukong_core::store::{Family, HeldSnapshots, Load, QueryResult, Snapshot, Write, WriteBatch};
 
 /// A stored value and the batch that wrote it.
 #[derive(Clone, Debug)]
@@ -18,6 +19,15 @@ pub struct Row {
     pub value: Bytes,
     /// Number of the batch that wrote the value. The first batch has number 1.
     pub batch_no: u64,
+}
+
+/// The way in which a row is corrupt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Corruption {
+    /// The checksum of the row's block fails, and with it each read that touches the row.
+    Unreadable,
+    /// A read returns other bytes, so only the row's own checksum fails.
+    Garbled,
 }
 
 type ColumnFamily = BTreeMap<Bytes, Row>;
@@ -47,8 +57,8 @@ pub struct Disk {
     /// The key of a row that a shard changed while another shard's write of it was unsynced. A parallel storage round
     /// could apply the two writes in either order.
     pub shared_row: Option<Bytes>,
-    /// The key and the `batch_no` of each log row that fails its checksum.
-    pub corrupt_rows: BTreeMap<Bytes, u64>,
+    /// The rows that were corrupted, each with its `batch_no` at that time, by column family and key.
+    corrupted: [BTreeMap<Bytes, (u64, Corruption)>; Family::ALL.len()],
 }
 
 impl Disk {
@@ -161,26 +171,51 @@ impl Disk {
         self.column_families[family as usize].get(key)
     }
 
-    /// Makes the log row `key` unreadable until it is written again.
-    pub fn corrupt(&mut self, key: [u8; 18]) {
-        let row = self.row(Family::Log, &key).map(|row| (Bytes::copy_from_slice(&key), row.batch_no));
-        self.corrupt_rows.extend(row);
+    /// Corrupts the row `key` until it is written again. Only loads notice that: [`Self::row`] returns the intact row.
+    pub fn corrupt(&mut self, family: Family, key: &[u8], corruption: Corruption) {
+        let entry = self.row(family, key).map(|row| (Bytes::copy_from_slice(key), (row.batch_no, corruption)));
+        self.corrupted[family as usize].extend(entry);
     }
 
-    /// Returns whether the log row `key` exists and is unreadable.
+    /// Returns whether the row `key` exists and is corrupt.
     #[must_use]
-    pub fn is_corrupt(&self, key: &[u8]) -> bool {
-        self.corrupt_rows.get(key).is_some_and(|no| self.row(Family::Log, key).is_some_and(|row| row.batch_no == *no))
+    pub fn is_corrupt(&self, family: Family, key: &[u8]) -> bool {
+        self.row(family, key).is_some_and(|row| self.corruption_of(family, key, row).is_some())
     }
 
-    /// Returns whether any row is unreadable.
+    /// Returns the keys of the rows that were ever corrupted. They may have been written again or deleted since.
+    pub fn corrupted_keys(&self, family: Family) -> impl Iterator<Item = &Bytes> {
+        self.corrupted[family as usize].keys()
+    }
+
+    /// Returns whether `key` is among the [`Self::corrupted_keys`].
+    #[must_use]
+    pub fn was_corrupted(&self, family: Family, key: &[u8]) -> bool {
+        self.corrupted[family as usize].contains_key(key)
+    }
+
+    /// Returns whether any row is corrupt.
     #[must_use]
     pub fn has_corrupt_rows(&self) -> bool {
-        self.corrupt_rows.keys().any(|key| self.is_corrupt(key))
+        Family::ALL.into_iter().any(|family| self.corrupted_keys(family).any(|key| self.is_corrupt(family, key)))
     }
 
-    fn verify(&self, family: Family, key: &[u8]) -> Result<(), StoreFault> {
-        if family == Family::Log && self.is_corrupt(key) { Err(StoreFault::Corrupt) } else { Ok(()) }
+    fn corruption_of(&self, family: Family, key: &[u8], row: &Row) -> Option<Corruption> {
+        let (batch_no, corruption) = self.corrupted[family as usize].get(key)?;
+        (*batch_no == row.batch_no).then_some(*corruption)
+    }
+
+    /// Returns the value that a load gets for `row`.
+    fn read<'a>(&self, family: Family, key: &[u8], row: &'a Row) -> Result<Cow<'a, Bytes>, StoreFault> {
+        match self.corruption_of(family, key, row) {
+            None => Ok(Cow::Borrowed(&row.value)),
+            Some(Corruption::Unreadable) => Err(StoreFault::Corrupt),
+            Some(Corruption::Garbled) => {
+                let mut value = row.value.to_vec();
+                value.iter_mut().skip(row.value.len() / 2).take(1).for_each(|byte| *byte ^= 1);
+                Ok(Cow::Owned(value.into()))
+            }
+        }
     }
 
     /// Returns the row that `key` would have after a crash that loses all unsynced writes.
@@ -231,7 +266,7 @@ pub struct SyncedView<'a>(pub &'a Disk);
 
 impl Snapshot for SyncedView<'_> {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreFault> {
-        Ok(self.0.durable_row(family, key).map(|r| r.value.clone()))
+        self.0.durable_row(family, key).map(|row| self.0.read(family, key, row).map(Cow::into_owned)).transpose()
     }
 
     fn scan(
@@ -248,7 +283,7 @@ impl Snapshot for SyncedView<'_> {
 
 impl Snapshot for Disk {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreFault> {
-        self.verify(family, key).map(|()| self.row(family, key).map(|r| r.value.clone()))
+        self.row(family, key).map(|row| self.read(family, key, row).map(Cow::into_owned)).transpose()
     }
 
     fn scan(
@@ -259,13 +294,13 @@ impl Snapshot for Disk {
         reverse: bool,
         visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), StoreFault> {
-        let rows = self.rows(family, from, to).map(|(key, row)| (&**key, &*row.value));
-        let mut result = Ok(());
-        visit_rows(rows, reverse, &mut |key, value| {
-            result = self.verify(family, key);
-            result.is_ok() && visit(key, value)
-        });
-        result
+        let mut rows = self.rows(family, from, to);
+        while let Some((key, row)) = if reverse { rows.next_back() } else { rows.next() } {
+            if !visit(key, &self.read(family, key, row)?) {
+                break;
+            }
+        }
+        Ok(())
     }
 }
 

@@ -119,6 +119,16 @@ pub trait SimStateMachine: Sized {
         None
     }
 
+    /// Returns the production shard, or `None` if `self` only mirrors one.
+    fn as_shard(&self) -> Option<&Shard> {
+        None
+    }
+    /// Enables the shard's timeline with the smallest size, and the measurement of its handlers.
+    #[must_use]
+    fn with_diagnostics(self) -> Self {
+        self
+    }
+
     /// Returns the shard's instrumentation, or `None` if it has none.
     fn instruments(&mut self) -> Option<&mut Instruments> {
         None
@@ -136,6 +146,14 @@ impl SimStateMachine for Shard {
         let mut shard = Self::new(config, boot, seed.clone(), now)?;
         Self::instruments(&mut shard).enable(&seed.jitter);
         Ok(shard)
+    }
+
+    fn as_shard(&self) -> Option<&Shard> {
+        Some(self)
+    }
+
+    fn with_diagnostics(self) -> Self {
+        self.with_timeline(1).with_stopwatch(|| 0)
     }
 
     fn instruments(&mut self) -> Option<&mut Instruments> {

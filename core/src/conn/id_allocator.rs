@@ -22,6 +22,7 @@ use crate::clock::IdLease;
 use crate::ctx::{Ctx, PersistWaiter};
 use crate::error::StoreFault;
 use crate::ids::{ID_EPOCH_MS, SlotId};
+use crate::instrument::Site;
 use crate::output::PersistClass;
 use crate::store::keys;
 use crate::store::rows::{Counter, RowFormat};
@@ -66,6 +67,8 @@ pub struct MessageIdAllocator {
     sync_requested: bool,
     /// The unit after the last allocated one.
     next: u64,
+    /// Whether the simulator withholds all IDs until the next reservation is durable.
+    has_injected_shortage: bool,
 }
 
 impl MessageIdAllocator {
@@ -157,6 +160,7 @@ impl MessageIdAllocator {
     /// Extends the block after the reservation has become durable. The caller must resume everything that is waiting
     /// for an ID.
     pub fn on_reserved(&mut self) {
+        self.has_injected_shortage = false;
         self.block_end_ms = self.reserving_to_ms.take().unwrap_or(self.block_end_ms);
     }
 
@@ -186,7 +190,8 @@ impl MessageIdAllocator {
             return None;
         }
         let clock_ms = ctx.steady_ms().max(ID_EPOCH_MS);
-        let unit = self.find_unit(clock_ms, ctx.clock.id_lease);
+        self.has_injected_shortage |= ctx.instruments.inject(Site::MessageIdsUsedUp, None);
+        let unit = self.find_unit(clock_ms, ctx.clock.id_lease).filter(|_| !self.has_injected_shortage);
         self.next = unit.map_or(self.next, |unit| unit + 1);
         let used_to_ms = clock_ms.max(self.next / IDS_PER_MS);
         // If this caller got an ID, no caller is waiting for the write. It then needs no disk sync of its own, and
@@ -196,6 +201,7 @@ impl MessageIdAllocator {
             None if used_to_ms + RESERVE_AHEAD_MS >= self.block_end_ms => {
                 self.reserve(ctx, used_to_ms.max(self.block_end_ms) + ID_BLOCK_MS, class);
             }
+            None if self.has_injected_shortage => self.reserve(ctx, self.block_end_ms, class),
             // A caller is now waiting for a reservation that was written without a disk sync. Write the row again.
             Some(to_ms) if unit.is_none() && !self.sync_requested => self.reserve(ctx, to_ms, class),
             _ => {}

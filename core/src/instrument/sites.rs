@@ -93,6 +93,8 @@ sites! {
     OutboxEvicted = HARMLESS 2,
     /// The outbox cancels a rescan, as if its target slots had stalled again.
     RescanCanceled = HARMLESS 1,
+    /// A shard has no message IDs until its next reservation is durable.
+    MessageIdsUsedUp = DISRUPTIVE 4,
 }
 
 impl Site {

@@ -55,10 +55,8 @@ fn replay_all(recordings: Vec<Recording>, print_range: Option<(u64, u64)>) -> bo
 fn load_recordings(folder: &Path) -> Result<Vec<Recording>> {
     let key_file = folder.join(KEY_FILE);
     let hex = std::fs::read_to_string(&key_file).map_err(|e| anyhow!("{}: {e}", key_file.display()))?;
-    let key = RecorderKey(
-        parse_key(hex.trim())
-            .ok_or_else(|| anyhow!("{}: invalid key, expected 64 hexadecimal digits", key_file.display()))?,
-    );
+    let key = RecorderKey::from_hex(&hex)
+        .ok_or_else(|| anyhow!("{}: invalid key, expected 64 hexadecimal digits", key_file.display()))?;
     let entries = std::fs::read_dir(folder).map_err(|e| anyhow!("{}: {e}", folder.display()))?;
     let mut files: Vec<_> = entries.filter_map(|e| e.ok().map(|e| e.path())).collect();
     files.retain(|f| f.extension().is_some_and(|e| e == "rec"));
@@ -68,15 +66,4 @@ fn load_recordings(folder: &Path) -> Result<Vec<Recording>> {
         Recording::open(Bytes::from(bytes), &key).map_err(|error| anyhow!("{}: {error}", file.display()))
     };
     files.iter().map(open).collect()
-}
-
-fn parse_key(hex: &str) -> Option<[u8; 32]> {
-    let mut key = [0; 32];
-    if hex.len() != 64 || !hex.is_ascii() {
-        return None;
-    }
-    for (i, byte) in key.iter_mut().enumerate() {
-        *byte = u8::from_str_radix(&hex[2 * i..2 * i + 2], 16).ok()?;
-    }
-    Some(key)
 }

@@ -126,7 +126,7 @@ impl<M: SimStateMachine> World<M> {
 
     /// Checks that a node on an older copy sends nothing except the frames of the store check.
     pub(super) fn check_sender_store(&mut self, n: usize, frame: &[u8]) {
-        if matches!(self.nodes[n].storage.state, StoreState::RolledBack { .. }) && !CheckFrame::matches(frame) {
+        if self.nodes[n].storage.is_rolled_back() && !CheckFrame::matches(frame) {
             self.report_violation("ROLLBACK", format!("n{n} takes part in the cluster with an older copy of its disk"));
         }
     }

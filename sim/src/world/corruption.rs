@@ -1,22 +1,27 @@
-//! The fault `bit-rot`, which makes single messages on a disk unreadable, and its checks (LAST-COPY, BIT-ROT).
+//! The fault `bit-rot`, which corrupts single rows of a disk, and its checks (LAST-COPY, BIT-ROT).
 //!
 //! A row stays corrupt across restarts, until the server overwrites or deletes it. A process learns of the corruption
 //! only from a read that touches the row, or from the scrub.
+//!
+//! The fault spares each row whose corruption the cluster is not designed to survive (docs/internals/membership.md).
 
-use super::ground_truth::channel_head_by_key;
+use super::ground_truth::{channel_head_by_key, channels_on_disk};
 use super::quorums::{CommittedMessage, ReplicaLog};
 use super::{Event, Phase, World};
+use crate::disk::Corruption;
 use crate::state_machine::SimStateMachine;
 use crate::world::timeline::Kind;
+use bytes::Bytes;
 use wukong_check::clock::SEC;
 use wukong_check::history::NodeSet;
 use wukong_check::history::cluster::FaultSite;
-use wukong_check::scenario::fault::FaultKind;
+use wukong_check::scenario::fault::{CorruptData, FaultFields, FaultKind};
 use wukong_core::Input;
 use wukong_core::api::ApiResponse;
 use wukong_core::error::{Refusal, StoreFault};
-use wukong_core::ids::{ChannelKey, SlotId, slot_of};
-use wukong_core::store::keys;
+use wukong_core::ids::{ChannelKey, Position, SlotId, slot_of};
+use wukong_core::store::keys::{self, table};
+use wukong_core::store::{Family, Record, Write, WriteBatch};
 
 /// Maximum number of rows that one fault corrupts.
 const ROWS_MAX: usize = 256;
@@ -27,20 +32,147 @@ const RESIGN_TIMEOUT: u64 = 5 * SEC;
 pub(super) type ChannelMessage = (ChannelKey, CommittedMessage);
 
 impl<M: SimStateMachine> World<M> {
+    /// Runs the `bit-rot` fault `f` at node `n`.
+    pub(super) fn start_bit_rot(&mut self, n: usize, f: &FaultFields) {
+        let corruption = if f.garbled { Corruption::Garbled } else { Corruption::Unreadable };
+        match f.data {
+            CorruptData::Messages => self.corrupt_messages(n, f.share, corruption),
+            CorruptData::Heads => self.corrupt_heads(n, f.share, corruption),
+            data => self.corrupt_state(n, data, f.share, corruption),
+        }
+        self.schedule(f.duration.0, Event::Scrub(n));
+    }
+
+    /// Returns the end of the log of `channel` on node `n`, if it is quiesced and its head row is durable.
+    fn quiesced_end(&self, n: usize, channel: &ChannelKey) -> Option<Position> {
+        let disk = &self.nodes[n].storage.disk;
+        let slot = slot_of(&channel.id, self.scenario.node.slots);
+        let head = channel_head_by_key(disk, self.scenario.node.slots, channel)?;
+        let is_durable = disk.row(Family::Raft, &keys::head(slot, channel))?.batch_no <= disk.synced();
+        let is_dirty = disk.row(Family::Raft, &keys::dirty(slot, channel)).is_some();
+        (is_durable && !is_dirty && head.distributed == head.end.index).then_some(head.end)
+    }
+
+    /// Returns whether node `n` has a readable head row of `channel`.
+    fn has_intact_head(&self, n: usize, channel: &ChannelKey) -> bool {
+        let key = keys::head(slot_of(&channel.id, self.scenario.node.slots), channel);
+        !self.nodes[n].storage.disk.is_corrupt(Family::Raft, &key)
+    }
+
+    /// Returns whether the head row of `channel` on node `n` could be rebuilt: all voters have the same quiesced log,
+    /// another one has an intact head row, and `n` can read the end of its log. That read touches two rows.
+    fn can_rebuild_head(&self, n: usize, channel: &ChannelKey) -> bool {
+        let disk = &self.nodes[n].storage.disk;
+        let slot = slot_of(&channel.id, self.scenario.node.slots);
+        let Some(head) = channel_head_by_key(disk, self.scenario.node.slots, channel) else { return false };
+        let [from, to] = [0, u64::MAX].map(|seq| keys::log(slot, head.channel_no, seq));
+        let mut last_rows = disk.rows(Family::Log, &from, &to).rev().take(2);
+        let has_source = |set: &NodeSet| {
+            set.iter().all(|other| self.quiesced_end(other, channel) == Some(head.end))
+                && set.iter().any(|other| other != n && self.has_intact_head(other, channel))
+        };
+        last_rows.all(|(key, _)| !disk.is_corrupt(Family::Log, key)) && self.lasting_voters(slot).iter().all(has_source)
+    }
+
+    /// Corrupts `share` per mille of the head rows of node `n` that could be rebuilt. Does nothing while a client may
+    /// send a message, after which the other voters would no longer match the log.
+    fn corrupt_heads(&mut self, n: usize, share: u32, corruption: Corruption) {
+        if !self.is_workload_paused() || self.devices.iter().any(|d| !d.pending.is_empty() || d.pending_resends > 0) {
+            return;
+        }
+        for channel in channels_on_disk(&self.nodes[n].storage.disk, self.scenario.node.slots) {
+            if self.can_rebuild_head(n, &channel) && self.rng.fault.chance(share) {
+                self.log_notable(Kind::Fault, Some(n), format_args!("has a corrupt head row of {channel:?}"));
+                self.coverage.hit("head row corrupted");
+                let key = keys::head(slot_of(&channel.id, self.scenario.node.slots), &channel);
+                self.nodes[n].storage.disk.corrupt(Family::Raft, &key, corruption);
+            }
+        }
+    }
+
+    /// Corrupts `share` per mille of the durable rows of the kind `data` on node `n`. That can stop its slots, so the
+    /// other nodes must be intact and keep all quorums.
+    fn corrupt_state(&mut self, n: usize, data: CorruptData, share: u32, corruption: Corruption) {
+        let is_corrupt = |other: usize| other != n && self.nodes[other].storage.disk.has_corrupt_rows();
+        if self.membership.members.iter().any(is_corrupt) || !self.survives_any_node() {
+            return;
+        }
+        let family = if data == CorruptData::Tables { Family::Meta } else { Family::Raft };
+        let is_selected = |key: &Bytes| match data {
+            CorruptData::NodeState => matches!(key[2], table::ID_BLOCK | table::CLOCK),
+            CorruptData::SlotState => key[2] <= table::COMMIT_HINT || key[2] == table::DIRTY,
+            _ => true,
+        };
+        let disk = &mut self.nodes[n].storage.disk;
+        let rows = disk.all_rows(family).filter(|(key, row)| is_selected(key) && row.batch_no <= disk.synced());
+        let selected: Vec<Bytes> = rows.map(|(key, _)| key.clone()).filter(|_| self.rng.fault.chance(share)).collect();
+        for key in selected.iter().take(ROWS_MAX) {
+            disk.corrupt(family, key, corruption);
+            self.coverage.hit("state row corrupted");
+        }
+        self.log_notable(Kind::Fault, Some(n), format_args!("has {} corrupt rows of {data:?}", selected.len()));
+    }
+
+    /// Counts the corrupt rows that node `n` replaces in `batch`, which must not be written yet. Returns whether the
+    /// batch deletes a corrupt head row with its log. The other voters must then have all committed messages.
+    pub(super) fn observe_row_repairs(&mut self, n: usize, batch: &WriteBatch) -> bool {
+        let mut deletes_log = false;
+        if self.nodes[n].storage.corruption_fault.is_none() {
+            return deletes_log;
+        }
+        for write in batch {
+            let (Write::Put { family, key, .. } | Write::Delete { family, key }) = write else { continue };
+            if !self.nodes[n].storage.disk.is_corrupt(family, key) {
+                continue;
+            }
+            match (write, family, key[2]) {
+                (Write::Put { value, .. }, Family::Log, _) => self.check_replacement(n, key, value),
+                (Write::Put { .. }, Family::Raft, table::HEAD) => self.coverage.hit("corrupt head row replaced"),
+                (_, Family::Raft, table::HEAD) => {
+                    self.coverage.hit("corrupt head row deleted");
+                    self.nodes[n].log_locations.clear();
+                    self.schedule_quorum_checks(super::triggers::slot_of_key(key));
+                    deletes_log = true;
+                }
+                _ => {}
+            }
+        }
+        deletes_log
+    }
+
+    /// Checks that node `n` replaces the corrupt log row `key` with the same message, or with a tombstone.
+    fn check_replacement(&mut self, n: usize, key: &[u8], value: &[u8]) {
+        self.coverage.hit("corrupt message replaced");
+        let seq = keys::parse_log_seq(key).unwrap_or_default();
+        let old = self.nodes[n].storage.disk.row(Family::Log, key).and_then(|row| Record::decode(seq, &row.value).ok());
+        let new = Record::decode(seq, &Bytes::copy_from_slice(value)).ok();
+        let is_same = |(old, new): (&Record, &Record)| {
+            old.epoch == new.epoch && (old.message_id == new.message_id || new.is_tombstone())
+        };
+        if !old.as_ref().zip(new.as_ref()).is_some_and(is_same) {
+            self.report_violation("BIT-ROT", format!("n{n} replaces the corrupt {old:?} with {new:?}"));
+        }
+    }
+
     /// Returns the key of the row if node `n` has a durable and readable copy of the message.
     fn intact_row(&self, n: usize, (channel, message): &ChannelMessage) -> Option<[u8; 18]> {
         let disk = &self.nodes[n].storage.disk;
         let slots = self.scenario.node.slots;
         let head = channel_head_by_key(disk, slots, channel)?;
         let key = keys::log(slot_of(&channel.id, slots), head.channel_no, message.seq);
-        (ReplicaLog::read(disk, slots, channel, *message).is_durable && !disk.is_corrupt(&key)).then_some(key)
+        let is_synced = disk.row(Family::Log, &key)?.batch_no <= disk.synced();
+        (is_synced
+            && ReplicaLog::read(disk, slots, channel, *message).has_message
+            && !disk.is_corrupt(Family::Log, &key))
+        .then_some(key)
     }
 
     /// Corrupts `share` per mille of the committed messages of node `n`. Spares a message unless every current and
     /// planned set of voters keeps an intact copy, because a row may always fail right after it was verified.
-    pub(super) fn corrupt_rows(&mut self, n: usize, share: u32) {
+    pub(super) fn corrupt_messages(&mut self, n: usize, share: u32, corruption: Corruption) {
         let sent = self.replicas.commits().map(|(c, message)| (self.history.channels[c as usize].key.clone(), message));
         let mut messages: Vec<ChannelMessage> = sent.chain(self.retention.acked_messages()).collect();
+        messages.retain(|(channel, _)| self.membership.members.iter().all(|n| self.has_intact_head(n, channel)));
         messages.retain(|_| self.rng.fault.chance(share));
         for message in messages.into_iter().take(ROWS_MAX) {
             let has_copy = |set: &NodeSet| set.iter().any(|o| o != n && self.intact_row(o, &message).is_some());
@@ -48,7 +180,7 @@ impl<M: SimStateMachine> World<M> {
             if let Some(key) = self.intact_row(n, &message).filter(|_| is_safe) {
                 self.log_notable(Kind::Fault, Some(n), format_args!("has a corrupt row of {message:?}"));
                 self.coverage.hit("row corrupted");
-                self.nodes[n].storage.disk.corrupt(key);
+                self.nodes[n].storage.disk.corrupt(Family::Log, &key, corruption);
                 self.history.hooks.corrupted_at.entry(message.0.clone()).or_insert(self.now);
                 self.corrupted.push(message);
             }
@@ -82,14 +214,21 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Opens a fault window of node `n`, which lasts until its process ends.
+    /// Records that the store has reported corruption to the process of node `n`, which must then give up its slots.
     pub(super) fn on_corruption_found(&mut self, n: usize) {
+        if self.nodes[n].storage.corruption_fault.is_none() {
+            self.schedule(RESIGN_TIMEOUT, Event::CheckResigned(n));
+        }
+        self.open_corruption_window(n);
+    }
+
+    /// Opens a fault window of node `n`, which lasts until its process ends.
+    pub(super) fn open_corruption_window(&mut self, n: usize) {
         if self.nodes[n].storage.corruption_fault.is_none() {
             self.coverage.hit("corruption found");
             self.nodes[n].storage.corruption_fault = Some(self.history.faults.len());
             self.history.faults.push((FaultKind::BitRot, self.now, u64::MAX));
             self.history.set_fault_site(FaultSite::Node(n as u8));
-            self.schedule(RESIGN_TIMEOUT, Event::CheckResigned(n));
         }
     }
 

@@ -43,11 +43,12 @@ impl<M: SimStateMachine> World<M> {
             FaultKind::Hook => return,
             FaultKind::BitRot if self.runtime.is_some() => return,
             FaultKind::BitRot => {
-                for node in self.resolve_fault_targets(&fault.fields) {
-                    self.corrupt_rows(node, fault.fields.share);
-                    self.schedule(fault.fields.duration.0, Event::Scrub(node));
-                }
-                return;
+                let targets = self.resolve_fault_targets(&fault.fields);
+                return targets.into_iter().for_each(|n| self.start_bit_rot(n, &fault.fields));
+            }
+            FaultKind::StrayFrames => {
+                let targets = self.resolve_fault_targets(&fault.fields);
+                return targets.into_iter().for_each(|n| self.nodes[n].process.stray_frames.due += fault.fields.after);
             }
             // Each injection is recorded when it happens.
             FaultKind::Inject => {

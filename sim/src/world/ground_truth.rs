@@ -323,7 +323,10 @@ impl<M: SimStateMachine> World<M> {
                 if !self.is_stored_elsewhere(n, channel, seq, id) {
                     self.record_event(HistoryEvent::Stored { channel, seq, intent, id, node: n as u8 });
                 }
-                self.check_fence(n, channel, location.0, &record, batch);
+                // A row repair takes its copy from any member.
+                if !self.nodes[n].storage.disk.was_corrupted(Family::Log, key) {
+                    self.check_fence(n, channel, location.0, &record, batch);
+                }
                 self.replicas.watch(n, shard_of(location.0, self.scenario.node.shards).0, channel);
             }
             _ if !may_be_stored => self

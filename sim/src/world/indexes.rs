@@ -12,11 +12,13 @@
 
 use super::World;
 use super::ground_truth::{channel_head_by_key, channel_log_by_key, channels_on_disk};
+use super::triggers::slot_of_key;
+use crate::disk::Disk;
 use crate::state_machine::SimStateMachine;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use wukong_core::ids::slot_of;
-use wukong_core::store::rows::{Counter, DedupRow, MessageLocation, RowFormat};
+use wukong_core::store::rows::{Counter, DedupRow, LogIdentity, MessageLocation, RowFormat};
 use wukong_core::store::{Family, keys};
 
 /// The messages of one sender in one channel log.
@@ -42,11 +44,25 @@ impl std::fmt::Display for RowOrigin<'_> {
     }
 }
 
+/// Returns whether an index row is the identity row or an id row of a log that a row repair has deleted. The repair
+/// keeps these rows, and marks the log with an empty identity.
+fn is_of_deleted_log(disk: &Disk, key: &[u8], value: &Bytes) -> bool {
+    let identity = match (key[2], MessageLocation::decode(value)) {
+        (keys::table::LOG_IDENTITY, _) => disk.row(Family::Index, key),
+        (keys::table::MESSAGE_ID, Ok(location)) => {
+            disk.row(Family::Index, &keys::log_identity(slot_of_key(key), location.channel_no))
+        }
+        _ => None,
+    };
+    identity.is_some_and(|row| row.value == LogIdentity::default().to_bytes())
+}
+
 impl<M: SimStateMachine> World<M> {
     /// Checks the indexes of all nodes at the end of a run. Each node's indexes are also checked whenever its process
     /// ends.
     pub fn check_all_indexes(&mut self) {
         (0..self.nodes.len()).for_each(|n| self.check_indexes(n));
+        self.check_row_formats();
     }
 
     pub(super) fn check_indexes(&mut self, n: usize) {
@@ -123,7 +139,7 @@ impl<M: SimStateMachine> World<M> {
             }
         }
         // A row repair cannot find the index rows of a corrupt message that is deleted.
-        let has_dropped_row = disk.corrupt_rows.keys().any(|key| !disk.is_corrupt(key))
+        let has_dropped_row = disk.corrupted_keys(Family::Log).any(|key| !disk.is_corrupt(Family::Log, key))
             && self.corrupted.iter().any(|(channel, message)| self.deleted_seqs(channel).contains(message.seq));
         let mut matched = 0;
         for (key, row) in disk.all_rows(Family::Index) {
@@ -135,6 +151,8 @@ impl<M: SimStateMachine> World<M> {
                         senders.get(key)
                     ));
                 }
+            } else if !expected.contains_key(key) && is_of_deleted_log(disk, key, &row.value) {
+                continue;
             } else if !expected.contains_key(key) && self.history.exempts("INDEX: row repair", has_dropped_row) {
                 continue;
             } else if expected.get(key).is_none_or(|(value, _)| *value != row.value) {

@@ -33,6 +33,12 @@ const OLD: JwtClaims =
 /// A JWT that is newer than every logout.
 const NEW: JwtClaims = JwtClaims { issued_ms: u64::MAX, ..OLD };
 
+/// The token with which a user logs in after the logout, always with the device flag 0.
+const REVOKED_TOKEN: &str = "eyJ.old.jwt";
+/// The reasons for which the verifier rejects a JWT.
+const VERIFIER_ERRORS: [JwtError; 5] =
+    [JwtError::Malformed, JwtError::Signature, JwtError::Claims, JwtError::Audience, JwtError::Issuer];
+
 /// The progress of one user.
 #[derive(Clone, Copy, Debug, Default)]
 struct UserState {
@@ -145,7 +151,7 @@ impl<M: SimStateMachine> World<M> {
     /// Tries to log in once at each node. The login oracle expects a rejection, because the token is not stored.
     fn connect_with_revoked_jwt(&mut self, user: usize) {
         if self.history.token_auth && !self.history.hooks.token_check {
-            self.try_token_once(&uid(user), 0, &"eyJ.old.jwt".into(), &self.running_nodes());
+            self.try_token_once(&uid(user), 0, &REVOKED_TOKEN.into(), &self.running_nodes());
         }
     }
 
@@ -198,8 +204,14 @@ impl<M: SimStateMachine> World<M> {
                 None => (OLD, &mut self.jwt.rng),
             };
             let delay = rng.below(20 * MS);
+            // The server must reject each of these results, as it rejects the revoked claims.
+            let result = match rng.below(if check.token == REVOKED_TOKEN { 4 } else { 1 }) {
+                0 | 1 => HookResult::Jwt(Box::new(claims)),
+                2 => HookResult::Jwt(Box::new(JwtClaims { device_flag: Some(2), ..NEW })),
+                _ => HookResult::InvalidJwt(*rng.pick(&VERIFIER_ERRORS)),
+            };
             let incarnation = self.incarnation(n);
-            let input = Input::HookCompleted { id, result: HookResult::Jwt(Box::new(claims)) };
+            let input = Input::HookCompleted { id, result };
             self.schedule(delay, Event::Arrive { node: n, shard, incarnation, input });
         }
         call.to == JWT_VERIFIER

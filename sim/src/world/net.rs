@@ -107,6 +107,10 @@ pub struct ClientConn {
     pub deferred_inputs: u32,
     /// `true` if CONNECT carried a token that was never stored.
     pub wrong_token: bool,
+    /// The required reaction if the client has sent an invalid handshake.
+    pub(crate) expected_refusal: Option<super::client::unusual_input::Refusal>,
+    /// `true` once the client has sent an `InputMarker::End`.
+    pub(crate) has_sent_end: bool,
     /// Time at which the shard last read from the connection, in nanoseconds.
     pub last_input_at: u64,
     /// `true` once the server has read an `InputMarker::End`.
@@ -148,6 +152,16 @@ pub struct ClientConn {
 }
 
 impl ClientConn {
+    /// Returns the bytes that the shard has read, has written, and still has in its output buffer.
+    pub(super) fn byte_counts(&self) -> [u64; 3] {
+        [self.server_read, self.server_written, self.buffered_bytes()]
+    }
+
+    /// Returns whether the shard has read all bytes of the client.
+    pub(super) const fn is_fully_read(&self) -> bool {
+        self.server_read == self.client_written
+    }
+
     /// Returns the number of written bytes that have not been reported to the shard as drained.
     fn buffered_bytes(&self) -> u64 {
         self.uncredited_bytes.saturating_sub(self.credited_bytes)
@@ -204,6 +218,8 @@ impl<M: SimStateMachine> World<M> {
             frozen: false,
             deferred_inputs: 0,
             wrong_token: false,
+            expected_refusal: None,
+            has_sent_end: false,
             last_input_at: self.now,
             input_ended: false,
             to_server: VecDeque::new(),
@@ -270,6 +286,7 @@ impl<M: SimStateMachine> World<M> {
     pub(crate) fn add_marker(&mut self, conn: ConnIx, marker: InputMarker) {
         let c = &mut self.conns[conn as usize];
         let end = c.client_written + c.client_buffer.len() as u64;
+        c.has_sent_end |= matches!(marker, InputMarker::End);
         c.markers.push_back((end, marker));
     }
 
@@ -296,7 +313,7 @@ impl<M: SimStateMachine> World<M> {
             let mut chunks = 0;
             while bytes.len() > 1 && chunks < 6 {
                 let n = 1 + self.rng.net.index(bytes.len() - 1);
-                let chunk = bytes.split_to(n);
+                let chunk = bytes.split_to(n.min(READ_BYTES_MAX));
                 self.send_to_server(conn, ToServer::Bytes(chunk));
                 chunks += 1;
             }
@@ -550,6 +567,7 @@ impl<M: SimStateMachine> World<M> {
         let shard = c.shard;
         self.discard_unread_bytes(n, shard, conn_id);
         self.coverage.record_close(reason);
+        self.check_close_reason(conn, reason);
         self.visible_trace.add_u64(u64::from(conn) << 8 | reason as u64);
         if matches!(reason, CloseReason::Idle) {
             let duration = self.now - self.conns[conn as usize].last_input_at;

@@ -27,6 +27,7 @@ use wukong_core::link::shard_msg::ShardLinkFault;
 use wukong_core::observation::Observation;
 use wukong_core::state_machine::DrainState;
 use wukong_core::{BootInfo, Effect, Input, Output, ShardConfig};
+use wukong_flight::Header;
 
 /// Time after which a node that is shutting down gracefully is forced to exit, in nanoseconds.
 const SHUTDOWN_TIMEOUT: u64 = 9 * SEC;
@@ -81,6 +82,9 @@ pub struct SimShard<M> {
     /// (`PageSizes::loads`), in nanoseconds. `None` if the last turn ended below the maximum.
     pub(super) throttled_since: Option<u64>,
     pub(super) load: ShardLoad,
+    /// The flight recording of the shard, while one is being written.
+    pub(super) recording: Option<super::flight::ShardRecording>,
+    pub(super) monitoring: super::monitoring::ShardMonitor,
 }
 
 impl<M> SimShard<M> {
@@ -108,6 +112,8 @@ impl<M> SimShard<M> {
             loads_in_flight: 0,
             throttled_since: None,
             load: ShardLoad::new(config),
+            recording: None,
+            monitoring: <_>::default(),
         }
     }
 
@@ -163,6 +169,9 @@ pub struct Process<M> {
     pub exit_pending: bool,
     /// `true` if all shards were notified that disk space is low.
     pub space_low: bool,
+    /// The revision of the shared settings with which the process has started.
+    pub(super) settings_revision: u64,
+    pub(super) stray_frames: super::stray_frames::StrayFrames,
 }
 
 impl<M> Process<M> {
@@ -185,6 +194,8 @@ impl<M> Default for Process<M> {
             pushes_in_flight: Vec::new(),
             exit_pending: false,
             space_low: false,
+            settings_revision: 0,
+            stray_frames: <_>::default(),
         }
     }
 }
@@ -307,14 +318,14 @@ impl<M: SimStateMachine> World<M> {
         for shard in 0..shard_count {
             let seed = self.shard_seed(n, shard, incarnation);
             let boot = BootInfo { store: self.node_replica(n).store, incarnation: Incarnation(incarnation) };
-            let config = self.shard_config(n, shard);
-            match M::start(config.clone(), boot, seed, now) {
-                Ok(machine) => shards.push(SimShard::new(machine, &config)),
+            match self.start_shard(n, Header { config: self.shard_config(n, shard), boot, seed, started_at: now }) {
+                Ok(sim_shard) => shards.push(sim_shard),
                 Err(e) => self.report_violation("BOOT", format!("failed to start shard: {e}")),
             }
         }
         let last_msg_arrivals = vec![0; usize::from(shard_count).pow(2)];
         self.nodes[n].process = Process { shards, up: true, incarnation, last_msg_arrivals, ..Process::default() };
+        self.nodes[n].process.settings_revision = self.settings_revision();
         self.nodes[n].storage.restart();
         self.nodes[n].log_locations.clear();
         self.coverage.starts += 1;
@@ -363,7 +374,7 @@ impl<M: SimStateMachine> World<M> {
                 let message = format!("the shard link from n{n} to n{} failed: {fault:?}", node_index(*node));
                 self.report_violation("SHARD-MSG", message);
             }
-            Observation::PeerFrameInvalid { node, error } => {
+            Observation::PeerFrameInvalid { node, error } if !self.nodes[n].process.stray_frames.was_malformed => {
                 let message = format!("n{n} received an invalid frame from n{}: {error:?}", node_index(*node));
                 self.report_violation("LINK", message);
             }
@@ -374,6 +385,9 @@ impl<M: SimStateMachine> World<M> {
                 }
             }
             Observation::ClockChanged { from, status } => self.on_clock_changed(n, *from, *status),
+            Observation::SlotStopped { .. } if self.nodes[n].storage.corruption_fault.is_some() => {
+                self.coverage.hit("corrupt slot stopped");
+            }
             Observation::SlotStopped { slot, reason } => {
                 self.report_violation("SLOT", format!("n{n} stopped slot {}: {reason}", slot.0));
             }
@@ -427,6 +441,7 @@ impl<M: SimStateMachine> World<M> {
         if let Some(fault) = self.nodes[n].storage.corruption_fault.take() {
             self.history.faults[fault].2 = self.now;
         }
+        self.replay_recording(n);
         let last_surviving_batch = self.nodes[n].storage.disk.written();
         self.record_event(HistoryEvent::Crash { node: n as u8, last_surviving_batch });
         self.nodes[n].process.up = false;
@@ -545,8 +560,10 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Adds the counters of all running shards to `coverage`. Call this once, at the end of the run.
+    /// Ends the flight recording, and adds the counters of all running shards to `coverage`. Call this once, at the end
+    /// of the run.
     pub fn collect_coverage(&mut self) {
+        self.replay_recording(0);
         for sim_shard in self.nodes.iter().flat_map(|node| &node.process.shards) {
             add_shard_counters(&mut self.coverage, sim_shard.machine.counters());
         }

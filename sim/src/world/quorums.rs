@@ -8,7 +8,7 @@
 use super::ground_truth::channel_head_by_key;
 use super::membership::SlotConfig;
 use super::{Event, World};
-use crate::disk::Disk;
+use crate::disk::{Disk, Row};
 use crate::state_machine::SimStateMachine;
 use wukong_check::clock::MS;
 use wukong_check::history::NodeSet;
@@ -49,12 +49,14 @@ impl ReplicaLog {
         let last = |family| {
             disk.rows(family, &from, &to).next_back().and_then(|(key, _)| keys::parse_log_seq(key)).unwrap_or(0)
         };
-        let row = disk.row(Family::Log, &key(message.seq));
-        let row = row.filter(|row| Record::decode(message.seq, &row.value).is_ok_and(|r| r.message_id == message.id));
+        let is_message = |row: &&Row| Record::decode(message.seq, &row.value).is_ok_and(|r| r.message_id == message.id);
+        let row = disk.row(Family::Log, &key(message.seq)).filter(is_message);
+        // A row repair overwrites a message, whose earlier row stays durable until the next sync.
+        let was_durable = || disk.durable_row(Family::Log, &key(message.seq)).filter(is_message).is_some();
         Self {
             end: (last(Family::EpochMarkers), last(Family::Log)),
             has_message: row.is_some(),
-            is_durable: row.is_some_and(|row| row.batch_no <= disk.synced()),
+            is_durable: row.is_some_and(|row| row.batch_no <= disk.synced() || was_durable()),
         }
     }
 }

@@ -8,7 +8,7 @@ use core::time::Duration;
 use wukong_check::clock::MS;
 use wukong_check::scenario::Size;
 use wukong_core::ShardConfig;
-use wukong_core::config::{AccessRules, HistoryVisibility};
+use wukong_core::config::{AccessRules, AddressLimits, HistoryVisibility};
 use wukong_core::ids::ShardId;
 use wukong_core::rng::Seed;
 use wukong_proto::Text;
@@ -49,6 +49,7 @@ impl<M: SimStateMachine> World<M> {
             manager_token: node.manager_token.then(|| Text::from_static(wukong_check::history::MANAGER_TOKEN)),
             person_whitelist: node.person_whitelist,
             access: self.access_rules(),
+            address_limits: AddressLimits::default().per_shard(node.shards),
             user_limits: node.user_limits(),
             // The simulated visitors send as fast as all other users.
             anonymous_limits: wukong_core::config::AnonymousLimits::NONE,
@@ -56,7 +57,9 @@ impl<M: SimStateMachine> World<M> {
             page_sizes: node.page_sizes(),
             queue_divisor: node.queue_divisor as usize,
             hooks: self.hook_config(),
+            levels: self.feature_levels(n),
             hash_salt: node.hash_seed,
+            reserve_bytes: node.reserve,
             shard_msg_encode_every: if node.nodes == 1 { node.wire } else { 0 },
             ..ShardConfig::default()
         };
@@ -143,8 +146,9 @@ impl<M: SimStateMachine> World<M> {
         config.peer_addr = peer_addr(n);
         config.zone = String::from_iter(self.zone(n));
         config.cluster = CLUSTER_ID;
-        config.state = self.initial_cluster_state();
-        config.levels = self.feature_levels(n);
+        config.state = self.cluster_state(self.settings_revision());
+        // In half of the runs, the previous revision had a hook that the cluster has never stored.
+        config.dropped_hook_revision = (self.settings_revision() > 0 && self.scenario.seed % 2 == 1).then_some(0);
         config.anti_entropy_interval = ANTI_ENTROPY_INTERVAL;
         config.trace_shard_msgs = true;
         config.drain_time = Duration::from_nanos(node.drain_time.0);

@@ -96,6 +96,11 @@ impl Storage {
         self.failed.is_some()
     }
 
+    /// Returns `true` if the process runs on an older copy of the disk.
+    pub(super) const fn is_rolled_back(&self) -> bool {
+        matches!(self.state, StoreState::RolledBack { .. })
+    }
+
     /// Returns `true` if a sync is in progress.
     #[must_use]
     pub const fn is_syncing(&self) -> bool {
@@ -131,7 +136,9 @@ impl<M: SimStateMachine> World<M> {
             return Ok(copy.write(batch));
         }
         self.record_cursor_changes(n, batch);
-        self.check_truncations(n, batch);
+        if !self.observe_row_repairs(n, batch) {
+            self.check_truncations(n, batch);
+        }
         self.check_replica_writes(n, batch);
         let batch_no = self.nodes[n].storage.disk.write_for_shard(shard, batch);
         if let Some(key) = self.nodes[n].storage.disk.shared_row.take() {
@@ -290,12 +297,20 @@ impl<M: SimStateMachine> World<M> {
         }
         // Some loads only have to see synced data. In a cluster, hide the unsynced writes from half of these loads.
         // Read faults are not applied to that half.
-        if self.nodes.len() > 1 && load.needs_only_durable() && self.rng.disk.chance(500) {
-            return Completion::Loaded(execute_load(&SyncedView(&self.nodes[n].storage.disk), load));
-        }
-        let mut results = self.nodes[n].storage.disk.load(load);
-        if results.iter().flatten().any(|result| !result.is_readable()) {
+        let hides_unsynced = self.nodes.len() > 1 && load.needs_only_durable() && self.rng.disk.chance(500);
+        let disk = &self.nodes[n].storage.disk;
+        let mut results = if hides_unsynced { execute_load(&SyncedView(disk), load) } else { disk.load(load) };
+        let is_any = |test: fn(&QueryResult) -> bool| results.iter().flatten().any(test);
+        if matches!(results, Err(StoreFault::Corrupt)) || is_any(|r| *r == QueryResult::Unreadable(StoreFault::Corrupt))
+        {
             self.on_corruption_found(n);
+            return Completion::Loaded(results);
+        }
+        // The server notices a garbled row only if it decodes that row.
+        if disk.has_corrupt_rows() && is_any(QueryResult::has_wrong_checksum) {
+            self.open_corruption_window(n);
+        }
+        if hides_unsynced {
             return Completion::Loaded(results);
         }
         if self.now < self.nodes[n].storage.read_error_until {

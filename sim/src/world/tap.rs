@@ -79,6 +79,9 @@ impl<M: SimStateMachine> World<M> {
             return;
         }
         match frame {
+            Frame::ConnAck(ack) if self.conns[conn as usize].expected_refusal.is_some() => {
+                self.check_refusal(conn, ack)
+            }
             Frame::ConnAck(ack) => self.tap_connack(conn, ack),
             Frame::SendAck(ack) => {
                 self.tap_send_ack(conn, ack);

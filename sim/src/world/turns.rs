@@ -82,6 +82,7 @@ impl<M: SimStateMachine> World<M> {
         }
         while remaining > 0 {
             let Some(input) = self.next_input(n, shard) else { break };
+            self.handle_stray_frame(n, shard, &input);
             self.handle_input(n, shard, input);
             remaining -= 1;
         }
@@ -131,7 +132,7 @@ impl<M: SimStateMachine> World<M> {
     }
 
     /// Passes one input to the shard's state machine. The size of a run is measured in these inputs.
-    fn handle_input(&mut self, n: usize, shard: u8, input: Input) {
+    pub(super) fn handle_input(&mut self, n: usize, shard: u8, input: Input) {
         self.inputs += 1;
         if self.inputs == self.options.described_input {
             self.input_text = Some(format!("{input:?}"));
@@ -162,6 +163,7 @@ impl<M: SimStateMachine> World<M> {
             sim_shard.loads_in_flight -= 1;
         }
         sim_shard.load.turn_events += 1;
+        sim_shard.recording.iter_mut().for_each(|recording| recording.add_input(now, &input));
         sim_shard.machine.handle(now, input);
     }
 
@@ -173,6 +175,7 @@ impl<M: SimStateMachine> World<M> {
         while let Some(output) = self.nodes[n].process.shards[ix].machine.poll_output() {
             self.handle_reports(n, shard);
             self.trace.add_output(&output);
+            self.nodes[n].process.shards[ix].recording.iter_mut().for_each(|recording| recording.add_output(&output));
             if let Some((from, to)) = self.options.print
                 && (from..=to).contains(&self.inputs)
             {
@@ -193,6 +196,8 @@ impl<M: SimStateMachine> World<M> {
         self.charge_turn(n, shard);
         self.record_throttling(n, shard);
         self.after_turn(n, shard);
+        self.end_recorded_drain(n, shard);
+        self.check_monitoring(n, shard);
         let sim_shard = &self.nodes[n].process.shards[ix];
         if !sim_shard.inbox.is_empty() || sim_shard.next_deferred().is_some() {
             self.schedule_turn(n, shard);

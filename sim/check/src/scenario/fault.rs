@@ -83,7 +83,7 @@ pub enum FaultKind {
     /// The disk is copied. After `duration`, the node crashes and runs on that copy for `down`. It then crashes again
     /// and gets its newest disk back.
     Rollback,
-    /// A fraction `share` of the node's messages becomes unreadable. The scrub finds that after `duration`.
+    /// A fraction `share` of the node's rows of the kind `data` becomes corrupt. The scrub finds that after `duration`.
     BitRot,
     /// The hook receiver or interceptor with ID `to` misbehaves, as specified by `mode`, in a fraction `share` of its
     /// calls.
@@ -97,6 +97,23 @@ pub enum FaultKind {
     RemoveFeed,
     /// The disruptive sites among those of `run inject=` may fire.
     Inject,
+    /// Each of the next `after` Raft frames to `node` follows a copy that is addressed wrongly or is malformed.
+    StrayFrames,
+}
+
+/// The rows that a `bit-rot` fault affects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CorruptData {
+    /// Committed messages.
+    Messages,
+    /// The head rows of channels that are quiesced on all voters.
+    Heads,
+    /// The Raft state and the logs of slots, and their lists of dirty channels.
+    SlotState,
+    /// The tables of slots.
+    Tables,
+    /// The stored time and the reservations of message IDs.
+    NodeState,
 }
 
 /// The links that a `one-way`, `block-shard-msgs`, `drop-large` or `flap` fault affects.
@@ -278,6 +295,7 @@ words! {
         "low-limits" = FaultKind::LowLimits,
         "remove-feed" = FaultKind::RemoveFeed,
         "inject" = FaultKind::Inject,
+        "stray-frames" = FaultKind::StrayFrames,
         "hook" = FaultKind::Hook;
     RowKind:
         "record" = RowKind::Record,
@@ -298,6 +316,12 @@ words! {
         "recvs" = Trigger::Recvs,
         "group-recvs" = Trigger::GroupRecvs,
         "shard-msgs" = Trigger::ShardMsgs;
+    CorruptData:
+        "messages" = CorruptData::Messages,
+        "heads" = CorruptData::Heads,
+        "slot-state" = CorruptData::SlotState,
+        "tables" = CorruptData::Tables,
+        "node-state" = CorruptData::NodeState;
     LinkSet: "one" = LinkSet::One, "out" = LinkSet::Out, "in" = LinkSet::In, "all" = LinkSet::All;
     CrashSurvival: "synced" = CrashSurvival::Synced, "all" = CrashSurvival::All, "prefix" = CrashSurvival::Prefix;
 }
@@ -358,8 +382,8 @@ lines! {
         period: Nanos = Nanos(3 * SEC),
         /// Duration of the fault.
         duration: Nanos = Nanos(0),
-        /// A count: the events to wait for (`crash`, `hang`), the loads to skip (`load-error`), or the messages to send
-        /// (`flood`).
+        /// A count: the events to wait for (`crash`, `hang`), the loads to skip (`load-error`), the messages to send
+        /// (`flood`), or the frames to copy (`stray-frames`).
         after: u32 = 0,
         /// The kind of event that `after` counts in a `crash` or a `hang`.
         trigger: Trigger = Trigger::Outputs,
@@ -378,6 +402,10 @@ lines! {
         share: u32 = 1000,
         /// The kind of rows that a `load-error` affects.
         rows: RowKind = RowKind::Record,
+        /// The rows that `bit-rot` affects.
+        data: CorruptData = CorruptData::Messages,
+        /// Whether `bit-rot` changes the bytes that a read returns. Otherwise the read fails.
+        garbled: bool = false,
         /// The behavior of the receiver during a `hook` fault.
         mode: HookFaultMode = HookFaultMode::Down,
     }

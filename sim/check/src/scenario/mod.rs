@@ -124,6 +124,8 @@ lines! {
         /// Per-user rate limit. `0` allows 5 messages, 2,000 bytes and 2 new chats per second, and `small` allows ten
         /// times as much. Both allow a burst of one more second's quota. `large` uses the defaults.
         rate_limit: Size = Size::Large,
+        /// With `rate_limit=large`, whether users are untrusted, so that their logins and all their frames count.
+        untrusted: bool = false,
         /// Maximum total size of the output buffers of one shard: 8 KiB (`0`), 64 KiB (`small`) or the default
         /// (`large`).
         shard_output_buffer: Size = Size::Large,
@@ -160,10 +162,14 @@ lines! {
         log_entries: u64 = 0,
         /// Seed for the hash maps of the server's core. It must not affect anything that clients see.
         hash_seed: u64 = 0,
-        /// Time until which an operator upgrades the cluster: it starts at the previous feature level, its nodes
+        /// Time until which an operator upgrades the server: it starts at the previous feature level, its nodes
         /// restart with the new or the old version, and the level is raised. 0 means that the run has only the current
         /// version.
         upgrade_until: line::Nanos = line::Nanos(0),
+        /// Time from which a process starts with the next revision of the shared settings. 0 disables this.
+        revision_from: line::Nanos = line::Nanos(0),
+        /// Bytes of disk space that a node keeps free. While space is low, a follower accepts a quarter of that.
+        reserve: u64 = 512 << 20,
         /// Time over which a node closes its sessions before a graceful shutdown. Applies only to clusters.
         drain_time: line::Nanos = line::Nanos(0),
     }
@@ -186,7 +192,7 @@ impl Node {
         match self.rate_limit {
             Size::Zero => UserLimits { messages: 5, bytes: 2_000, new_chats: 2, burst: 1, strict: false },
             Size::Small => UserLimits { messages: 50, bytes: 20_000, new_chats: 20, burst: 1, strict: false },
-            Size::Large => UserLimits::default(),
+            Size::Large => UserLimits { strict: self.untrusted, ..UserLimits::default() },
         }
     }
 
@@ -288,6 +294,8 @@ lines! {
         /// Whether backends change lists, flags, tokens and system accounts only while the slot has a working leader. A
         /// failed change leaves its value uncertain for a long time, so the oracles could check few reads of it.
         safe_writes: bool = false,
+        /// Number of inputs for which node 0 is recorded and replayed, unless `inject` is set. Also enables timelines.
+        record: u64 = 0,
         /// The injection sites of the core that are enabled in the active phase, with one bit per site.
         inject: u64 = 0,
     }
@@ -354,7 +362,7 @@ lines! {
         set_token: u32 = 0,
         /// Weight of syncing the user's commands and then acknowledging them.
         command_sync: u32 = 0,
-        /// Fraction of the connections that send nothing or an incomplete CONNECT, per mille.
+        /// Fraction of the connections that send nothing, or no valid CONNECT, per mille.
         no_login: u32 = 0,
         /// Fraction of the connections that the client closes before CONNACK arrives, per mille.
         early_close: u32 = 0,
@@ -589,9 +597,6 @@ impl Scenario {
         }
         if self.node.page_size.0 == Some(0) {
             return Err(anyhow!("node: page_size must be above 0"));
-        }
-        if self.node.upgrade_until.0 > 0 && self.node.nodes == 1 {
-            return Err(anyhow!("node: upgrade_until needs several nodes"));
         }
         if self.node.slots == 0 || self.node.queue_divisor == 0 {
             return Err(anyhow!("node: slots and queue_divisor must be above 0"));

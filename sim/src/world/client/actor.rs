@@ -95,6 +95,7 @@ impl<M: SimStateMachine> World<M> {
                 let d = &mut self.devices[device as usize];
                 d.idle_until = self.now + d.rng.between(5 * SEC, 400 * SEC);
             }
+            4 if self.devices[device as usize].rng.chance(400) => self.send_ignored_frame(device, conn),
             4 => self.send_garbage(device, conn),
             5 => {
                 let delay = self.devices[device as usize].rng.between(100 * MS, 20 * SEC);
@@ -221,8 +222,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Randomly leaves the connection without a login: the device sends nothing, or an incomplete CONNECT. Returns
-    /// `true` if the login was skipped.
+    /// Randomly leaves the connection without a login: the device sends nothing, or no complete and valid CONNECT.
+    /// Returns `true` if the login was skipped.
     fn maybe_skip_login(&mut self, device: u32, conn: ConnIx) -> bool {
         let d = &mut self.devices[device as usize];
         let share = d.population.and_then(|p| self.scenario.populations.get(p)).map_or(0, |p| p.no_login);
@@ -234,6 +235,8 @@ impl<M: SimStateMachine> World<M> {
             // The first 3 bytes of a CONNECT that declares a 32-byte body.
             self.client_buffer(conn).put_slice(&[0x10, 0x20, 0x05]);
             self.flush_to_server(conn);
+        } else if d.rng.chance(700) {
+            self.send_invalid_handshake(device, conn);
         }
         self.coverage.no_login += 1;
         true
@@ -260,6 +263,9 @@ impl<M: SimStateMachine> World<M> {
 
     /// Randomly sends an unencrypted message directly after CONNECT, without waiting for CONNACK.
     fn maybe_send_before_connack(&mut self, device: u32, conn: ConnIx) {
+        if self.is_workload_paused() {
+            return;
+        }
         let d = &mut self.devices[device as usize];
         let share = d.population.and_then(|p| self.scenario.populations.get(p)).map_or(0, |p| p.unencrypted);
         if self.phase == Phase::Active && d.rng.chance(share * 4) && !d.peers.is_empty() {

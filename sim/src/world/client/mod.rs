@@ -17,6 +17,7 @@ pub mod receive;
 pub mod script;
 pub mod send;
 pub mod stream;
+pub mod unusual_input;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use wukong_check::history::{ChannelIx, ConnIx, IntentIx, UserIx};

@@ -143,7 +143,7 @@ impl<M: SimStateMachine> World<M> {
     }
 
     /// Reads the state and the configurations of the replica of `slot` from the disk of node `n`.
-    pub(super) fn stored_replica(&self, n: usize, slot: SlotId) -> StoredReplica {
+    pub(in crate::world) fn stored_replica(&self, n: usize, slot: SlotId) -> StoredReplica {
         let (from, to) = StoredReplica::key_range(slot);
         let rows = self.nodes[n].storage.disk.rows(Family::Raft, &from, &to);
         let rows = rows.map(|(key, row)| (key.clone(), row.value.clone()));

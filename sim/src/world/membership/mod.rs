@@ -9,11 +9,13 @@
 //! | `configs.rs` | The Raft configuration of each slot, as the disks show it |
 //! | `operator.rs` | The `change` lines of the scenario |
 //! | `requests.rs` | The `ChangeCluster` requests of the operator and of empty stores |
+//! | `random_changes.rs` | The decisions on changes that the operator does not make |
 //! | `checks.rs` | The invariants of replicas, stores and topologies, and the final placement |
 
 mod checks;
 mod configs;
 mod operator;
+mod random_changes;
 mod requests;
 mod stores;
 

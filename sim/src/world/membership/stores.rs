@@ -144,6 +144,11 @@ impl<M: SimStateMachine> World<M> {
         sets.map(|set| set.iter().filter(|n| lasts(&stores[*n])).collect()).collect()
     }
 
+    /// Returns whether a `change` line has made the store of node `n` fail.
+    pub(in crate::world) fn has_failed_store(&self, n: usize) -> bool {
+        self.membership.stores[n].failure != Failure::None
+    }
+
     /// Returns whether node `n` starts a new process after an exit.
     pub(in crate::world) fn restarts(&self, n: usize) -> bool {
         self.membership.stores[n].stage == StoreStage::Started
@@ -250,7 +255,7 @@ impl<M: SimStateMachine> World<M> {
                 self.break_all_links(n);
             }
             Failure::Corrupt => {
-                self.corrupt_rows(n, 100);
+                self.corrupt_messages(n, 100, crate::disk::Corruption::Unreadable);
                 self.start_open_fault(n, FaultKind::BitRot);
                 (0..self.running_shard_count(n)).for_each(|shard| self.deliver_input(n, shard, Input::DataCorrupt));
             }

@@ -79,7 +79,7 @@ impl<M: SimStateMachine> World<M> {
                 self.retention.models.iter_mut().for_each(|model| model.on_dead_letter(&mut self.coverage, &row.task));
             }
             Write::Put { family: Family::Log, key, value } => {
-                let is_repair = self.nodes[n].storage.disk.corrupt_rows.contains_key(key);
+                let is_repair = self.nodes[n].storage.disk.was_corrupted(Family::Log, key);
                 let Some((model, head)) = self.model_for_log_key(n, key) else { return Ok(()) };
                 let seq = keys::parse_log_seq(key).unwrap_or_default();
                 let record = Record::decode(seq, &Bytes::copy_from_slice(value)).map_err(|_| "corrupt log row")?;

@@ -12,13 +12,15 @@ use wukong_api::limits::PENDING_ACKS_MAX;
 const MIXED: &[Draw] = &[
     ("large snapshot", 0, 15, large_snapshot),
     ("episodes", 0, 620, episodes::episodes),
-    ("upgrade", 0, 150, upgrade),
+    ("upgrade", 40, 150, upgrade),
     ("rollback", 0, 140, rollback),
     ("bit rot", 0, 1000, stored_data::bit_rot),
     ("interrupted moves", 0, 1000, episodes::interrupted_moves),
     ("random faults", 1000, 330, random_faults),
     ("leader churn", 0, 250, leader_churn),
     ("degraded links", 0, 100, links::degraded_links),
+    ("stray frames", 0, 100, links::stray_frames),
+    ("full follower", 0, 100, full_follower),
     ("load errors", 400, 250, load_errors),
     ("disk errors", 0, 40, disk_errors),
     ("power cuts", 40, 50, power_cuts),
@@ -26,7 +28,7 @@ const MIXED: &[Draw] = &[
     ("unread expiry", 0, 40, unread_expiry),
     ("flood", 50, 30, |g| flood(g, false)),
     ("large flood", 50, 30, |g| flood(g, true)),
-    ("long stall", 0, 25, long_stall),
+    ("long stall", 25, 25, long_stall),
     ("long pause", 100, 50, long_pause),
     ("wrong date", 280, 140, wrong_date),
     ("cold start", 330, 150, cold_start),
@@ -130,6 +132,9 @@ fn impairment(g: &mut Generator) {
 pub(super) fn rolling_restart(g: &mut Generator) {
     let interval = g.rng.below(3_000);
     g.add(K::RollingRestart, Target::Node(0), WARM_UP, interval);
+    if g.s.changes.is_empty() {
+        g.s.node.revision_from = Nanos(WARM_UP * MS);
+    }
     g.extend_to(WARM_UP + (4_500 + g.s.node.drain_time.0 / MS) * u64::from(g.s.initial_nodes()));
 }
 
@@ -224,6 +229,17 @@ fn disk_errors(g: &mut Generator) {
     }
 }
 
+/// One or two nodes run out of disk space, and soon use up the reserve for the entries of other nodes.
+fn full_follower(g: &mut Generator) {
+    g.s.node.reserve = 2_000;
+    let at = g.s.changes.first().map_or(WARM_UP, |change| change.fields.at.0 / MS);
+    for _ in 0..g.rng.between(1, 2) {
+        let node = Target::Node(g.random_node());
+        let duration = g.rng.between(3_000, 14_000);
+        g.add(K::LowSpace, node, at, duration);
+    }
+}
+
 /// All nodes lose power while several shards have unsynced writes.
 pub(super) fn power_cuts(g: &mut Generator) {
     // A long recovery would reduce a cluster to one shard per node.
@@ -264,7 +280,11 @@ fn flood(g: &mut Generator, is_large: bool) {
 
 /// All disks stall for longer than the SEND timeout, so no other node can take over.
 fn long_stall(g: &mut Generator) {
-    g.add(K::DiskStall, Target::All, g.length() - 5_000, 13_000);
+    let at = g.length().saturating_sub(5_000);
+    g.add(K::DiskStall, Target::All, at, 13_000);
+    // SENDs then also time out while they wait for a message ID.
+    g.add(K::Inject, Target::All, at, 2_000);
+    g.s.run.inject = u64::MAX;
     g.extend_to(g.length() + 10_000);
 }
 

@@ -60,3 +60,33 @@ fn add_degraded_links(g: &mut Generator, at: u64, duration: u64) -> &mut FaultFi
     }
     f
 }
+
+/// A node gets frames that it must ignore or reject.
+pub(super) fn stray_frames(g: &mut Generator) {
+    let node = Target::Node(g.random_node());
+    let at = g.random_time();
+    g.add(K::StrayFrames, node, at, 0).after = 8;
+}
+
+/// A follower pauses while so many channels get a large message that their appends exceed the window of its link.
+pub(super) fn full_link(g: &mut Generator) {
+    let think = Nanos(700 * MS);
+    let p = Population { users: 36, devices: 1, peers: 1, think, json: 1_000, idle: 0, freeze: 0, ..<_>::default() };
+    g.s.populations = vec![p];
+    g.s.groups.clear();
+    g.s.backends.clear();
+    g.s.node.shards = 1;
+    g.s.node.slots = 1;
+    g.s.node.token_auth = false;
+    g.s.node.person_whitelist = false;
+    g.s.run.length = Nanos((WARM_UP + 1_500) * MS);
+    g.load_length = g.length();
+    // A channel sends no second append to a follower that has not acknowledged the first.
+    g.add_idle(WARM_UP - 100, 1_000);
+    g.add(K::Pause, Target::Node(1), WARM_UP, 900).shard = 255;
+    for at in 1..=24 {
+        let f = g.add(K::Flood, Target::Node(0), WARM_UP + 10 * at, 0);
+        f.after = 1;
+        f.amount = 700_000;
+    }
+}

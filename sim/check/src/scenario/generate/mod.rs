@@ -14,6 +14,7 @@ mod episodes;
 mod faults;
 mod hooks;
 mod links;
+mod repairs;
 mod settings;
 mod stored_data;
 mod users;
@@ -59,14 +60,19 @@ const DRAWS: &[Draw] = &[
     ("unreliable links", 0, 50, |g| faults::add_exclusive(g, links::unreliable_links)),
     ("zone outage", 0, 40, |g| faults::add_exclusive(g, zones::zone_outage)),
     ("zone split", 0, 20, |g| faults::add_exclusive(g, zones::zone_split)),
+    ("row repair", 0, 100, |g| faults::add_exclusive(g, repairs::corrupt_voters)),
+    ("corrupt state", 0, 60, |g| faults::add_exclusive(g, repairs::corrupt_state)),
+    ("full link", 0, 10, |g| faults::add_exclusive(g, links::full_link)),
     ("changes", 0, 300, changes::changes),
     ("faults", 880, 940, faults::faults),
     ("registers", 330, 500, workloads::registers),
     ("strict", 300, 300, |g| g.s.node.strict = true),
+    ("untrusted users", 100, 40, settings::untrusted_users),
     ("hooks", 380, 380, hooks::hooks),
     ("requests", 900, 900, workloads::requests),
     ("load", 1000, 1000, settings::limit_load),
     ("injection", 500, 500, injection),
+    ("recording", 60, 40, settings::recording),
     ("changes", 0, 1000, stored_data::hosts_for_repairs),
 ];
 
@@ -87,13 +93,9 @@ pub fn generate(nodes: u8, seed: u64, events: u64) -> Scenario {
 /// Generates an ordinary scenario in which the members and their replicas never change, as `sim-runtime` requires.
 #[must_use]
 pub fn generate_fixed(nodes: u8, seed: u64, events: u64) -> Scenario {
-    generate_from(
-        DRAWS.iter().filter(|(name, ..)| *name != "changes" && !name.starts_with("zone ")),
-        nodes,
-        seed,
-        seed,
-        events,
-    )
+    let needs_changes = |name: &str| matches!(name, "changes" | "row repair" | "corrupt state");
+    let draws = DRAWS.iter().filter(|(name, ..)| !needs_changes(name) && !name.starts_with("zone "));
+    generate_from(draws, nodes, seed, seed, events)
 }
 
 fn generate_from<'a>(
@@ -215,7 +217,7 @@ impl Generator {
         let mut f = FaultFields { at, node, slot: self.slot, to: self.victim, ..FaultFields::default() };
         match kind {
             K::Crash | K::Shutdown => f.down = duration,
-            K::Transfer | K::Reset | K::LoadError | K::ClockJump | K::Storm => {}
+            K::Transfer | K::Reset | K::LoadError | K::ClockJump | K::Storm | K::StrayFrames => {}
             _ => f.duration = duration,
         }
         match kind {

@@ -121,3 +121,17 @@ pub(super) fn limit_load(g: &mut Generator) {
         t.shard_msg = t.shard_msg.min((US, 2 * MS));
     }
 }
+
+/// Records the first inputs of node 0. A recording does not contain injected outcomes.
+pub(super) const fn recording(g: &mut Generator) {
+    g.s.run.record = 10_000;
+    g.s.run.inject = 0;
+}
+
+/// Treats the users as untrusted, unless they could reach the lower limit on their connections, or the run checks time
+/// limits that only hold without rate limits.
+pub(super) fn untrusted_users(g: &mut Generator) {
+    let has_few_connections = g.s.populations.iter().all(|p| p.storm.0 == 0 && p.early_close == 0 && p.abort <= 5);
+    g.s.node.untrusted =
+        has_few_connections && !g.is_exclusive && g.s.faults.iter().all(|f| f.kind != FaultKind::Flood);
+}

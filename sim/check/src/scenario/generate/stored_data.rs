@@ -27,14 +27,19 @@ pub(super) fn bit_rot(g: &mut Generator) {
         let node = Target::Node(g.random_node());
         let at = first_change.unwrap_or(WARM_UP + g.random_time() / 2);
         let scrub_delay = g.pick(&[0, 3_000, 100_000]);
-        g.add(K::BitRot, node, at, scrub_delay).share = g.pick(&[50, 300, 1_000]);
+        let share = g.pick(&[50, 300, 1_000]);
+        let is_garbled = g.rng.chance(300);
+        let f = g.add(K::BitRot, node, at, scrub_delay);
+        f.share = share;
+        f.garbled = is_garbled;
     }
 }
 
 /// Adds a host for the repair of each node with bit rot, and a change without effect, which starts the operator.
 /// A cluster of two nodes also gets a host for a third node.
 pub(super) fn hosts_for_repairs(g: &mut Generator) {
-    let repairs = g.s.faults.iter().filter(|fault| fault.kind == K::BitRot).count() as u8;
+    let is_corrupted = |n: &u8| g.s.faults.iter().any(|f| f.kind == K::BitRot && f.fields.node == Target::Node(*n));
+    let repairs = (0..g.s.node.nodes).filter(is_corrupted).count() as u8;
     let count = repairs + u8::from(repairs > 0 && g.s.initial_nodes() == 2);
     if g.s.node.nodes + count > 9 {
         g.s.faults.retain(|fault| fault.kind != K::BitRot);

@@ -1,0 +1,109 @@
+//! Draws corruption that only a row repair or the repair of a store can remove. The operator repairs the corrupt nodes
+//! in the recovery phase.
+
+use super::{Generator, WARM_UP, workloads};
+use crate::clock::MS;
+use crate::scenario::change::{Change, ChangeFields, ChangeKind, Failure};
+use crate::scenario::fault::{CorruptData, FaultKind as K, Target};
+use crate::scenario::line::Nanos;
+
+/// The time by which all channels have quiesced, if the workload pauses at [`WARM_UP`].
+const QUIESCED_AT: u64 = WARM_UP + 12_000;
+
+/// Several voters are corrupt, so that none of them can be given up before rows are repaired in place.
+pub(super) fn corrupt_voters(g: &mut Generator) {
+    if g.s.node.nodes < 3 {
+        return;
+    }
+    use_small_cluster(g);
+    // A scan that skips a channel of the highest type must continue with the next ID.
+    let channel_type = g.pick(&[2, 255]);
+    g.s.groups.iter_mut().for_each(|groups| groups.channel_type = channel_type);
+    let draw = g.pick(&[corrupt_messages, corrupt_messages, corrupt_heads, corrupt_heads, lost_voter]);
+    draw(g);
+}
+
+/// One node restarts with corrupt rows that have no row repair.
+pub(super) fn corrupt_state(g: &mut Generator) {
+    if g.s.node.nodes < 3 {
+        return;
+    }
+    use_small_cluster(g);
+    let node = Target::Node(g.random_node());
+    let at = g.rng.between(WARM_UP, 2 * WARM_UP);
+    let data = g.pick(&[CorruptData::SlotState, CorruptData::Tables]);
+    let share = g.pick(&[30, 300, 700]);
+    add_bit_rot(g, node, at, data, share);
+    add_bit_rot(g, node, at, CorruptData::NodeState, 700);
+    let delay = g.pick(&[1, 1, 2_000]);
+    g.add(K::Crash, node, at + delay, 300);
+    g.s.run.length = Nanos((at + 4_000) * MS);
+}
+
+/// The repairs take minutes, during which only the heartbeats cost CPU time.
+fn use_small_cluster(g: &mut Generator) {
+    g.s.node.shards = 1;
+    g.s.node.slots = g.s.node.slots.min(2);
+    g.s.node.replicas = 3;
+}
+
+fn add_bit_rot(g: &mut Generator, node: Target, at: u64, data: CorruptData, share: u32) {
+    let scrub_delay = g.pick(&[0, 100_000]);
+    // A read of head rows fails for a whole page, so a row repair finds only a garbled one.
+    let is_garbled = data == CorruptData::Heads || g.rng.chance(400);
+    let f = g.add(K::BitRot, node, at, scrub_delay);
+    f.data = data;
+    f.share = share;
+    f.garbled = is_garbled;
+}
+
+/// A follower returns while the messages that it has missed are corrupt on the other voters. Its own rows follow.
+fn corrupt_messages(g: &mut Generator) {
+    if g.s.retention.channels == 0 && g.rng.chance(700) {
+        workloads::retention(g);
+    }
+    let returns_at = 2 * WARM_UP;
+    g.add(K::Crash, Target::Node(2), WARM_UP, returns_at - WARM_UP + 300);
+    // The next leader then has to read these messages from its disk.
+    for node in [0, 1] {
+        g.add(K::Crash, Target::Node(node), returns_at + 1, 50);
+    }
+    for (node, at) in [(0, returns_at), (1, returns_at), (2, returns_at + 2_000)] {
+        let share = g.pick(&[300, 600]);
+        add_bit_rot(g, Target::Node(node), at, CorruptData::Messages, share);
+    }
+    g.s.run.length = Nanos((returns_at + 3_000) * MS);
+}
+
+/// All voters restart with corrupt head rows and messages of quiesced channels.
+fn corrupt_heads(g: &mut Generator) {
+    for node in [2, 1, 0].map(Target::Node) {
+        add_bit_rot(g, node, QUIESCED_AT, CorruptData::Messages, 300);
+        restart_with_corrupt_heads(g, node);
+    }
+    pause_workload(g);
+}
+
+/// A voter is lost while another one has corrupt head rows, so that these channels have no quorum.
+fn lost_voter(g: &mut Generator) {
+    restart_with_corrupt_heads(g, Target::Node(1));
+    let at = Nanos((QUIESCED_AT + 1_500) * MS);
+    let fields = ChangeFields { at, node: 2, failure: Failure::Lost, wait: false, ..ChangeFields::default() };
+    g.s.changes.push(Change { kind: ChangeKind::Replace, fields });
+    g.s.node.initial = g.s.initial_nodes();
+    g.s.node.nodes += 1;
+    pause_workload(g);
+}
+
+/// The restart removes the channels from memory, from where the node would write their head rows again.
+fn restart_with_corrupt_heads(g: &mut Generator, node: Target) {
+    add_bit_rot(g, node, QUIESCED_AT + 1, CorruptData::Heads, 400);
+    g.add(K::Crash, node, QUIESCED_AT + 2, 100);
+}
+
+/// A channel that continues without a voter would no longer match that voter's log.
+fn pause_workload(g: &mut Generator) {
+    g.add_idle(WARM_UP, 1_000_000);
+    g.s.run.length = Nanos((QUIESCED_AT + 2_000) * MS);
+    g.s.run.events = 0;
+}
