@@ -59,7 +59,11 @@ impl Operator {
     }
 
     pub async fn start_clone(&self, host: &Host) -> Result<()> {
-        self.expect_exit(&self.clone_host(host), host.options(), &[ALREADY_RUNNING]).await
+        let clone = self.clone_host(host);
+        // The clone of a single node would become ready by itself, which `ONE-PROCESS` reports.
+        let restriction = if self.members.len() == 1 { Restriction::None } else { Restriction::NoShards };
+        self.deployment.start_restricted(&clone, host.options(), restriction, &[ALREADY_RUNNING]);
+        self.stop_after_exits(&clone, &[ALREADY_RUNNING], 1).await
     }
 
     /// Starts a stopped member and its clone at the same time. One of them must remain.

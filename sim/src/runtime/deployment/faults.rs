@@ -57,6 +57,7 @@ impl Deployment {
             Fault::BlockWrite => {
                 host.block_write(self.pick(&WRITTEN_FILES));
                 self.sleep_ms(1_000, 3_000).await;
+                self.inspect_dir(&host);
                 host.unblock_writes();
             }
             Fault::Pause => {

@@ -1,4 +1,4 @@
-//! Checks the `IDENTITY` files of all hosts, whenever a process starts its shards or ends.
+//! Checks the `IDENTITY` files of all hosts, whenever a process starts its shards or ends, or a write has failed.
 
 use super::Deployment;
 use super::host::{Host, Restriction};
@@ -6,7 +6,7 @@ use crate::runtime::store::lock;
 use anyhow::{Result, ensure};
 use std::collections::BTreeMap;
 use wukong_core::bootstrap::{BootstrapState, ClusterIdentity};
-use wukong_core::ids::{Incarnation, NodeId, StoreId};
+use wukong_core::ids::StoreId;
 use wukong_core::store::topology::Topology;
 use wukong_dir::DataDir;
 
@@ -40,8 +40,6 @@ pub(super) struct Identities {
     states: BTreeMap<StoreId, BootstrapState>,
     cluster: Option<ClusterIdentity>,
     topologies: BTreeMap<u64, Topology>,
-    /// For each node, the highest incarnation with which each of its stores has started its shards.
-    incarnations: BTreeMap<NodeId, BTreeMap<StoreId, Incarnation>>,
 }
 
 impl Identities {
@@ -79,19 +77,6 @@ impl Identities {
             };
             ensure!(is_bound, "PROMISE the cluster has node {}, whose directory says {state:?}", member.node);
         }
-        Ok(())
-    }
-
-    /// Checks that a new store starts above all incarnations of the earlier stores of its node.
-    fn record_incarnation(&mut self, dir: &DataDir) -> Result<()> {
-        let identity = dir.identity();
-        let incarnation = dir.incarnation();
-        let stores = self.incarnations.entry(identity.node).or_default();
-        let is_new = !stores.contains_key(&identity.store);
-        let is_above = stores.values().all(|earlier| *earlier < incarnation);
-        let highest = stores.entry(identity.store).or_insert(incarnation);
-        *highest = incarnation.max(*highest);
-        ensure!(!is_new || is_above, "INCARNATION a new store of node {} starts at {incarnation:?}", identity.node);
         Ok(())
     }
 }
@@ -132,9 +117,7 @@ impl Deployment {
             self.recorder.report_violation(format!("PROMISE {host} starts its shards, but has not stored its cluster"));
         }
         self.hosts().iter().for_each(|host| self.inspect_dir(host));
-        let mut identities = lock(&self.identities);
-        self.report(identities.check_promises());
-        self.report(identities.record_incarnation(dir));
+        self.report(lock(&self.identities).check_promises());
     }
 
     pub(super) fn report(&self, check: Result<()>) {

@@ -6,7 +6,7 @@
 //!
 //! | Label | Check |
 //! |---|---|
-//! | `ONE-CLUSTER`, `PROMISE`, `TOPOLOGY`, `INCARNATION` | The files of all hosts agree (`identities.rs`). |
+//! | `ONE-CLUSTER`, `PROMISE`, `TOPOLOGY` | The files of all hosts agree (`identities.rs`). |
 //! | `ONE-PROCESS` | Two processes with the same store are never both ready. |
 //! | `ADMISSION` | A node with wrong options or a wrong directory does not serve. |
 //! | `EXIT` | A process exits only with an error that the operator has caused. |

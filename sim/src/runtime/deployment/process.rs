@@ -186,7 +186,7 @@ fn shard_config(deployment: &Deployment, host: &Host, dir: &DataDir, member: &Bo
         store_check_wait: STORE_CHECK_WAIT,
         dedup_bytes_max: 64 << 10,
         // The maintenance jobs must need several pages.
-        page_sizes: PageSizes { rows: 1, log: 4, ..PageSizes::default() },
+        page_sizes: PageSizes { rows: 2, delete: 2, hook_rows: 2, ..PageSizes::default() },
         ..ShardConfig::default()
     })
 }
