@@ -102,6 +102,7 @@ pub use admin::retention::limits as retention_limits;
 pub use chat::notifications::limits as notification_limits;
 pub use cluster::clock_monitor::limits as clock_monitor_limits;
 pub use ctx::Counters;
+pub use ctx::Waiter;
 pub use hook::limits as hook_limits;
 pub use router::limits as router_limits;
 pub use shard::{Shard, ShardView};

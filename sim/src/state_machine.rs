@@ -1,6 +1,7 @@
 //! The interface through which the simulator drives a shard. `Shard` and `ShardMirror` implement it.
 
 use wukong_core::Counters;
+use wukong_core::Waiter;
 use wukong_core::error::BootError;
 use wukong_core::ids::{ChannelKey, ConnId, NodeId, ShardAddr, SlotId};
 use wukong_core::impairment::HealthStatus;
@@ -130,7 +131,7 @@ pub trait SimStateMachine: Sized {
     }
 
     /// Returns the shard's instrumentation, or `None` if it has none.
-    fn instruments(&mut self) -> Option<&mut Instruments> {
+    fn instruments(&mut self) -> Option<&mut Instruments<Waiter>> {
         None
     }
     /// Returns the shard's metric counters.
@@ -156,7 +157,7 @@ impl SimStateMachine for Shard {
         self.with_timeline(1).with_stopwatch(|| 0)
     }
 
-    fn instruments(&mut self) -> Option<&mut Instruments> {
+    fn instruments(&mut self) -> Option<&mut Instruments<Waiter>> {
         Some(Self::instruments(self))
     }
 

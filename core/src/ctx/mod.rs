@@ -27,6 +27,7 @@ pub use members::Members;
 pub use store_io::OpResult;
 pub use time::TimerState;
 pub use wait_queue::WaitQueue;
+pub use wait_queue::Waiter;
 pub use waiters::RunQueue;
 
 use crate::clock::NodeClock;
@@ -73,7 +74,7 @@ pub struct Ctx {
     pub pools: PoolMetrics,
     pub timeline: Timeline,
     /// The instrumentation for the simulator.
-    pub instruments: Instruments,
+    pub instruments: Instruments<Waiter>,
     /// Whether a fatal storage error has stopped the shard. A halted shard emits no outputs except observations, which
     /// only report what has happened.
     pub halted: bool,

@@ -1,9 +1,13 @@
 //! The queue of the state machines that wait for a scarce resource.
 
 use super::{Ctx, RunKey};
-use crate::instrument::{Resource, WaitEvent, Waiter};
+use crate::instrument::{Resource, WaitEvent};
 use crate::map::BTreeSet;
 use alloc::collections::VecDeque;
+
+/// Identifies a waiting state machine within its shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Waiter(RunKey);
 
 /// The state machines that wait for one resource, oldest first.
 ///

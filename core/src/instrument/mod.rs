@@ -13,7 +13,7 @@ mod waits;
 pub use claims::{Claim, DiskFact};
 pub(crate) use raft::{RaftMonitor, is_majority, is_quorum};
 pub use sites::Site;
-pub use waits::{Resource, WaitEvent, Waiter};
+pub use waits::{Resource, WaitEvent};
 
 use crate::ids::{ChannelKey, SlotId};
 use crate::map::BTreeSet;
@@ -51,7 +51,7 @@ impl<T> SimOnly<T> {
 
     /// Returns the state if `instruments` are enabled, and creates it if necessary.
     #[inline]
-    pub fn get_or_create(&mut self, instruments: &Instruments) -> Option<&mut T>
+    pub fn get_or_create<W>(&mut self, instruments: &Instruments<W>) -> Option<&mut T>
     where
         T: Default,
     {
@@ -61,7 +61,7 @@ impl<T> SimOnly<T> {
 
 /// An event that an instrumented shard reports to the simulator.
 #[derive(Clone, Debug)]
-pub enum Report {
+pub enum Report<W> {
     /// The site has fired in this slot. `None` means that it may affect any work of the node.
     Injected(Site, Option<SlotId>),
     /// The shard has made a decision that is safe only if the claim holds.
@@ -74,36 +74,42 @@ pub enum Report {
     /// Like `PassResolved`, but the pass writes nothing to the replica, so only the leader must have the entries.
     PassCollected(SlotId, Replica, BTreeSet<ChannelKey>),
     /// A state machine waits for the resource, or uses it.
-    Wait(Resource, WaitEvent),
+    Wait(Resource, WaitEvent<W>),
 }
 
 #[derive(Clone, Debug)]
-struct InstrumentState {
+struct InstrumentState<W> {
     rng: RngStream,
     /// The sites that may fire, as a sum of [`Site::bit`].
     sites: u64,
     /// How often each site has fired.
     fired: [u64; Site::ALL.len()],
     /// The reports of the current turn.
-    reports: Vec<Report>,
+    reports: Vec<Report<W>>,
     /// The number of events that the shard has processed since [`Instruments::take_event_count`].
     events: usize,
     /// Whether the write queue may be smaller than on any real host.
     shrinks_write_queue: bool,
 }
 
-/// The instrumentation of one shard.
-#[derive(Clone, Debug, Default)]
-pub struct Instruments(SimOnly<InstrumentState>);
+/// The instrumentation of one shard. `W` is [`crate::Waiter`], which belongs to a higher module.
+#[derive(Clone, Debug)]
+pub struct Instruments<W>(SimOnly<InstrumentState<W>>);
 
-impl Instruments {
+impl<W> Default for Instruments<W> {
+    fn default() -> Self {
+        Self(SimOnly::default())
+    }
+}
+
+impl<W> Instruments<W> {
     /// Enables the instrumentation before the shard's first input. The driver must then take the reports of each turn.
     pub fn enable(&mut self, seed: &[u8; 32]) {
         let rng = RngStream::fork(seed, "injection");
         let fired = [0; Site::ALL.len()];
         let state =
             InstrumentState { rng, sites: 0, fired, reports: Vec::new(), events: 0, shrinks_write_queue: false };
-        self.0.0.fill(Some(state.into()));
+        self.0.0.iter_mut().zip([state]).for_each(|(slot, state)| *slot = Some(state.into()));
     }
 
     /// Selects the sites that may fire from now on, as a sum of [`Site::bit`].
@@ -112,7 +118,7 @@ impl Instruments {
     }
 
     /// Removes and returns the reports. Their claims refer to the disks before the writes of the current turn.
-    pub fn take_reports(&mut self) -> Vec<Report> {
+    pub fn take_reports(&mut self) -> Vec<Report<W>> {
         self.0.get_mut().map(|state| core::mem::take(&mut state.reports)).unwrap_or_default()
     }
 
@@ -137,7 +143,7 @@ impl Instruments {
     }
 
     #[inline]
-    pub(crate) fn report_wait(&mut self, resource: Resource, event: WaitEvent) {
+    pub(crate) fn report_wait(&mut self, resource: Resource, event: WaitEvent<W>) {
         self.report(|| Report::Wait(resource, event));
     }
 
@@ -167,7 +173,7 @@ impl Instruments {
     }
 
     #[inline]
-    pub(crate) fn report(&mut self, report: impl FnOnce() -> Report) {
+    pub(crate) fn report(&mut self, report: impl FnOnce() -> Report<W>) {
         if let Some(state) = self.0.get_mut() {
             state.reports.push(report());
         }

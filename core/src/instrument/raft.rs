@@ -139,7 +139,7 @@ impl RaftMonitor {
     /// Checks the step of a slot's replica that has produced `out`.
     pub fn check_slot_step(
         &mut self,
-        instruments: &mut Instruments,
+        instruments: &mut Instruments<impl Sized>,
         now: Instant,
         (id, slot): (SlotId, &RaftGroup),
         out: &VecDeque<Output>,
@@ -171,7 +171,12 @@ impl RaftMonitor {
         self.check_confirmed_at(now, slot);
     }
 
-    fn check_election(&mut self, instruments: &mut Instruments, now: Instant, (id, slot): (SlotId, &RaftGroup)) {
+    fn check_election(
+        &mut self,
+        instruments: &mut Instruments<impl Sized>,
+        now: Instant,
+        (id, slot): (SlotId, &RaftGroup),
+    ) {
         let epoch = slot.epoch();
         if let Some(candidate) = slot.voted_for().filter(|vote| self.before.vote != (epoch, Some(*vote))) {
             let is_up_to_date = self.has_shown(candidate, epoch, |peer| peer.candidate_end >= self.before.end);
@@ -201,7 +206,7 @@ impl RaftMonitor {
     /// Checks the step of a channel's replica that has produced `out`. The rules R1 to R3 tie it to its slot.
     pub fn check_channel_step(
         &mut self,
-        instruments: &mut Instruments,
+        instruments: &mut Instruments<impl Sized>,
         (id, slot): (SlotId, &RaftGroup),
         (key, generation, group): (&ChannelKey, u64, &RaftGroup),
         out: &VecDeque<Output>,
@@ -256,7 +261,7 @@ impl RaftMonitor {
     /// Checks the rules that slots and channels share. `reaches` returns the fact that the log reaches a position.
     fn check_step(
         &mut self,
-        instruments: &mut Instruments,
+        instruments: &mut Instruments<impl Sized>,
         (id, slot): (SlotId, &RaftGroup),
         group: &RaftGroup,
         out: &VecDeque<Output>,

@@ -1,6 +1,5 @@
 //! The events from which the simulator checks that waiters are served in order.
 
-use crate::ctx::RunKey;
 use crate::ids::{NodeId, ShardAddr};
 use crate::shard_msg::WorkClass;
 
@@ -13,13 +12,9 @@ pub enum Resource {
     Link(NodeId),
 }
 
-/// Identifies a waiting state machine within its shard.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Waiter(pub(crate) RunKey);
-
-/// A change in the use of a [`Resource`]. The simulator's tests substitute another type for `W`.
+/// A change in the use of a [`Resource`]. `W` identifies a waiter.
 #[derive(Clone, Copy, Debug)]
-pub enum WaitEvent<W = Waiter> {
+pub enum WaitEvent<W> {
     /// The waiter needs the resource and has not got it. This may be reported repeatedly.
     Wait(W),
     /// The waiter runs. The uses up to the next `Resume` or `Pause` are its own.

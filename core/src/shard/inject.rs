@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 
 impl Shard {
     /// Returns the instrumentation, which only the simulator enables.
-    pub fn instruments(&mut self) -> &mut Instruments {
+    pub fn instruments(&mut self) -> &mut Instruments<crate::Waiter> {
         &mut self.ctx.instruments
     }
 

@@ -3,9 +3,11 @@
 //! A waiter is *passed* if a later waiter, or a state machine that has not waited, uses the resource. That is allowed
 //! only as an overdraft, and only a limited number of times. A waiter that runs but gets nothing keeps its place.
 
+use anyhow::{Result, bail, ensure};
 use std::collections::BTreeMap;
 use wukong_core::ShardConfig;
-use wukong_core::instrument::{Resource, WaitEvent, Waiter};
+use wukong_core::Waiter;
+use wukong_core::instrument::{Resource, WaitEvent};
 use wukong_core::shard_msg::WorkClass;
 
 /// The number of overdrafts of push credit that may pass a waiter. Commands without a channel are admitted while there
@@ -86,7 +88,7 @@ impl<W: Copy + Ord + std::fmt::Debug> FairnessOracle<W> {
     ///
     /// # Errors
     /// Returns a description of the violation if a waiter has been passed too often.
-    pub fn on_event(&mut self, resource: Resource, event: WaitEvent<W>) -> Result<(), String> {
+    pub fn on_event(&mut self, resource: Resource, event: WaitEvent<W>) -> Result<()> {
         let overdrafts_max = self.overdrafts_max(resource);
         let waiters = self.resources.entry(resource).or_default();
         match event {
@@ -119,7 +121,7 @@ impl<W: Copy + Ord + std::fmt::Debug> FairnessOracle<W> {
 }
 
 impl<W: Copy + Ord + std::fmt::Debug> Waiters<W> {
-    fn on_use(&mut self, resource: Resource) -> Result<(), String> {
+    fn on_use(&mut self, resource: Resource) -> Result<()> {
         let user = self.running.as_mut().map(|(waiter, place, has_used)| {
             *has_used = true;
             (*waiter, place.number)
@@ -127,17 +129,18 @@ impl<W: Copy + Ord + std::fmt::Debug> Waiters<W> {
         let Some((number, oldest)) = self.order.first_key_value() else { return Ok(()) };
         match user {
             Some((_, user_number)) if user_number < *number => Ok(()),
-            Some((user, _)) => Err(format!("{user:?} used {resource:?} before the earlier {oldest:?}")),
-            None => Err(format!("a newcomer used {resource:?} before {oldest:?}")),
+            Some((user, _)) => bail!("{user:?} used {resource:?} before the earlier {oldest:?}"),
+            None => bail!("a newcomer used {resource:?} before {oldest:?}"),
         }
     }
 
     /// `user_number` is the arrival number of the user, or `None` if it has not waited.
-    fn on_overdraft(&mut self, resource: Resource, user_number: Option<u64>, limit: u64) -> Result<(), String> {
+    fn on_overdraft(&mut self, resource: Resource, user_number: Option<u64>, limit: u64) -> Result<()> {
         let Some((number, oldest)) = self.order.first_key_value() else { return Ok(()) };
         self.overdrafts += u64::from(user_number.is_none_or(|user_number| user_number > *number));
         let passes = self.overdrafts - self.places[oldest].overdrafts;
-        if passes > limit { Err(format!("{passes} overdrafts of {resource:?} passed {oldest:?}")) } else { Ok(()) }
+        ensure!(passes <= limit, "{passes} overdrafts of {resource:?} passed {oldest:?}");
+        Ok(())
     }
 }
 

@@ -13,6 +13,7 @@ use wukong_check::clock::US;
 use wukong_check::history::OVERLOAD_THRESHOLD;
 use wukong_check::scenario::Timing;
 use wukong_check::scenario::phase::ProtocolPhase;
+use wukong_core::Waiter;
 use wukong_core::channel::limits::{CHANNEL_BASE_BYTES, CHANNELS_MIN};
 use wukong_core::instrument::{Resource, WaitEvent};
 use wukong_core::shard_msg::WorkClass;
@@ -75,7 +76,7 @@ fn resource_name(resource: Resource, is_local: bool) -> &'static str {
 
 impl<M: SimStateMachine> World<M> {
     /// Handles a shard's report about a waiter or a use of `resource`.
-    pub(super) fn on_wait_event(&mut self, n: usize, shard: u8, resource: Resource, event: WaitEvent) {
+    pub(super) fn on_wait_event(&mut self, n: usize, shard: u8, resource: Resource, event: WaitEvent<Waiter>) {
         let load = &mut self.nodes[n].process.shards[usize::from(shard)].load;
         let result = load.fairness.on_event(resource, event);
         match event {
