@@ -15,7 +15,7 @@ thread_local! {
 ///
 /// # Errors
 /// Returns `[FILE:LINE] MESSAGE` if `run` panics.
-pub fn catch_panic<T>(run: impl FnOnce() -> T) -> Result<T, String> {
+pub fn catch_panic<T>(run: impl FnOnce() -> T) -> anyhow::Result<T> {
     static HOOK: std::sync::Once = std::sync::Once::new();
     HOOK.call_once(|| {
         let print = std::panic::take_hook();
@@ -32,5 +32,5 @@ pub fn catch_panic<T>(run: impl FnOnce() -> T) -> Result<T, String> {
     MESSAGE.set(Some(String::new()));
     let result = catch_unwind(AssertUnwindSafe(run));
     let message = MESSAGE.take();
-    result.map_err(|_| message.unwrap_or_default())
+    result.map_err(|_| anyhow::Error::msg(message.unwrap_or_default()))
 }

@@ -115,10 +115,10 @@ pub fn run_guarded<M: SimStateMachine>(
 ) -> (Outcome, Option<World<M>>) {
     let mut world = None;
     let result = catch_panic(|| run(world.insert(World::new(scenario.clone(), options))));
-    let outcome = result.unwrap_or_else(|message| {
+    let outcome = result.unwrap_or_else(|panic| {
         let mut outcome = world.as_mut().map(Outcome::unfinished).unwrap_or_default();
         let context = world.as_ref().map(World::describe_turn).unwrap_or_default();
-        outcome.violations.push(Violation::new(PANIC, outcome.simulated_ns, message + &context));
+        outcome.violations.push(Violation::new(PANIC, outcome.simulated_ns, format!("{panic}{context}")));
         outcome
     });
     (outcome, world)
