@@ -151,9 +151,11 @@ impl<M: SimStateMachine> World<M> {
                         senders.get(key)
                     ));
                 }
-            } else if !expected.contains_key(key) && is_of_deleted_log(disk, key, &row.value) {
-                continue;
-            } else if !expected.contains_key(key) && self.history.exempts("INDEX: row repair", has_dropped_row) {
+            } else if !expected.contains_key(key)
+                && self
+                    .history
+                    .exempts("INDEX: row repair", has_dropped_row || is_of_deleted_log(disk, key, &row.value))
+            {
                 continue;
             } else if expected.get(key).is_none_or(|(value, _)| *value != row.value) {
                 let description = expected.get(key).map_or("nothing".to_owned(), |(_, origin)| origin.to_string());

@@ -72,7 +72,7 @@ const DRAWS: &[Draw] = &[
     ("requests", 900, 900, workloads::requests),
     ("load", 1000, 1000, settings::limit_load),
     ("injection", 500, 500, injection),
-    ("recording", 60, 40, settings::recording),
+    ("recording", 60, 100, settings::recording),
     ("changes", 0, 1000, stored_data::hosts_for_repairs),
 ];
 
