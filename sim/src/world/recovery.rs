@@ -375,7 +375,7 @@ impl<M: SimStateMachine> World<M> {
     fn read_users(&mut self, users: Range<u32>) {
         for user in users {
             let uid = self.history.users[user as usize].clone();
-            // The conversations of the listener and the users of the request workload are channels that the history does not know.
+            // The listener and the users of the request workload have channels that the history does not know.
             if [SYSTEM_UID, MANAGER_UID, super::retention::LISTENER].contains(&uid.as_str())
                 || uid.starts_with(requests::PREFIX)
                 || self.start_action("final-reads/user", user.into()).is_none()

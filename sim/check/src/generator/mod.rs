@@ -122,7 +122,7 @@ pub struct Pools {
     has_expiry: bool,
     /// Whether the server has its default page sizes. With tiny pages, a long list would dominate the run.
     has_long_lists: bool,
-    /// The length up to which a valid text fits into the output buffer of a connection.
+    /// The length up to which a valid text fits into the queues and the output buffers.
     text_max: usize,
 }
 
@@ -171,7 +171,7 @@ impl Pools {
             slots: s.node.slots,
             has_expiry: s.faults.iter().all(|fault| fault.kind != FaultKind::ClockJump),
             has_long_lists: s.node.page_size.0.is_none(),
-            text_max: if s.node.output_buffer == Size::Large { usize::MAX } else { 2_049 },
+            text_max: if s.node.output_buffer == Size::Large && s.node.queue_divisor <= 1 { usize::MAX } else { 2_049 },
             ..Self::default()
         }
     }

@@ -12,6 +12,7 @@
 //! Unless stated otherwise, times are nanoseconds since the start of the run.
 
 pub mod cluster;
+pub(crate) mod conn_lifetimes;
 mod event;
 pub mod fault_windows;
 pub mod hooks;

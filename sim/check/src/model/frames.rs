@@ -10,24 +10,24 @@ use super::state::{Channel, Deleted, Log, Updates};
 use super::subscriptions::Subscriptions;
 use super::{Checker, Window};
 use crate::clock::SEC;
+use crate::history::conn_lifetimes::conn_lifetimes;
 use crate::history::requests::{RequestCall, StoredMessage};
 use crate::history::{ConnIx, Violation};
-use crate::oracle::conn_lifetimes;
 use std::collections::{BTreeMap, VecDeque};
 use wukong_api::api::{ApiRequest, ChangeList, ListChange};
 use wukong_api::ids::access::resolve;
 use wukong_api::ids::channel::base_key;
-use wukong_api::ids::{ChannelKey, kind};
+use wukong_api::ids::{ChannelKey, channel_type, kind};
 use wukong_api::store::access::Action;
 use wukong_api::store::updates::{DELETED_VERSION, RECALLED_PAYLOAD};
 use wukong_proto::hints::{Hint, HintTopic};
-use wukong_proto::{Event, Frame, Recv, Text};
+use wukong_proto::{Event, Frame, ReasonCode, Recv, Text};
 
 /// The time without faults within which a hint follows its cause.
 const HINT_DELAY_MAX: u64 = 3 * SEC;
 
 /// The description of a wrong frame.
-type Problem = &'static str;
+pub(super) type Problem = &'static str;
 
 /// The frames that one connection has got so far.
 #[derive(Default)]
@@ -93,6 +93,15 @@ impl Connection {
         let is_reader = |m: &Model<'_>| m.authorize_user(&self.uid, key, Action::Read).is_ok_and(|floor| seq > floor);
         checker.could(window, |m| m.is_recipient(&self.uid, key, u64::MAX) && is_reader(m))
             || (self.subscriptions.overlaps(key, window) && checker.could(window, is_viewer))
+            || checker.h.exempts("MODEL: KI-561", checker.could(window, |m| self.is_excluded_member(m, key)))
+    }
+
+    /// Returns whether the user is a member of an open channel, and only its deny or allow list keeps the user out.
+    fn is_excluded_member(&self, m: &Model<'_>, key: &ChannelKey) -> bool {
+        let refusal = m.authorize_user(&self.uid, key, Action::Subscribe).err();
+        let is_open = key.kind == channel_type::INFO || m.get::<Channel>(key).flags.allow_stranger;
+        let is_excluded = matches!(refusal, Some(ReasonCode::IN_BLACKLIST | ReasonCode::NOT_IN_WHITELIST));
+        is_open && is_excluded && m.is_recipient(&self.uid, key, u64::MAX)
     }
 
     fn on_recv(&mut self, checker: &Checker<'_>, recv: &Recv, at: u64) -> Result<(), Problem> {

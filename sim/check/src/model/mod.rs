@@ -26,12 +26,12 @@ mod versions;
 use crate::history::fault_windows::FaultWindows;
 use crate::history::requests::StoredMessage;
 use crate::history::{History, Violation};
-use crate::oracle::Logs;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use versions::Rows;
 use wukong_api::ids::ChannelKey;
+use wukong_api::store::Record;
 
 /// A period of simulated time in nanoseconds, including both ends.
 type Window = (u64, u64);
@@ -68,7 +68,7 @@ impl<'a> Checker<'a> {
 
 /// Checks MODEL: the responses, frames, hook calls and notifications of the request workload are those of the model.
 /// Returns the number of checked calls, frames and items.
-pub(crate) fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
+pub(crate) fn check(h: &History, _: &[Vec<Record>]) -> Result<u64, Violation> {
     if h.requests.calls.is_empty() {
         return Ok(0);
     }

@@ -1,5 +1,6 @@
 //! Checks the SUBACKs of one connection, and records the periods of its subscriptions (semantics 5.11).
 
+use super::frames::Problem;
 use super::{Checker, Window};
 use crate::clock::SEC;
 use crate::history::ConnIx;
@@ -55,13 +56,7 @@ impl Subscriptions {
     }
 
     /// Records a SUB, or checks a SUBACK.
-    pub fn on_frame(
-        &mut self,
-        checker: &Checker<'_>,
-        conn: ConnIx,
-        frame: &Frame,
-        at: u64,
-    ) -> Result<(), &'static str> {
+    pub fn on_frame(&mut self, checker: &Checker<'_>, conn: ConnIx, frame: &Frame, at: u64) -> Result<(), Problem> {
         if let Frame::Sub(sub) = frame {
             self.pending.insert(sub.sub_no.clone(), at);
         }

@@ -82,6 +82,7 @@ mod zone_loss;
 pub use hooks::interceptors::InterceptorCalls;
 pub use registry::{ALL, Cases, Oracle};
 
+use crate::history::conn_lifetimes::{ConnLifetimes, conn_lifetimes};
 use crate::history::model::Maybe;
 use crate::history::{ConnIx, Event, History, IntentIx, Subject, UserIx, Violation};
 use std::collections::BTreeMap;
@@ -268,32 +269,6 @@ impl ConnsByUser {
         all.dedup();
         all
     }
-}
-
-/// The lifetime of each client connection. All fields are indexed by connection.
-pub(crate) struct ConnLifetimes {
-    /// Time of the successful CONNACK. `None` if the connection never logged in.
-    pub connected: Vec<Option<u64>>,
-    /// Time at which the connection was closed or broke. `None` if it was still open at the end of the run.
-    pub ended: Vec<Option<u64>>,
-    /// Whether the client stopped reading from the connection at any time.
-    frozen: Vec<bool>,
-}
-
-pub(crate) fn conn_lifetimes(h: &History) -> ConnLifetimes {
-    let n = h.conns.len();
-    let mut lifetimes = ConnLifetimes { connected: vec![None; n], ended: vec![None; n], frozen: vec![false; n] };
-    for (at, event) in &h.events {
-        match *event {
-            Event::Connack { conn, reason: 1 } => lifetimes.connected[conn as usize] = Some(*at),
-            Event::CloseOut { conn, .. } | Event::ConnBroken { conn } => {
-                lifetimes.ended[conn as usize].get_or_insert(*at);
-            }
-            Event::Frozen { conn, on: true } => lifetimes.frozen[conn as usize] = true,
-            _ => {}
-        }
-    }
-    lifetimes
 }
 
 /// Returns whether `conn` had not ended by `at`. Does not check that it had already been opened.

@@ -46,7 +46,7 @@ fn usage(m: &Model<'_>, id: &str, file: &File) -> (bool, bool) {
     let mut is_shown = false;
     let mut was_removed = false;
     for record in m.get::<Log>(&file.channel).iter().map(|stored| &stored.record) {
-        let has_id = record.payload.len() < 1_000 && record.payload.windows(id.len()).any(|part| part == id.as_bytes());
+        let has_id = record.payload.windows(id.len()).take(1_000).any(|part| part == id.as_bytes());
         if has_id && record.from_uid == file.uploader {
             let exists = view.by_seq(record.seq).is_some_and(|message| !message.update.is_recalled);
             is_shown |= exists && !(was_removed && m.either());

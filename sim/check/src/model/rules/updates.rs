@@ -42,7 +42,7 @@ impl Rule for UpdateMessage {
         let message = view.by_id(self.message_id).ok_or(ErrorCode::MessageNotFound)?;
         require(author_rule.is_none() || locator.actor.is_user(&message.from_uid), ErrorCode::EditNotAllowed)?;
         let is_stream = message.setting.stream() && !message.update.is_recalled;
-        require(!message.flags.sync_once() && !(edit.is_some() && is_stream), ErrorCode::MessageNotUpdatable)?;
+        require(!message.flags.sync_once() && (edit.is_none() || !is_stream), ErrorCode::MessageNotUpdatable)?;
         let expect_version = |version| {
             let expected = (message.seq, version, edit.is_none());
             reply.expect("the result", |r| (r.seq, r.revision.version, r.revision.is_recalled), expected)
