@@ -37,7 +37,10 @@ fn source_of(check: &str) -> String {
     let registry = read("sim/check/src/oracle/registry.rs");
     let (_, entry) = registry.split_once(&format!("(\"{check}\", ")).unwrap();
     let module = entry.split_once("::check").unwrap().0.replace("::", "/");
-    read(&format!("sim/check/src/oracle/{module}.rs"))
+    match module.strip_prefix("crate/") {
+        Some(folder) => read(&format!("sim/check/src/{folder}/mod.rs")),
+        None => read(&format!("sim/check/src/oracle/{module}.rs")),
+    }
 }
 
 /// Returns the labels such as `INV-4` that occur in `text`.
