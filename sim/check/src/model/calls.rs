@@ -3,7 +3,7 @@
 use super::execution::{Context, Trace};
 use super::rules::{self, Failure};
 use super::versions::{ChangeId, RowId, VERSIONS_MAX, Value};
-use super::{Checker, Window};
+use super::{Oracle, Window};
 use crate::clock::SEC;
 use crate::history::Violation;
 use crate::history::requests::{CallOutcome, RequestCall, UNKNOWN_OUTCOME_TIMEOUT};
@@ -39,10 +39,10 @@ struct Operation<'a> {
 }
 
 impl<'a> Operation<'a> {
-    fn new(checker: &Checker<'a>, index: usize, part: usize) -> Self {
-        let call = &checker.h.requests.calls[index];
-        let faults = &checker.faults;
-        let outcome = rules::effective_outcome(checker.h, call);
+    fn new(oracle: &Oracle<'a>, index: usize, part: usize) -> Self {
+        let call = &oracle.h.requests.calls[index];
+        let faults = &oracle.faults;
+        let outcome = rules::effective_outcome(oracle.h, call);
         let is_unknown = outcome == CallOutcome::Unknown;
         let ended = if is_unknown { faults.deadline(call.ended, UNKNOWN_OUTCOME_TIMEOUT) } else { call.ended };
         let may_defer = faults.may_affect(call.started, ended) || ended - call.started >= SEC;
@@ -79,11 +79,11 @@ impl<'a> Operation<'a> {
     }
 
     /// Runs the rule, and returns the number of the call's parts.
-    fn evaluate(&mut self, checker: &Checker<'_>, number: usize) -> usize {
+    fn evaluate(&mut self, oracle: &Oracle<'_>, number: usize) -> usize {
         let context = Context { window: self.window, call: Some(self.call), operation: Some(number), part: self.part };
         let response = self.call.response.as_ref().filter(|_| self.outcome == CallOutcome::Succeeded);
-        let executions = rules::execute(checker, context, &self.call.request, response);
-        self.read = checker.rows.read.take();
+        let executions = rules::execute(oracle, context, &self.call.request, response);
+        self.read = oracle.rows.read.take();
         let parts = executions.iter().map(|(_, trace)| trace.parts).max().unwrap_or(0);
         self.matches.clear();
         self.mismatches.clear();
@@ -149,8 +149,8 @@ struct Pending<'a> {
 }
 
 impl<'a> Pending<'a> {
-    fn start(&mut self, checker: &Checker<'a>, index: usize, part: usize) {
-        let operation = Operation::new(checker, index, part);
+    fn start(&mut self, oracle: &Oracle<'a>, index: usize, part: usize) {
+        let operation = Operation::new(oracle, index, part);
         // Of many failed attempts of one request, two are enough to explain what a reader can see.
         let is_attempt = |other: &&mut Operation<'_>| {
             let are_unknown = [&operation.outcome, &other.outcome] == [&CallOutcome::Unknown; 2];
@@ -170,31 +170,31 @@ impl<'a> Pending<'a> {
     }
 
     /// Adds the versions that the operations can produce, in any order.
-    fn apply_all(&mut self, checker: &mut Checker<'a>) {
+    fn apply_all(&mut self, oracle: &mut Oracle<'a>) {
         while let Some((&number, operation)) =
-            self.operations.iter_mut().find(|(_, operation)| operation.evaluated_at != Some(checker.rows.added.len()))
-            && !checker.has_overflowed.get()
+            self.operations.iter_mut().find(|(_, operation)| operation.evaluated_at != Some(oracle.rows.added.len()))
+            && !oracle.has_overflowed.get()
         {
             let is_first = operation.evaluated_at.is_none() && operation.part == 0;
-            if !operation.take_is_stale(&checker.rows.added) {
+            if !operation.take_is_stale(&oracle.rows.added) {
                 continue;
             }
-            let parts = if operation.has_ended { 0 } else { operation.evaluate(checker, number) };
+            let parts = if operation.has_ended { 0 } else { operation.evaluate(oracle, number) };
             let changes = operation.matches.iter().flat_map(|trace| &trace.changes);
             operation.changed.extend(changes.map(|change| (change.is_deferred, change.row.clone())));
             let index = operation.index;
-            if self.apply(checker, number) > VERSIONS_MAX {
-                checker.has_overflowed.set(true);
+            if self.apply(oracle, number) > VERSIONS_MAX {
+                oracle.has_overflowed.set(true);
             }
             self.operations
                 .entry(number)
-                .and_modify(|operation| operation.evaluated_at = Some(checker.rows.added.len()));
-            (1..if is_first { parts } else { 0 }).for_each(|part| self.start(checker, index, part));
+                .and_modify(|operation| operation.evaluated_at = Some(oracle.rows.added.len()));
+            (1..if is_first { parts } else { 0 }).for_each(|part| self.start(oracle, index, part));
         }
     }
 
     /// Adds the versions that one operation can produce. Returns the highest number of versions of its rows.
-    fn apply(&self, checker: &mut Checker<'a>, number: usize) -> usize {
+    fn apply(&self, oracle: &mut Oracle<'a>, number: usize) -> usize {
         let operation = &self.operations[&number];
         let changes = operation.matches.iter().flat_map(|trace| &trace.changes);
         let counts = changes.filter(|change| change.is_deferred || !operation.has_ended).map(|change| {
@@ -204,13 +204,13 @@ impl<'a> Pending<'a> {
             };
             let older = self.operations.iter().filter(|(_, other)| change.is_deferred && is_older(other));
             let replaced = Vec::from_iter(older.map(|(number, other)| other.change_id(*number, true)));
-            checker.rows.apply(operation.change_id(number, change.is_deferred), change, operation.window.0, &replaced)
+            oracle.rows.apply(operation.change_id(number, change.is_deferred), change, operation.window.0, &replaced)
         });
         counts.max().unwrap_or(0)
     }
 
     /// Runs the next step of an operation.
-    fn finish(&mut self, checker: &mut Checker<'_>, number: usize) -> Result<(), Violation> {
+    fn finish(&mut self, oracle: &mut Oracle<'_>, number: usize) -> Result<(), Violation> {
         let Some(mut operation) = self.operations.remove(&number) else { return Ok(()) };
         let is_definite = operation.outcome != CallOutcome::Unknown;
         if is_definite && operation.matches.is_empty() {
@@ -221,7 +221,7 @@ impl<'a> Pending<'a> {
         for (_, row) in operation.changed.iter().filter(|(is_deferred, _)| *is_deferred == id.is_deferred) {
             let is_certain =
                 operation.matches.iter().all(|trace| trace.changes.iter().any(|change| change.row == *row));
-            if !checker.rows.finish(id, row, is_definite && is_certain, operation.deadline()) {
+            if !oracle.rows.finish(id, row, is_definite && is_certain, operation.deadline()) {
                 return Err(operation.violation("a conflict with a concurrent call"));
             }
         }
@@ -229,7 +229,7 @@ impl<'a> Pending<'a> {
             return Ok(());
         }
         for (row, values) in operation.common_reads().into_iter().filter(|_| is_definite) {
-            checker.rows.observe(row, &values, operation.window);
+            oracle.rows.observe(row, &values, operation.window);
         }
         operation.has_ended = true;
         if operation.changed.iter().any(|(is_deferred, _)| *is_deferred) {
@@ -239,38 +239,38 @@ impl<'a> Pending<'a> {
     }
 }
 
-/// Checks all calls, and leaves the history of the rows in `checker`. Returns the number of definite responses.
-pub(super) fn check(checker: &mut Checker<'_>) -> Result<u64, Violation> {
-    let calls = &checker.h.requests.calls;
+/// Checks all calls, and leaves the history of the rows in `oracle`. Returns the number of definite responses.
+pub(super) fn check(oracle: &mut Oracle<'_>) -> Result<u64, Violation> {
+    let calls = &oracle.h.requests.calls;
     let mut pending = Pending::default();
     let mut next_call = 0;
     loop {
         let first_end = pending.operations.iter().map(|(number, operation)| (operation.deadline(), *number)).min();
         if calls.get(next_call).is_some_and(|call| first_end.is_none_or(|(at, _)| call.started < at)) {
-            check_failure_has_cause(checker, next_call)?;
-            pending.start(checker, next_call, 0);
+            check_failure_has_cause(oracle, next_call)?;
+            pending.start(oracle, next_call, 0);
             next_call += 1;
             continue;
         }
-        pending.apply_all(checker);
+        pending.apply_all(oracle);
         match first_end {
-            Some((_, number)) if !checker.has_overflowed.get() => pending.finish(checker, number)?,
+            Some((_, number)) if !oracle.has_overflowed.get() => pending.finish(oracle, number)?,
             _ => return Ok(calls[..next_call].iter().filter(|call| !call.has_failed()).count() as u64),
         }
     }
 }
 
 /// Checks that a call times out or fails only because of a fault. `Busy` can also be the result of a race.
-fn check_failure_has_cause(checker: &Checker<'_>, index: usize) -> Result<(), Violation> {
-    let h = checker.h;
+fn check_failure_has_cause(oracle: &Oracle<'_>, index: usize) -> Result<(), Violation> {
+    let h = oracle.h;
     let call = &h.requests.calls[index];
     let has_timed_out =
         call.response == Some(ApiResponse::Refused(Refusal::Timeout)) && call.ended - call.started > SEC;
     if !has_timed_out || matches!(call.request, ApiRequest::Import(_)) {
         return Ok(());
     }
-    if h.exempts("MODEL: timeout during a fault", checker.faults.may_affect(call.started, call.ended)) {
+    if h.exempts("MODEL: timeout during a fault", oracle.faults.may_affect(call.started, call.ended)) {
         return Ok(());
     }
-    Err(Operation::new(checker, index, 0).violation("a definite response, because there was no fault"))
+    Err(Operation::new(oracle, index, 0).violation("a definite response, because there was no fault"))
 }

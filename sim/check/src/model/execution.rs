@@ -1,14 +1,14 @@
 //! Runs sequential code once for each combination of the possible values that it reads.
 
 use super::versions::{Change, Key, Row, RowId, Value};
-use super::{Checker, Window};
+use super::{Oracle, Window};
 use crate::history::History;
 use crate::history::requests::RequestCall;
 use std::any::TypeId;
 use std::cell::RefCell;
 use std::rc::Rc;
 
-/// The number of executions beyond the first one of each rule above which the checker gives up a run.
+/// The number of executions beyond the first one of each rule above which the oracle gives up a run.
 const EXTRA_EXECUTIONS_MAX: usize = 40_000;
 
 /// The operation for which code runs.
@@ -40,19 +40,19 @@ pub(super) struct Trace {
 /// The model's state, as one execution sees it.
 pub(super) struct Model<'a> {
     pub h: &'a History,
-    pub checker: &'a Checker<'a>,
+    pub oracle: &'a Oracle<'a>,
     pub context: Context<'a>,
     trace: RefCell<Trace>,
 }
 
-impl Checker<'_> {
+impl Oracle<'_> {
     /// Returns the result and the trace of each execution of `code`.
     pub fn enumerate<T>(&self, context: Context<'_>, code: &dyn Fn(&Model<'_>) -> T) -> Vec<(T, Trace)> {
         let mut executions = Vec::new();
         let mut choices = Vec::new();
         loop {
             let trace = RefCell::new(Trace { choices, ..Trace::default() });
-            let model = Model { h: self.h, checker: self, context, trace };
+            let model = Model { h: self.h, oracle: self, context, trace };
             let result = code(&model);
             let mut trace = model.trace.into_inner();
             choices = std::mem::take(&mut trace.choices);
@@ -109,7 +109,7 @@ impl<'a> Model<'a> {
     /// Returns the value of a row at any moment of the call.
     pub fn get<T: Row>(&self, key: impl Into<Key>) -> Rc<T> {
         let row = (TypeId::of::<T>(), key.into());
-        let mut values = self.checker.rows.values::<T>(&row, self.context.window, self.context.operation);
+        let mut values = self.oracle.rows.values::<T>(&row, self.context.window, self.context.operation);
         let is_certain = values.len() == 1;
         let value = values.swap_remove(self.choose(values.len()));
         if !is_certain {
@@ -163,7 +163,7 @@ impl<'a> Model<'a> {
 
     /// Returns all values that `read` may have had in `window`.
     pub fn possible<T>(&self, window: Window, read: impl Fn(&Model<'_>) -> T) -> Vec<T> {
-        let executions = self.checker.enumerate(Context { window, ..self.context }, &read);
+        let executions = self.oracle.enumerate(Context { window, ..self.context }, &read);
         executions.into_iter().map(|(value, _)| value).collect()
     }
 

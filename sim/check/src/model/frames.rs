@@ -8,7 +8,7 @@ use super::execution::Model;
 use super::rules::send::destination;
 use super::state::{Channel, Deleted, Log, Updates};
 use super::subscriptions::Subscriptions;
-use super::{Checker, Window};
+use super::{Oracle, Window};
 use crate::clock::SEC;
 use crate::history::conn_lifetimes::conn_lifetimes;
 use crate::history::requests::{RequestCall, StoredMessage};
@@ -48,7 +48,7 @@ impl Model<'_> {
     }
 }
 
-impl Checker<'_> {
+impl Oracle<'_> {
     /// Returns the period before `at` in which a node may not have learned of a change, because it was unreachable.
     pub fn stale_window(&self, at: u64) -> Window {
         let is_disrupted =
@@ -78,22 +78,22 @@ impl Checker<'_> {
 
 impl Connection {
     /// Returns whether the user may have seen the message `stored` at some moment of `window`.
-    fn may_see(&self, checker: &Checker<'_>, key: &ChannelKey, stored: &StoredMessage, window: Window) -> bool {
+    fn may_see(&self, oracle: &Oracle<'_>, key: &ChannelKey, stored: &StoredMessage, window: Window) -> bool {
         let record = &stored.record;
         if record.audience().is_empty() {
-            self.may_follow(checker, key, record.seq, window)
+            self.may_follow(oracle, key, record.seq, window)
         } else {
             record.is_visible_to(&self.uid)
         }
     }
 
-    fn may_follow(&self, checker: &Checker<'_>, key: &ChannelKey, seq: u64, window: Window) -> bool {
+    fn may_follow(&self, oracle: &Oracle<'_>, key: &ChannelKey, seq: u64, window: Window) -> bool {
         let is_viewer = |m: &Model<'_>| m.authorize_user(&self.uid, key, Action::Subscribe).is_ok();
         // In an open channel, a member may also read the messages from before the join.
         let is_reader = |m: &Model<'_>| m.authorize_user(&self.uid, key, Action::Read).is_ok_and(|floor| seq > floor);
-        checker.could(window, |m| m.is_recipient(&self.uid, key, u64::MAX) && is_reader(m))
-            || (self.subscriptions.overlaps(key, window) && checker.could(window, is_viewer))
-            || checker.h.exempts("MODEL: KI-561", checker.could(window, |m| self.is_excluded_member(m, key)))
+        oracle.could(window, |m| m.is_recipient(&self.uid, key, u64::MAX) && is_reader(m))
+            || (self.subscriptions.overlaps(key, window) && oracle.could(window, is_viewer))
+            || oracle.h.exempts("MODEL: KI-561", oracle.could(window, |m| self.is_excluded_member(m, key)))
     }
 
     /// Returns whether the user is a member of an open channel, and only its deny or allow list keeps the user out.
@@ -104,22 +104,22 @@ impl Connection {
         is_open && is_excluded && m.is_recipient(&self.uid, key, u64::MAX)
     }
 
-    fn on_recv(&mut self, checker: &Checker<'_>, recv: &Recv, at: u64) -> Result<(), Problem> {
+    fn on_recv(&mut self, oracle: &Oracle<'_>, recv: &Recv, at: u64) -> Result<(), Problem> {
         if recv.flags.no_persist() {
-            return self.on_transient(checker, recv, at);
+            return self.on_transient(oracle, recv, at);
         }
-        let &(key, stored) = checker.messages.get(&recv.message_id).ok_or("a message that is not stored")?;
-        let window = (checker.sent_at(stored), at);
+        let &(key, stored) = oracle.messages.get(&recv.message_id).ok_or("a message that is not stored")?;
+        let window = (oracle.sent_at(stored), at);
         let is_at_seq = |m: &Model<'_>| {
             m.get::<Log>(key).get(recv.message_seq as usize - 1).is_some_and(|s| s.record.message_id == recv.message_id)
         };
-        if recv.message_seq == 0 || !checker.could(window, is_at_seq) {
+        if recv.message_seq == 0 || !oracle.could(window, is_at_seq) {
             return Err("a message with a wrong seq");
         }
-        if !self.may_see(checker, key, stored, window) {
+        if !self.may_see(oracle, key, stored, window) {
             return Err("a message that is hidden from its user");
         }
-        if !checker.is_valid_content(key, stored, &recv.payload, at) {
+        if !oracle.is_valid_content(key, stored, &recv.payload, at) {
             return Err("a recalled or wrong payload");
         }
         let received = self.received.entry(key.clone()).or_default();
@@ -129,22 +129,22 @@ impl Connection {
         if is_repeated && !recv.flags.dup() && is_subscribed { Err("a second copy") } else { Ok(()) }
     }
 
-    fn on_transient(&self, checker: &Checker<'_>, recv: &Recv, at: u64) -> Result<(), Problem> {
+    fn on_transient(&self, oracle: &Oracle<'_>, recv: &Recv, at: u64) -> Result<(), Problem> {
         let is_justified = |call: &RequestCall| match &call.request {
             ApiRequest::Send(send) if send.payload == recv.payload && !send.subscribers.is_empty() => {
                 send.subscribers.contains(&self.uid) || send.from_uid == self.uid
             }
             ApiRequest::Send(send) if send.payload == recv.payload => destination(send)
-                .is_ok_and(|key| self.may_follow(checker, &base_key(&key), u64::MAX, (call.started, at))),
+                .is_ok_and(|key| self.may_follow(oracle, &base_key(&key), u64::MAX, (call.started, at))),
             ApiRequest::SendBatch(batch) if batch.payload == recv.payload => {
                 batch.subscribers.contains(&self.uid) || batch.from_uid == self.uid
             }
             _ => false,
         };
-        if checker.h.requests.calls.iter().any(is_justified) { Ok(()) } else { Err("a message for other users") }
+        if oracle.h.requests.calls.iter().any(is_justified) { Ok(()) } else { Err("a message for other users") }
     }
 
-    fn on_event(&mut self, checker: &Checker<'_>, event: &Event, at: u64) -> Result<(), Problem> {
+    fn on_event(&mut self, oracle: &Oracle<'_>, event: &Event, at: u64) -> Result<(), Problem> {
         if let Some(request) = HintTopic::parse_enable(event) {
             self.requested.push_back(request);
             return Ok(());
@@ -155,12 +155,12 @@ impl Connection {
                 return Err("a hint without an opt-in");
             }
             let key = resolve(&self.uid, &id, kind).map_err(|_| "a hint about a foreign channel")?;
-            return if self.is_justified(checker, &key, &hint, at) { Ok(()) } else { Err("a wrong or secret hint") };
+            return if self.is_justified(oracle, &key, &hint, at) { Ok(()) } else { Err("a wrong or secret hint") };
         }
         let is_source =
             |call: &&RequestCall| matches!(&call.request, ApiRequest::AppendEvent(e) if e.event_id == event.id);
-        if let Some(call) = checker.h.requests.calls.iter().find(is_source) {
-            return self.on_stream_event(checker, call, at);
+        if let Some(call) = oracle.h.requests.calls.iter().find(is_source) {
+            return self.on_stream_event(oracle, call, at);
         }
         let (topic, is_on) = self.requested.pop_front().ok_or("an event that no call has sent")?;
         self.enabled.insert(topic, is_on);
@@ -168,27 +168,27 @@ impl Connection {
         if (&ready.kind, &ready.data) == (&event.kind, &event.data) { Ok(()) } else { Err("a wrong opt-in response") }
     }
 
-    fn on_stream_event(&self, checker: &Checker<'_>, call: &RequestCall, at: u64) -> Result<(), Problem> {
+    fn on_stream_event(&self, oracle: &Oracle<'_>, call: &RequestCall, at: u64) -> Result<(), Problem> {
         let ApiRequest::AppendEvent(event) = &call.request else { return Ok(()) };
-        let is_visible = checker.messages.values().any(|(key, stored)| {
+        let is_visible = oracle.messages.values().any(|(key, stored)| {
             let is_recalled =
                 |m: &Model<'_>| m.get::<Updates>(*key).get(&stored.record.seq).is_some_and(|u| u.is_recalled);
             stored.record.client_msg_no == event.client_msg_no
-                && self.may_see(checker, key, stored, (call.started, at))
-                && !checker.always(checker.stale_window(at), is_recalled)
+                && self.may_see(oracle, key, stored, (call.started, at))
+                && !oracle.always(oracle.stale_window(at), is_recalled)
         });
         if is_visible { Ok(()) } else { Err("an event of a hidden or recalled message") }
     }
 
-    fn is_justified(&self, checker: &Checker<'_>, key: &ChannelKey, hint: &Hint, at: u64) -> bool {
+    fn is_justified(&self, oracle: &Oracle<'_>, key: &ChannelKey, hint: &Hint, at: u64) -> bool {
         let uid = &self.uid;
-        let window = (checker.faults.completed_before(at, HINT_DELAY_MAX), at);
+        let window = (oracle.faults.completed_before(at, HINT_DELAY_MAX), at);
         let seq = hint.message_seq();
-        let copies = checker.h.requests.stored.get(key).and_then(|log| log.get(&seq));
-        let is_visible = || copies.into_iter().flatten().any(|stored| self.may_see(checker, key, stored, window));
+        let copies = oracle.h.requests.stored.get(key).and_then(|log| log.get(&seq));
+        let is_visible = || copies.into_iter().flatten().any(|stored| self.may_see(oracle, key, stored, window));
         match *hint {
             Hint::MessageUpdated { version: DELETED_VERSION, .. } => {
-                is_visible() && checker.could(window, |m| m.get::<Deleted>(key).contains(&seq))
+                is_visible() && oracle.could(window, |m| m.get::<Deleted>(key).contains(&seq))
             }
             Hint::MessageUpdated { version, recalled, .. } => {
                 let has_version = |m: &Model<'_>| {
@@ -196,11 +196,11 @@ impl Connection {
                         .get(&seq)
                         .is_some_and(|u| u.version() >= version && (u.is_recalled || !recalled))
                 };
-                is_visible() && checker.could(window, has_version)
+                is_visible() && oracle.could(window, has_version)
             }
             Hint::ReactionsChanged { .. } | Hint::PinsChanged { .. } | Hint::StreamEnded { .. } => is_visible(),
             Hint::MessageRead { .. } => {
-                checker.could(window, |m| m.authorize_user(uid, key, Action::ReadReceipts).is_ok())
+                oracle.could(window, |m| m.authorize_user(uid, key, Action::ReadReceipts).is_ok())
             }
             Hint::ChannelUpdated | Hint::MembersChanged => {
                 let removes = |call: &RequestCall| match &call.request {
@@ -210,8 +210,8 @@ impl Connection {
                     ApiRequest::ChangeGroup(change) => change.channel == *key && change.uids.contains(uid),
                     _ => false,
                 };
-                checker.could(window, |m| m.get::<Channel>(key).members.contains_key(uid))
-                    || checker.h.requests.calls.iter().any(|call| call.started <= at && removes(call))
+                oracle.could(window, |m| m.get::<Channel>(key).members.contains_key(uid))
+                    || oracle.h.requests.calls.iter().any(|call| call.started <= at && removes(call))
             }
             // These repeat what the user has done.
             Hint::ConversationRead { .. }
@@ -222,15 +222,15 @@ impl Connection {
     }
 
     /// Returns a message that the connection lacks, although it has a later one or has lasted to the end of the run.
-    fn find_missing(&self, checker: &Checker<'_>, connected_at: u64, is_final: bool) -> Option<String> {
-        for (key, log) in &checker.h.requests.stored {
+    fn find_missing(&self, oracle: &Oracle<'_>, connected_at: u64, is_final: bool) -> Option<String> {
+        for (key, log) in &oracle.h.requests.stored {
             let received = self.received.get(key);
             for (seq, stored) in log.iter().filter(|(seq, _)| !received.is_some_and(|seqs| seqs.contains_key(seq))) {
                 let [stored] = &stored[..] else { continue };
                 let overtaken_at = received.and_then(|seqs| seqs.range(seq..).map(|(_, at)| *at).min());
                 let Some(until) = overtaken_at.or(is_final.then_some(u64::MAX)) else { continue };
-                let sent_at = checker.sent_at(stored);
-                if connected_at < sent_at && self.must_get(checker, key, stored, (sent_at, until)) {
+                let sent_at = oracle.sent_at(stored);
+                if connected_at < sent_at && self.must_get(oracle, key, stored, (sent_at, until)) {
                     return Some(format!("seq {seq} of {}, which was sent at {:.6} s", key.id, sent_at as f64 / 1e9));
                 }
             }
@@ -238,35 +238,35 @@ impl Connection {
         None
     }
 
-    fn must_get(&self, checker: &Checker<'_>, key: &ChannelKey, stored: &StoredMessage, window: Window) -> bool {
+    fn must_get(&self, oracle: &Oracle<'_>, key: &ChannelKey, stored: &StoredMessage, window: Window) -> bool {
         let record = &stored.record;
         let end = (u64::MAX - 1, u64::MAX);
         let is_subscriber = kind::can_be_open(key.kind) && self.subscriptions.covers(key, window);
         let is_addressed = match record.audience() {
-            [] => is_subscriber || checker.always(window, |m| m.is_recipient(&self.uid, key, record.seq)),
+            [] => is_subscriber || oracle.always(window, |m| m.is_recipient(&self.uid, key, record.seq)),
             audience => {
-                audience.contains(&self.uid) && checker.always(window, |m| m.is_recipient(&self.uid, key, record.seq))
+                audience.contains(&self.uid) && oracle.always(window, |m| m.is_recipient(&self.uid, key, record.seq))
             }
         };
         is_addressed
             && record.expire == 0
-            && checker.always(end, |m| m.get::<Log>(key).len() as u64 >= record.seq)
-            && checker.always(end, |m| !m.get::<Deleted>(key).contains(&record.seq))
-            && checker.always(end, |m| m.get::<Updates>(key).get(&record.seq).is_none_or(|update| !update.is_recalled))
+            && oracle.always(end, |m| m.get::<Log>(key).len() as u64 >= record.seq)
+            && oracle.always(end, |m| !m.get::<Deleted>(key).contains(&record.seq))
+            && oracle.always(end, |m| m.get::<Updates>(key).get(&record.seq).is_none_or(|update| !update.is_recalled))
     }
 }
 
 /// Checks all frames, and returns their number.
-pub(super) fn check(checker: &Checker<'_>) -> Result<u64, Violation> {
-    let h = checker.h;
+pub(super) fn check(oracle: &Oracle<'_>) -> Result<u64, Violation> {
+    let h = oracle.h;
     let mut connections: BTreeMap<ConnIx, Connection> = BTreeMap::new();
     for (at, conn, frame) in &h.requests.frames {
         let uid = &h.users[h.conns[*conn as usize].user as usize];
         let connection = connections.entry(*conn).or_insert_with(|| Connection { uid: uid.clone(), ..<_>::default() });
         let result = match frame {
-            Frame::Recv(recv) => connection.on_recv(checker, recv, *at),
-            Frame::Event(event) => connection.on_event(checker, event, *at),
-            _ => connection.subscriptions.on_frame(checker, *conn, frame, *at),
+            Frame::Recv(recv) => connection.on_recv(oracle, recv, *at),
+            Frame::Event(event) => connection.on_event(oracle, event, *at),
+            _ => connection.subscriptions.on_frame(oracle, *conn, frame, *at),
         };
         if let Err(problem) = result {
             let message = format!("{} got {problem}: {}", h.show_conn(*conn), abbreviate(&format!("{frame:?}")));
@@ -278,7 +278,7 @@ pub(super) fn check(checker: &Checker<'_>) -> Result<u64, Violation> {
         let is_final = h.requests.is_complete && lifetimes.ended[conn as usize].is_none();
         let connected_at = lifetimes.connected[conn as usize].unwrap_or(u64::MAX);
         let unanswered = (is_final && connection.subscriptions.has_pending()).then(|| "a SUBACK".to_owned());
-        if let Some(missing) = unanswered.or_else(|| connection.find_missing(checker, connected_at, is_final)) {
+        if let Some(missing) = unanswered.or_else(|| connection.find_missing(oracle, connected_at, is_final)) {
             let message = format!("{} did not get {missing}", h.show_conn(conn));
             return Err(Violation::new("MODEL", u64::MAX, message));
         }

@@ -3,7 +3,7 @@
 //! A call has neither recalled content nor an offline user who is no recipient. By the end of the run, the receiver has
 //! accepted every message and its last version.
 
-use super::Checker;
+use super::Oracle;
 use super::calls::abbreviate;
 use super::state::{Deleted, Log, Updates};
 use crate::history::Violation;
@@ -13,27 +13,27 @@ use wukong_api::api::ApiRequest;
 use wukong_api::api::hooks::HookItem;
 use wukong_api::ids::FeedKind;
 
-fn is_justified(checker: &Checker<'_>, ReportedItem { at, item, .. }: &ReportedItem) -> bool {
+fn is_justified(oracle: &Oracle<'_>, ReportedItem { at, item, .. }: &ReportedItem) -> bool {
     let has_valid_content = |id: i64, payload: &[u8]| {
-        checker.messages.get(&id).is_some_and(|(key, stored)| checker.is_valid_content(key, stored, payload, *at))
+        oracle.messages.get(&id).is_some_and(|(key, stored)| oracle.is_valid_content(key, stored, payload, *at))
     };
     match item {
         HookItem::Stored { record, .. } => has_valid_content(record.message_id, &record.payload),
         HookItem::Offline { record, .. } if record.seq == 0 => true,
         HookItem::Offline { channel, record, to } => {
-            let sent_at = checker.messages.get(&record.message_id).map_or(0, |(_, stored)| checker.sent_at(stored));
+            let sent_at = oracle.messages.get(&record.message_id).map_or(0, |(_, stored)| oracle.sent_at(stored));
             let is_recipient = |uid| match record.audience() {
-                [] => checker.could((sent_at, *at), |m| m.is_recipient(uid, channel, record.seq)),
+                [] => oracle.could((sent_at, *at), |m| m.is_recipient(uid, channel, record.seq)),
                 audience => audience.contains(uid),
             };
             has_valid_content(record.message_id, &record.payload)
                 && to.iter().all(|offline| offline.uid != record.from_uid && is_recipient(&offline.uid))
         }
-        HookItem::Stream(ended) => checker
+        HookItem::Stream(ended) => oracle
             .messages
             .get(&ended.message_id)
-            .is_some_and(|(key, stored)| checker.is_valid_content(key, stored, &stored.record.payload, *at)),
-        HookItem::Members(change) => checker.h.requests.calls.iter().any(|call| match &call.request {
+            .is_some_and(|(key, stored)| oracle.is_valid_content(key, stored, &stored.record.payload, *at)),
+        HookItem::Members(change) => oracle.h.requests.calls.iter().any(|call| match &call.request {
             ApiRequest::CreateGroup(create) => change.actor.is_user(&create.owner),
             ApiRequest::ChangeGroup(request) => {
                 let has_uids = change.uids.iter().all(|uid| request.uids.contains(uid));
@@ -46,23 +46,23 @@ fn is_justified(checker: &Checker<'_>, ReportedItem { at, item, .. }: &ReportedI
 }
 
 /// Describes a message or a version that the receiver has not accepted.
-fn find_unreported(checker: &Checker<'_>) -> Option<String> {
+fn find_unreported(oracle: &Oracle<'_>) -> Option<String> {
     let mut versions = BTreeMap::new();
-    for reported in checker.h.requests.hook_items.iter().filter(|reported| reported.is_accepted) {
+    for reported in oracle.h.requests.hook_items.iter().filter(|reported| reported.is_accepted) {
         if let HookItem::Stored { record, .. } = &reported.item {
             let known = versions.entry((reported.feed == FeedKind::Updated, record.message_id)).or_default();
             *known = record.version().max(*known);
         }
     }
     let end = (u64::MAX - 1, u64::MAX);
-    checker.messages.iter().find_map(|(id, (key, stored))| {
+    oracle.messages.iter().find_map(|(id, (key, stored))| {
         let seq = stored.record.seq;
         let is_lasting = stored.record.expire == 0
-            && checker.always(end, |m| m.get::<Log>(*key).get(seq as usize - 1) == Some(stored))
-            && checker.always(end, |m| !m.get::<Deleted>(*key).contains(&seq));
+            && oracle.always(end, |m| m.get::<Log>(*key).get(seq as usize - 1) == Some(stored))
+            && oracle.always(end, |m| !m.get::<Deleted>(*key).contains(&seq));
         let version = versions.get(&(true, *id)).copied().unwrap_or(0);
         let has_later_version =
-            checker.always(end, |m| m.get::<Updates>(*key).get(&seq).is_some_and(|u| u.version() > version));
+            oracle.always(end, |m| m.get::<Updates>(*key).get(&seq).is_some_and(|u| u.version() > version));
         let is_missing = has_later_version || !versions.contains_key(&(false, *id));
         (is_lasting && is_missing)
             .then(|| format!("no hook call has reported the last version of seq {seq} of {}", key.id))
@@ -70,13 +70,13 @@ fn find_unreported(checker: &Checker<'_>) -> Option<String> {
 }
 
 /// Checks all items, and returns their number.
-pub(super) fn check(checker: &Checker<'_>) -> Result<u64, Violation> {
-    let history = &checker.h.requests;
-    if let Some(reported) = history.hook_items.iter().find(|reported| !is_justified(checker, reported)) {
+pub(super) fn check(oracle: &Oracle<'_>) -> Result<u64, Violation> {
+    let history = &oracle.h.requests;
+    if let Some(reported) = history.hook_items.iter().find(|reported| !is_justified(oracle, reported)) {
         let message = format!("a hook call has the wrong item {}", abbreviate(&format!("{:?}", reported.item)));
         return Err(Violation::new("MODEL", reported.at, message));
     }
-    match history.is_complete.then(|| find_unreported(checker)).flatten() {
+    match history.is_complete.then(|| find_unreported(oracle)).flatten() {
         Some(message) => Err(Violation::new("MODEL", u64::MAX, message)),
         None => Ok(history.hook_items.len() as u64),
     }

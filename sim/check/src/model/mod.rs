@@ -3,7 +3,7 @@
 //! The model's state is a set of *rows* ([`state`]). Each request has one [`Rule`](rules::Rule): plain sequential code
 //! that reads and changes rows, and compares the response with them. A rule knows nothing of concurrency or faults:
 //!
-//! - The checker keeps the possible values of each row ([`versions`]). There are several while calls overlap, and after
+//! - The oracle keeps the possible values of each row ([`versions`]). There are several while calls overlap, and after
 //!   a call with an unknown outcome.
 //! - It runs a rule once for each combination of the values that the rule reads ([`execution`]). One of these
 //!   *executions* must match the response. The changes of the matching ones become the new possible values.
@@ -37,7 +37,7 @@ use wukong_api::store::Record;
 type Window = (u64, u64);
 
 /// The model's state throughout one run.
-struct Checker<'a> {
+struct Oracle<'a> {
     h: &'a History,
     faults: FaultWindows,
     rows: Rows,
@@ -49,7 +49,7 @@ struct Checker<'a> {
     extra_executions: Cell<usize>,
 }
 
-impl<'a> Checker<'a> {
+impl<'a> Oracle<'a> {
     fn new(h: &'a History) -> Self {
         let mut messages = BTreeMap::new();
         for (key, log) in &h.requests.stored {
@@ -72,11 +72,11 @@ pub(crate) fn check(h: &History, _: &[Vec<Record>]) -> Result<u64, Violation> {
     if h.requests.calls.is_empty() {
         return Ok(0);
     }
-    let mut checker = Checker::new(h);
-    let calls = calls::check(&mut checker)?;
-    if h.exempts("MODEL: too many possible states", checker.has_overflowed.get()) {
+    let mut oracle = Oracle::new(h);
+    let calls = calls::check(&mut oracle)?;
+    if h.exempts("MODEL: too many possible states", oracle.has_overflowed.get()) {
         return Ok(calls);
     }
-    checker.extra_executions.set(0);
-    Ok(calls + frames::check(&checker)? + hooks::check(&checker)? + notifications::check(&checker)?)
+    oracle.extra_executions.set(0);
+    Ok(calls + frames::check(&oracle)? + hooks::check(&oracle)? + notifications::check(&oracle)?)
 }

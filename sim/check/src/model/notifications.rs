@@ -1,7 +1,7 @@
 //! Checks that every registered device is notified of the messages that its user has not read, and only once.
 
 use super::state::{Channel, Conversation, Deleted, Log, Settings, Targets, Updates};
-use super::{Checker, Window};
+use super::{Oracle, Window};
 use crate::history::Violation;
 use crate::history::requests::{CallOutcome, RequestCall, StoredMessage};
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,7 +39,7 @@ fn attempts(calls: &[RequestCall]) -> BTreeMap<(&Text, &ChannelKey), Vec<Attempt
 
 /// Returns whether a device must be notified of `stored`, because nothing has prevented that throughout `window`.
 fn is_due(
-    checker: &Checker<'_>,
+    oracle: &Oracle<'_>,
     device: (&Text, &NotificationTarget),
     key: &ChannelKey,
     stored: &StoredMessage,
@@ -55,18 +55,17 @@ fn is_due(
             && (settings.notify == NotifyLevel::All || (is_mention && settings.notify == NotifyLevel::Mentions))
     };
     let is_unread = |log: &Log| log.iter().skip(seq as usize).all(|later| later.record.from_uid != *uid);
-    checker.always(window, |m| m.get::<Targets>(uid).contains(target))
-        && checker.always(window, |m| m.is_recipient(uid, key, seq) && m.get::<Channel>(key).members.len() <= 500)
-        && checker.always(window, |m| is_wanted(&m.get((uid, key))))
-        && checker.always(window, |m| !m.user(uid).denied.contains(&record.from_uid))
-        && checker.always(window, |m| {
+    oracle.always(window, |m| m.get::<Targets>(uid).contains(target))
+        && oracle.always(window, |m| m.is_recipient(uid, key, seq) && m.get::<Channel>(key).members.len() <= 500)
+        && oracle.always(window, |m| is_wanted(&m.get((uid, key))))
+        && oracle.always(window, |m| !m.user(uid).denied.contains(&record.from_uid))
+        && oracle.always(window, |m| {
             let conversation = m.get::<Conversation>((uid, key));
             conversation.read_seq.max(conversation.deleted_to) < seq
         })
-        && checker.always(at_end, |m| m.get::<Log>(key).get(seq as usize - 1).is_some_and(|s| **s == *stored))
-        && checker.always(at_end, |m| is_unread(&m.get(key)))
-        && checker
-            .always(at_end, |m| !m.get::<Deleted>(key).contains(&seq) && !m.get::<Updates>(key).contains_key(&seq))
+        && oracle.always(at_end, |m| m.get::<Log>(key).get(seq as usize - 1).is_some_and(|s| **s == *stored))
+        && oracle.always(at_end, |m| is_unread(&m.get(key)))
+        && oracle.always(at_end, |m| !m.get::<Deleted>(key).contains(&seq) && !m.get::<Updates>(key).contains_key(&seq))
 }
 
 /// Describes a device that gets a message of which it has already been notified.
@@ -87,8 +86,8 @@ fn find_repeated(attempts: &[Attempt<'_>]) -> Option<(u64, String)> {
 }
 
 /// Checks all attempts. Returns the number of notifications.
-pub(super) fn check(checker: &Checker<'_>) -> Result<u64, Violation> {
-    let h = checker.h;
+pub(super) fn check(oracle: &Oracle<'_>) -> Result<u64, Violation> {
+    let h = oracle.h;
     let attempts = attempts(&h.requests.calls);
     if let Some((at, message)) = attempts.values().find_map(|attempts| find_repeated(attempts)) {
         return Err(Violation::new("MODEL", at, message));
@@ -104,7 +103,7 @@ pub(super) fn check(checker: &Checker<'_>) -> Result<u64, Violation> {
         _ => None,
     }));
     let mut notified = BTreeSet::new();
-    for (key, stored) in checker.messages.values() {
+    for (key, stored) in oracle.messages.values() {
         let record = &stored.record;
         if record.is_silent || record.flags.sync_once() || record.expire > 0 || kind::is_short_lived(key.kind) {
             continue;
@@ -118,8 +117,8 @@ pub(super) fn check(checker: &Checker<'_>) -> Result<u64, Violation> {
                 notified.insert((uid, &target.address, record.message_id));
                 continue;
             }
-            let window = (checker.sent_at(stored), first.map_or(u64::MAX, |first| first.call.ended));
-            if is_due(checker, (uid, target), key, stored, window) {
+            let window = (oracle.sent_at(stored), first.map_or(u64::MAX, |first| first.call.ended));
+            if is_due(oracle, (uid, target), key, stored, window) {
                 let message =
                     format!("{} of {uid} is not notified of seq {} of {}", target.address, record.seq, key.id);
                 return Err(Violation::new("MODEL", window.1, message));

@@ -1,7 +1,7 @@
 //! Checks the SUBACKs of one connection, and records the periods of its subscriptions (semantics 5.11).
 
 use super::frames::Problem;
-use super::{Checker, Window};
+use super::{Oracle, Window};
 use crate::clock::SEC;
 use crate::history::ConnIx;
 use crate::history::scope::{Scope, ScopedFaults};
@@ -56,7 +56,7 @@ impl Subscriptions {
     }
 
     /// Records a SUB, or checks a SUBACK.
-    pub fn on_frame(&mut self, checker: &Checker<'_>, conn: ConnIx, frame: &Frame, at: u64) -> Result<(), Problem> {
+    pub fn on_frame(&mut self, oracle: &Oracle<'_>, conn: ConnIx, frame: &Frame, at: u64) -> Result<(), Problem> {
         if let Frame::Sub(sub) = frame {
             self.pending.insert(sub.sub_no.clone(), at);
         }
@@ -71,7 +71,7 @@ impl Subscriptions {
         };
         let requested_at = requested_at.ok_or("a SUBACK without a SUB")?;
         let since = current.map_or(requested_at, |index| self.periods[index].requested_at.min(requested_at));
-        if !self.is_justified(checker, conn, ack, (since, at)) {
+        if !self.is_justified(oracle, conn, ack, (since, at)) {
             return Err("a SUBACK with a wrong reason");
         }
         match (current, ack.action) {
@@ -83,11 +83,11 @@ impl Subscriptions {
         Ok(())
     }
 
-    fn is_justified(&self, checker: &Checker<'_>, conn: ConnIx, ack: &SubAck, (since, at): Window) -> bool {
-        let h = checker.h;
+    fn is_justified(&self, oracle: &Oracle<'_>, conn: ConnIx, ack: &SubAck, (since, at): Window) -> bool {
+        let h = oracle.h;
         let uid = &h.users[h.conns[conn as usize].user as usize];
         let key = ChannelKey { id: ack.channel_id.clone(), kind: ack.channel_type };
-        let from = checker.faults.completed_before(since, AUTHORIZATION_AGE_MAX);
+        let from = oracle.faults.completed_before(since, AUTHORIZATION_AGE_MAX);
         match ack.reason {
             ReasonCode::CONNECT_KICK => true,
             ReasonCode::RATE_LIMIT => self.has_pending(),
@@ -101,7 +101,7 @@ impl Subscriptions {
             ReasonCode::SUCCESS if ack.action == Sub::UNSUBSCRIBE => {
                 !ack.sub_no.is_empty() && kind::can_be_open(key.kind)
             }
-            reason => checker.could((from, at), |m| {
+            reason => oracle.could((from, at), |m| {
                 m.authorize_user(uid, &key, Action::Subscribe).err().unwrap_or(ReasonCode::SUCCESS) == reason
             }),
         }

@@ -1,4 +1,4 @@
-//! Checks the checker with short histories. The mutants in `sim/mutants` check the rules.
+//! Tests the oracle with short histories. The mutants in `sim/mutants` check the rules.
 
 use crate::clock::{MS, SEC};
 use crate::history::History;

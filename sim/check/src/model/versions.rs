@@ -11,7 +11,7 @@ use std::rc::Rc;
 use wukong_api::ids::ChannelKey;
 use wukong_proto::Text;
 
-/// The number of simultaneous versions of one row above which the checker gives up.
+/// The number of simultaneous versions of one row above which the oracle gives up.
 pub(super) const VERSIONS_MAX: usize = 200;
 
 /// The type of a row. Each type is a table, in which a missing row has the default value.

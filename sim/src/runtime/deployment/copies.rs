@@ -37,7 +37,7 @@ impl Operator {
             let options = self.stop_member(host).await;
             self.deployment.start(host, options.with_join(&self.members));
         }
-        self.settle().await
+        self.wait_until_complete().await
     }
 
     pub async fn move_member(&mut self, host: &Arc<Host>) -> Result<()> {

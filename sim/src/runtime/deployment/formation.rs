@@ -83,14 +83,14 @@ impl Formation {
 }
 
 /// The first nodes of a cluster. The first one is the bootstrap node.
-type Founders = Vec<(Arc<Host>, NodeOptions)>;
+type BootstrapNodes = Vec<(Arc<Host>, NodeOptions)>;
 
 impl Operator {
     /// Creates the cluster, and waits until it is complete.
     pub async fn form_cluster(&mut self, formation: Formation) -> Result<()> {
         let deployment = self.deployment.clone();
         deployment.with_faults(self.start_formation(formation)).await?;
-        self.settle().await
+        self.wait_until_complete().await
     }
 
     async fn start_formation(&mut self, formation: Formation) -> Result<()> {
@@ -98,48 +98,57 @@ impl Operator {
         let has_list = deployment.chance(500);
         match formation {
             Formation::Plain => {
-                let founders = self.plan_founders(deployment.pick(&[2, 3, 3, 4, 5]), has_list);
-                self.start_all(&founders, &[]);
+                let bootstrap_nodes = self.plan_bootstrap_nodes(deployment.pick(&[2, 3, 3, 4, 5]), has_list);
+                self.start_all(&bootstrap_nodes, &[]);
             }
             Formation::ExtraNode => {
-                let mut founders = self.plan_founders(deployment.pick(&[3, 4]), false);
-                founders[0].1 = founders[0].1.clone().with_count(founders.len() - 1);
-                self.start_all(&founders, &[]);
+                let mut bootstrap_nodes = self.plan_bootstrap_nodes(deployment.pick(&[3, 4]), false);
+                bootstrap_nodes[0].1 = bootstrap_nodes[0].1.clone().with_count(bootstrap_nodes.len() - 1);
+                self.start_all(&bootstrap_nodes, &[]);
             }
             Formation::LostDisk => self.form_with_lost_disk(has_list).await?,
             Formation::TwoBootstrapNodes => self.form_with_two_bootstrap_nodes().await?,
             Formation::WrongOption(mistake) => {
-                let founders = self.plan_founders(3, has_list);
-                self.form_after_mistake(&founders, mistake.apply(founders[2].1.clone()), mistake.errors()).await?;
+                let bootstrap_nodes = self.plan_bootstrap_nodes(3, has_list);
+                self.form_after_mistake(
+                    &bootstrap_nodes,
+                    mistake.apply(bootstrap_nodes[2].1.clone()),
+                    mistake.errors(),
+                )
+                .await?;
             }
             Formation::DuplicateId => {
-                let founders = self.plan_founders(3, false);
-                let wrong = NodeOptions { id: founders[deployment.pick(&[0, 1])].1.id, ..founders[2].1.clone() };
-                self.form_after_mistake(&founders, wrong, &[DUPLICATE_ID]).await?;
+                let bootstrap_nodes = self.plan_bootstrap_nodes(3, false);
+                let wrong =
+                    NodeOptions { id: bootstrap_nodes[deployment.pick(&[0, 1])].1.id, ..bootstrap_nodes[2].1.clone() };
+                self.form_after_mistake(&bootstrap_nodes, wrong, &[DUPLICATE_ID]).await?;
             }
             Formation::WrongList => {
-                let founders = self.plan_founders(3, true);
-                let wrong = founders[2].1.clone().with_list(&peer_list([&founders[0], &founders[2]]));
-                self.form_after_mistake(&founders, wrong, &[PLAN_MISMATCH]).await?;
+                let bootstrap_nodes = self.plan_bootstrap_nodes(3, true);
+                let wrong =
+                    bootstrap_nodes[2].1.clone().with_list(&peer_list([&bootstrap_nodes[0], &bootstrap_nodes[2]]));
+                self.form_after_mistake(&bootstrap_nodes, wrong, &[PLAN_MISMATCH]).await?;
             }
             Formation::WrongId => {
-                let founders = self.plan_founders(3, true);
-                let wrong = self.new_options(self.unused_id(), &founders[2].0).with_list(&peer_list(&founders));
-                self.form_after_mistake(&founders, wrong, &["the peer list assigns its address"]).await?;
+                let bootstrap_nodes = self.plan_bootstrap_nodes(3, true);
+                let wrong =
+                    self.new_options(self.unused_id(), &bootstrap_nodes[2].0).with_list(&peer_list(&bootstrap_nodes));
+                self.form_after_mistake(&bootstrap_nodes, wrong, &["the peer list assigns its address"]).await?;
             }
             Formation::Restored => {
-                let founders = self.plan_founders(3, has_list);
-                founders.iter().for_each(|(host, _)| host.restore("monday"));
-                founders[2].0.restore("tuesday");
-                self.start_all(&founders[..2], &[]);
-                self.expect_exit(&founders[2].0, founders[2].1.clone(), &["Restore the same backup"]).await?;
-                founders[2].0.restore("monday");
-                self.start_all(&founders[2..], &[]);
+                let bootstrap_nodes = self.plan_bootstrap_nodes(3, has_list);
+                bootstrap_nodes.iter().for_each(|(host, _)| host.restore("monday"));
+                bootstrap_nodes[2].0.restore("tuesday");
+                self.start_all(&bootstrap_nodes[..2], &[]);
+                self.expect_exit(&bootstrap_nodes[2].0, bootstrap_nodes[2].1.clone(), &["Restore the same backup"])
+                    .await?;
+                bootstrap_nodes[2].0.restore("monday");
+                self.start_all(&bootstrap_nodes[2..], &[]);
             }
             Formation::InitWithList => {
-                let founders = self.plan_founders(3, true);
-                self.request_init(&deployment.pick(&founders).0).await?;
-                self.start_all(&founders, &[]);
+                let bootstrap_nodes = self.plan_bootstrap_nodes(3, true);
+                self.request_init(&deployment.pick(&bootstrap_nodes).0).await?;
+                self.start_all(&bootstrap_nodes, &[]);
             }
             Formation::Confirmed | Formation::JoinsItself | Formation::AutoInit | Formation::FromStandalone => {
                 self.form_alone(formation).await?;
@@ -149,7 +158,7 @@ impl Operator {
     }
 
     /// Adds `count` hosts to the members, and returns their correct options.
-    fn plan_founders(&mut self, count: usize, has_list: bool) -> Founders {
+    fn plan_bootstrap_nodes(&mut self, count: usize, has_list: bool) -> BootstrapNodes {
         let mut ids = Vec::from_iter((0..count).map(|_| self.unused_id()));
         if has_list {
             ids.sort_unstable();
@@ -168,17 +177,22 @@ impl Operator {
         list.iter().enumerate().map(options).collect()
     }
 
-    fn start_all(&self, founders: &[(Arc<Host>, NodeOptions)], allowed_exits: &[&'static str]) {
-        for (host, options) in founders {
+    fn start_all(&self, bootstrap_nodes: &[(Arc<Host>, NodeOptions)], allowed_exits: &[&'static str]) {
+        for (host, options) in bootstrap_nodes {
             self.deployment.start_restricted(host, options.clone(), Restriction::None, allowed_exits);
         }
     }
 
-    /// Starts the last of three founders with the options `wrong`, until some node has exited with one of `errors`.
-    async fn form_after_mistake(&self, founders: &Founders, wrong: NodeOptions, errors: &[&'static str]) -> Result<()> {
-        let (host, options) = &founders[2];
+    /// Starts the last of three nodes with the options `wrong`, until some node has exited with one of `errors`.
+    async fn form_after_mistake(
+        &self,
+        bootstrap_nodes: &BootstrapNodes,
+        wrong: NodeOptions,
+        errors: &[&'static str],
+    ) -> Result<()> {
+        let (host, options) = &bootstrap_nodes[2];
         // Of two nodes with the same ID, either one may exit.
-        self.start_all(&founders[..2], if errors == [DUPLICATE_ID] { errors } else { &[] });
+        self.start_all(&bootstrap_nodes[..2], if errors == [DUPLICATE_ID] { errors } else { &[] });
         self.deployment.start_restricted(host, wrong, Restriction::NoShards, errors);
         self.deployment.wait_for("an exit", || self.members.iter().any(|host| host.count_exits(errors) > 0)).await?;
         self.deployment.stop(host).await;
@@ -187,7 +201,7 @@ impl Operator {
     }
 
     async fn form_alone(&mut self, formation: Formation) -> Result<()> {
-        let (host, options) = self.plan_founders(1, false).remove(0);
+        let (host, options) = self.plan_bootstrap_nodes(1, false).remove(0);
         let options = match formation {
             Formation::AutoInit => {
                 self.deployment.start(&host, options.with_auto_init());
@@ -207,23 +221,23 @@ impl Operator {
 
     async fn form_with_lost_disk(&mut self, has_list: bool) -> Result<()> {
         let deployment = self.deployment.clone();
-        let founders = self.plan_founders(3, has_list);
+        let bootstrap_nodes = self.plan_bootstrap_nodes(3, has_list);
         let errors = [PROMISED_ELSEWHERE, DUPLICATE_ID];
-        self.start_all(&founders, &errors);
+        self.start_all(&bootstrap_nodes, &errors);
         deployment.wait_for("a promise", || self.members.iter().any(|host| is_bound(host))).await?;
         deployment.sleep_ms(0, 300).await;
-        let (host, options) = deployment.pick(&founders);
+        let (host, options) = deployment.pick(&bootstrap_nodes);
         deployment.stop(&host).await;
         let lost = host.identity_file();
         host.wipe();
         // If the only copy of the identity is lost, no node has served with a majority, and the cluster never existed.
         if lost.as_ref().is_some_and(|file| file.topology.is_some()) && !self.has_stored_cluster() {
-            return self.start_over(&founders).await;
+            return self.start_over(&bootstrap_nodes).await;
         }
         deployment.start_restricted(&host, options.clone(), Restriction::None, &errors);
         self.wait_for_cluster_or_conflict().await?;
         if !self.has_stored_cluster() {
-            return self.start_over(&founders).await;
+            return self.start_over(&bootstrap_nodes).await;
         }
         let topology = self.members.iter().find_map(|host| host.identity_file()?.topology);
         let admitted = topology.and_then(|topology| Some(topology.node(options.id)?.replica));
@@ -234,27 +248,27 @@ impl Operator {
     }
 
     async fn form_with_two_bootstrap_nodes(&mut self) -> Result<()> {
-        let mut founders = self.plan_founders(4, false);
-        for (index, (_, options)) in founders.iter_mut().enumerate() {
+        let mut bootstrap_nodes = self.plan_bootstrap_nodes(4, false);
+        for (index, (_, options)) in bootstrap_nodes.iter_mut().enumerate() {
             let wrong = options.clone();
             *options = if index < 2 { wrong.with_count(3) } else { wrong.with_join(&self.members[..2]) };
         }
-        self.start_all(&founders, &[PROMISED_ELSEWHERE]);
+        self.start_all(&bootstrap_nodes, &[PROMISED_ELSEWHERE]);
         self.wait_for_cluster_or_conflict().await?;
         self.deployment.sleep_ms(0, 2_000).await;
         for host in &self.members {
             self.deployment.stop(host).await;
         }
         let has_cluster = self.has_stored_cluster();
-        for (index, (_, options)) in founders.iter_mut().enumerate() {
+        for (index, (_, options)) in bootstrap_nodes.iter_mut().enumerate() {
             let wrong = options.clone();
             *options = if index == 0 && !has_cluster { wrong.with_count(4) } else { wrong.with_join(&self.members) };
         }
         if has_cluster {
-            self.start_all(&founders, &[]);
+            self.start_all(&bootstrap_nodes, &[]);
             return Ok(());
         }
-        self.start_over(&founders).await
+        self.start_over(&bootstrap_nodes).await
     }
 
     async fn wait_for_cluster_or_conflict(&self) -> Result<()> {
@@ -268,20 +282,20 @@ impl Operator {
     }
 
     /// Empties all data directories and starts again, as the error about a promise tells the operator to do.
-    async fn start_over(&self, founders: &Founders) -> Result<()> {
+    async fn start_over(&self, bootstrap_nodes: &BootstrapNodes) -> Result<()> {
         self.deployment.count("bootstrap started over");
-        for (host, _) in founders {
+        for (host, _) in bootstrap_nodes {
             self.deployment.stop(host).await;
             host.wipe();
         }
         *lock(&self.deployment.identities) = <_>::default();
-        self.start_all(founders, &[]);
+        self.start_all(bootstrap_nodes, &[]);
         Ok(())
     }
 }
 
-fn peer_list<'a>(founders: impl IntoIterator<Item = &'a (Arc<Host>, NodeOptions)>) -> Vec<(NodeId, Arc<Host>)> {
-    founders.into_iter().map(|(host, options)| (options.id, host.clone())).collect()
+fn peer_list<'a>(bootstrap_nodes: impl IntoIterator<Item = &'a (Arc<Host>, NodeOptions)>) -> Vec<(NodeId, Arc<Host>)> {
+    bootstrap_nodes.into_iter().map(|(host, options)| (options.id, host.clone())).collect()
 }
 
 fn is_bound(host: &Host) -> bool {

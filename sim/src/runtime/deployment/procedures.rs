@@ -133,7 +133,7 @@ impl Operator {
             Procedure::SecondCluster => self.create_second_cluster(&host).await?,
             Procedure::SeparateCluster => self.create_separate_cluster().await?,
         }
-        self.settle().await?;
+        self.wait_until_complete().await?;
         self.check_rpcs().await
     }
 
@@ -158,20 +158,20 @@ impl Operator {
     }
 
     /// Waits until all members are ready and linked, and have stored a topology of just these members.
-    pub async fn settle(&self) -> Result<()> {
-        let is_settled = || {
+    pub async fn wait_until_complete(&self) -> Result<()> {
+        let is_complete = || {
             let processes: Vec<_> = self.members.iter().map(|host| host.process()).collect::<Option<_>>()?;
             let topology = processes[0].cluster.topology();
-            let is_complete = self.members.iter().zip(&processes).all(|(host, process)| {
+            let are_ready = self.members.iter().zip(&processes).all(|(host, process)| {
                 let record = topology.node(process.replica().node);
                 process.is_ready()
                     && process.cluster.topology().version == topology.version
                     && process.cluster.unlinked_nodes().is_empty()
                     && record.is_some_and(|record| record.replica == process.replica() && record.addr == host.addr)
             });
-            Some(is_complete && topology.nodes.len() == processes.len() && !topology.has_unfinished_work())
+            Some(are_ready && topology.nodes.len() == processes.len() && !topology.has_unfinished_work())
         };
-        self.deployment.wait_for("a complete cluster", || is_settled() == Some(true)).await?;
+        self.deployment.wait_for("a complete cluster", || is_complete() == Some(true)).await?;
         self.deployment.log(format_args!("the cluster is complete"));
         self.members.iter().for_each(|host| host.state().allowed_exits.clear());
         let mut levels = self.members.iter().filter_map(|host| Some(host.process()?.core.feature_level()));
@@ -190,7 +190,7 @@ impl Operator {
             self.add_member(host, options);
         }
         self.deployment.with_faults(async {}).await;
-        self.settle().await
+        self.wait_until_complete().await
     }
 
     fn add_member(&mut self, host: Arc<Host>, options: NodeOptions) {
@@ -346,7 +346,7 @@ impl Operator {
             self.replace(old_store).await
         };
         deployment.with_faults(replace).await?;
-        self.settle().await?;
+        self.wait_until_complete().await?;
         let other_host = deployment.add_host();
         other_host.put_dir(&old_dir);
         deployment.start_restricted(&other_host, old_options, Restriction::NotReady, &[REPLACED]);

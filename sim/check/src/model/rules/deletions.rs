@@ -92,7 +92,7 @@ impl Rule for Deletion {
                 // The count omits the messages of an attempt whose response was lost.
                 let count = next.count - self.count;
                 let is_retry =
-                    count < seqs.len() as u64 && m.checker.faults.is_disrupted(m.call().started, m.call().ended);
+                    count < seqs.len() as u64 && m.oracle.faults.is_disrupted(m.call().started, m.call().ended);
                 ensure(is_retry || count == seqs.len() as u64, format_args!("the deletion of {seqs:?}"))?;
             }
         }

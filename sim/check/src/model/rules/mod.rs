@@ -18,7 +18,7 @@ pub(super) mod send;
 mod updates;
 mod users;
 
-use super::Checker;
+use super::Oracle;
 use super::execution::{Context, Model, Trace};
 use crate::history::History;
 use crate::history::requests::{CallOutcome, RequestCall};
@@ -65,9 +65,9 @@ pub(super) trait Rule: RequestSpec {
     fn apply(&self, m: &Model<'_>, reply: Reply<'_, Self>) -> Result;
 
     /// Returns all executions of the rule. `response` is `None` unless the call has succeeded.
-    fn execute(&self, checker: &Checker<'_>, context: Context<'_>, response: Option<&ApiResponse>) -> Executions {
+    fn execute(&self, oracle: &Oracle<'_>, context: Context<'_>, response: Option<&ApiResponse>) -> Executions {
         let data = response.map(|response| Self::Response::from_response(response.clone()));
-        checker.enumerate(context, &|m| {
+        oracle.enumerate(context, &|m| {
             self.check()?;
             ensure(!matches!(data, Some(None)), format_args!("a response of another type"))?;
             self.apply(m, Reply(data.as_ref().and_then(Option::as_ref)))
@@ -114,13 +114,13 @@ macro_rules! dispatch {
     ($($name:ident,)*) => {
         /// Calls [`Rule::execute`] for any request.
         pub(super) fn execute(
-            checker: &Checker<'_>,
+            oracle: &Oracle<'_>,
             context: Context<'_>,
             request: &ApiRequest,
             response: Option<&ApiResponse>,
         ) -> Executions {
             match request {
-                $(ApiRequest::$name(request) => request.execute(checker, context, response),)*
+                $(ApiRequest::$name(request) => request.execute(oracle, context, response),)*
             }
         }
     };

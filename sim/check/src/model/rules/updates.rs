@@ -106,7 +106,7 @@ impl Rule for ReadUpdates {
         let kept = page.deleted.runs().iter().cloned().flatten().find(|seq| !deleted.contains(seq));
         expect("a message that is reported as deleted, but exists", kept, None)?;
         for (seq, id) in &page.deleted_ids {
-            let is_public = m.checker.messages.get(id).is_some_and(|(_, stored)| stored.record.audience().is_empty());
+            let is_public = m.oracle.messages.get(id).is_some_and(|(_, stored)| stored.record.audience().is_empty());
             ensure(is_public && *seq > view.floor, format_args!("that the ID of seq {seq} stays hidden"))?;
         }
         if page.more || page.reset_required {
