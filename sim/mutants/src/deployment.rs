@@ -1,6 +1,7 @@
 //! Checks the mutants of the runtime with `sim-runtime deploy`, which needs its own build under madsim.
 
-use super::{command, copy_with_mutants, run};
+use super::copy_with_mutants;
+use super::process::{command, run};
 use anyhow::{Context, Result, ensure};
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -5,21 +5,19 @@
 #![forbid(unsafe_code)]
 
 mod deployment;
+mod process;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Parser;
+use process::{command, run};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
-use std::time::Instant;
+use std::time::Duration;
 use wukong_mutants::{Mutant, SELECTOR, Workload};
 
-/// The limit for one simulation or test process. A mutant can cause an endless loop.
-const PROCESS_TIMEOUT: &str = "600s";
-/// The exit code of `timeout` when the limit is reached.
-const TIMED_OUT: i32 = 124;
 /// The test binaries that `fails` and `passes` can name, each with its package.
 const TEST_BINARIES: [(&str, &str); 5] = [
     ("core", "wukong-core-tests"),
@@ -65,16 +63,17 @@ fn main() -> Result<()> {
     let build = Build::new(&work_dir, &mutants, ["test", "--no-run"].into_iter().chain(test_args))?;
     let is_selected = |name: &String| args.names.is_empty() || args.names.contains(name);
     let queue = Mutex::new(mutants.iter().enumerate().filter(|(_, (name, _))| is_selected(name)));
-    let caught = Mutex::new(0);
+    let caught = Mutex::new(Vec::new());
     let failed = Mutex::new(Vec::new());
     let next = || queue.lock().expect("no worker panics").next();
     let work = || {
         while let Some((number, (name, mutant))) = next() {
-            let started = Instant::now();
-            match build.check(number, mutant, (!args.generated_only).then_some(name.as_str())) {
+            let result = build.check(number, mutant, (!args.generated_only).then_some(name.as_str()));
+            let cpu_time = process::take_cpu_time();
+            match result {
                 Ok(details) => {
-                    println!("caught {name:<34} {:>5.1} s  {details:.140}", started.elapsed().as_secs_f64());
-                    *caught.lock().expect("no worker panics") += 1;
+                    println!("caught {name:<34} {:>5.1} s  {details:.140}", cpu_time.as_secs_f64());
+                    caught.lock().expect("no worker panics").push((mutant.simulation, cpu_time));
                 }
                 Err(error) => {
                     println!("FAILED {name:<34} {error:#}\n       bug: {}", mutant.bug);
@@ -86,11 +85,24 @@ fn main() -> Result<()> {
     };
     let workers = std::thread::available_parallelism()?.get();
     std::thread::scope(|scope| (0..workers).for_each(|_| drop(scope.spawn(work))));
-    let caught = *caught.lock().expect("no worker panics");
+    let caught = caught.lock().expect("no worker panics");
     let failed = failed.lock().expect("no worker panics");
-    println!("{caught} of {} mutants caught", caught + failed.len());
+    print_cpu_times(&caught);
+    println!("{} of {} mutants caught", caught.len(), caught.len() + failed.len());
     ensure!(failed.is_empty(), "to repeat the failures: make mutants ARGS=\"{}\"", failed.join(" "));
     Ok(())
+}
+
+/// Prints the total CPU time of the caught mutants, for each simulation.
+fn print_cpu_times(caught: &[(Option<Workload>, Duration)]) {
+    let mut times = BTreeMap::<String, Vec<Duration>>::new();
+    for (simulation, time) in caught {
+        let label = simulation.map_or_else(|| "only tests".to_owned(), |workload| format!("simulation {workload:?}"));
+        times.entry(label).or_default().push(*time);
+    }
+    for (label, times) in times {
+        println!("{label}: {} mutants in {:.1} CPU seconds", times.len(), times.iter().sum::<Duration>().as_secs_f64());
+    }
 }
 
 /// `make explain`: searches a failing run of each mutant, shrinks it, and writes its page.
@@ -118,7 +130,7 @@ struct Build {
     sim: PathBuf,
     /// The path and the package directory of each test binary, by name.
     tests: BTreeMap<String, (PathBuf, PathBuf)>,
-    /// Whether a test passes without a mutant, by its entry in `fails`.
+    /// Whether a test or a run passes without a mutant, by its description.
     baselines: Mutex<BTreeMap<String, bool>>,
 }
 
@@ -154,7 +166,8 @@ impl Build {
     fn check(&self, number: usize, mutant: &Mutant, prefix: Option<&str>) -> Result<String> {
         let details = mutant.simulation.map(|workload| self.simulate(number, prefix, workload)).transpose()?;
         for test in &mutant.fails {
-            ensure!(self.passes_without_mutant(test)?, "`{test}` also fails without the mutant");
+            let passes = self.baseline(test.clone(), || self.run_test(test, None, &[]))?;
+            ensure!(passes, "`{test}` also fails without the mutant");
             ensure!(!self.run_test(test, Some(number), &[])?, "survived: `{test}` passes");
         }
         for test in &mutant.passes {
@@ -192,21 +205,22 @@ impl Build {
             command.args(&args);
             command
         };
-        let (passed, output) = run(&mut search(Some(number)))?;
+        let (passed, output) = run(&search(Some(number)))?;
         ensure!(!passed, "survived: no run of `sim search` violates an invariant");
         let found = output.lines().find_map(|line| line.strip_prefix("run ")?.split_once(": "));
         let (run_number, details) = found.with_context(|| format!("the search ended without a result: {output}"))?;
-        let (passed, output) = run(search(None).args(["--run", run_number]))?;
-        ensure!(passed, "the run also fails without the mutant: {output}");
+        let description = format!("{args:?} {run_number}");
+        let passes = self.baseline(description, || Ok(run(search(None).args(["--run", run_number]))?.0))?;
+        ensure!(passes, "the run also fails without the mutant: {details}");
         Ok(details.to_owned())
     }
 
-    fn passes_without_mutant(&self, test: &str) -> Result<bool> {
-        let mut baselines = self.baselines.lock().expect("no worker panics");
-        if !baselines.contains_key(test) {
-            baselines.insert(test.to_owned(), self.run_test(test, None, &[])?);
-        }
-        Ok(baselines[test])
+    /// Returns whether a check passes without a mutant. `passes` runs the check, unless its result is known.
+    fn baseline(&self, description: String, passes: impl FnOnce() -> Result<bool>) -> Result<bool> {
+        let known = self.baselines.lock().expect("no worker panics").get(&description).copied();
+        let passes = known.map_or_else(passes, Ok)?;
+        self.baselines.lock().expect("no worker panics").insert(description, passes);
+        Ok(passes)
     }
 
     /// Returns whether `test`, a test binary followed by name filters, passes.
@@ -216,24 +230,10 @@ impl Build {
         let (path, package) = binary.with_context(|| format!("`{test}` does not start with a known test binary"))?;
         let mut command = command(path, mutant);
         command.args(words).args(options).current_dir(package).env("CARGO_MANIFEST_DIR", package);
-        let (passed, output) = run(&mut command)?;
+        let (passed, output) = run(&command)?;
         ensure!(!output.contains("running 0 tests"), "no test matches `{test}`");
         Ok(passed)
     }
-}
-
-fn command(program: &Path, mutant: Option<usize>) -> Command {
-    let mut command = Command::new("timeout");
-    command.arg(PROCESS_TIMEOUT).arg(program).env(SELECTOR, mutant.map(|n| n.to_string()).unwrap_or_default());
-    command.env("RUST_BACKTRACE", "0");
-    command
-}
-
-/// Returns whether `command` succeeded, and its output.
-fn run(command: &mut Command) -> Result<(bool, String)> {
-    let output = command.output().with_context(|| format!("cannot start {command:?}"))?;
-    ensure!(output.status.code() != Some(TIMED_OUT), "timed out: {command:?}");
-    Ok((output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()))
 }
 
 /// Copies the repository to `tree` and inserts the mutants. Unchanged files keep their modification time, so that cargo

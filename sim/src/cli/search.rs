@@ -5,8 +5,8 @@
 use super::seeds::report_error;
 use super::shrink;
 use crate::raft;
-use crate::run::run_catching_panics;
-use crate::world::RunOptions;
+use crate::run::{Outcome, finish, run_guarded};
+use crate::world::{Phase, RunOptions, World};
 use anyhow::Result;
 use clap::{Args, ValueEnum};
 use std::path::PathBuf;
@@ -84,7 +84,12 @@ impl SearchArgs {
         if matches!(self.workload, Workload::Raft) {
             return simulate_raft(file, seed);
         }
-        Ok(run_catching_panics::<Shard>(&self.scenario(file, seed)?, RunOptions::default()).violations)
+        // The first violation decides the search, so the rest of the run is skipped.
+        let run = |world: &mut World<Shard>| {
+            while world.violations.is_empty() && world.phase != Phase::Finished && world.step() {}
+            if world.violations.is_empty() { finish(world) } else { Outcome::unfinished(world) }
+        };
+        Ok(run_guarded(&self.scenario(file, seed)?, RunOptions::default(), run).0.violations)
     }
 
     /// Returns `file` with `seed` added to its own seed, or else the scenario that `seed` generates.
