@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use wukong_check::clock::SEC;
 use wukong_check::history::{Event, History};
 use wukong_check::scenario::fault::FaultKind;
-use wukong_core::api::{ApiRequest, ApiResponse, ListPage, ReadList, UserChannels};
+use wukong_core::api::{ApiRequest, ApiResponse};
 use wukong_core::channel::limits::STREAM_IDLE_TIMEOUT;
 use wukong_core::limits::{APPEND_BYTES_MAX, PENDING_ACK_BYTES_MAX, PENDING_ACKS_MAX};
 
@@ -118,20 +118,13 @@ fn count_expired_unread(coverage: &mut Coverage, h: &History) {
     }
 }
 
-/// Counts the non-empty responses to paginated API reads, excluding first pages.
+/// Counts the non-empty responses to paged conversation syncs, excluding first pages.
 fn count_pages(coverage: &mut Coverage, h: &History) {
     for call in &h.calls {
-        match (&call.request, &call.response) {
-            (ApiRequest::ConversationSync(q), Some(ApiResponse::Conversations(list))) => {
-                coverage.conversation_pages += u64::from(q.page > 1 && !list.is_empty());
-            }
-            (ApiRequest::UserChannels(UserChannels { after: Some(_), .. }), Some(ApiResponse::Channels(list))) => {
-                coverage.channel_pages += u64::from(!list.is_empty());
-            }
-            (ApiRequest::ReadList(ReadList { after, .. }), Some(ApiResponse::List(ListPage { entries, .. }))) => {
-                coverage.list_pages += u64::from(!after.is_empty() && !entries.is_empty());
-            }
-            _ => {}
+        if let (ApiRequest::ConversationSync(q), Some(ApiResponse::Conversations(list))) =
+            (&call.request, &call.response)
+        {
+            coverage.conversation_pages += u64::from(q.page > 1 && !list.is_empty());
         }
     }
 }

@@ -13,9 +13,7 @@ use wukong_check::history::{Event, Violation};
 use wukong_check::oracle;
 use wukong_check::scenario::Scenario;
 use wukong_check::scenario::actions::ActionId;
-use wukong_core::api::{
-    ApiRequest, ApiResponse, ChangeList, CommandPage, CursorMove, LanePage, ListChange, ListPage, MoveCursor,
-};
+use wukong_core::api::{ApiRequest, ApiResponse, ChangeList, CommandPage, LanePage, ListChange, ListPage};
 use wukong_core::store::lists::ListKind;
 
 /// The result of one run.
@@ -144,7 +142,6 @@ pub fn finish<M: SimStateMachine>(world: &mut World<M>) -> Outcome {
                 }
             }
         }
-        world.history.heads = world.channels_on_any_disk();
         world.record_idle_conns();
         let (oracle_violations, counts) = oracle::check_all(&world.history, &logs);
         violations.extend(oracle_violations);
@@ -219,7 +216,6 @@ fn count_history(coverage: &mut Coverage, h: &wukong_check::history::History) {
                 coverage.event_without_message += 1
             }
             Some(ApiResponse::Refused(wukong_core::error::Refusal::StreamClosed)) => coverage.event_after_close += 1,
-            Some(ApiResponse::SentBatch(failed)) => coverage.batch_partly_refused += u64::from(!failed.is_empty()),
             Some(ApiResponse::List(ListPage { entries, .. })) => {
                 coverage.long_list_read += u64::from(entries.len() > 512)
             }
@@ -237,17 +233,6 @@ fn count_history(coverage: &mut Coverage, h: &wukong_check::history::History) {
             (ApiRequest::ChangeList(ChangeList { channel, .. }), Some(ApiResponse::Done)) if channel.kind == 1 => {
                 Some(&mut coverage.person_list_changed)
             }
-            (ApiRequest::MoveCursor(MoveCursor { to: CursorMove::Clear, .. }), Some(ApiResponse::Done)) => {
-                Some(&mut coverage.unread_cleared)
-            }
-            (ApiRequest::MoveCursor(MoveCursor { to: CursorMove::Unread(n), .. }), Some(ApiResponse::Done))
-                if *n > 0 =>
-            {
-                Some(&mut coverage.unread_set)
-            }
-            (ApiRequest::MoveCursor(MoveCursor { to: CursorMove::Delete, .. }), Some(ApiResponse::Done)) => {
-                Some(&mut coverage.conversation_deleted)
-            }
             (ApiRequest::QuitDevices(_), Some(ApiResponse::Done)) => Some(&mut coverage.devices_quit),
             (ApiRequest::Disband(_), Some(ApiResponse::Done)) => Some(&mut coverage.disbanded),
             _ => None,
@@ -263,6 +248,7 @@ fn count_history(coverage: &mut Coverage, h: &wukong_check::history::History) {
 /// memberships and permissions.
 fn count_model_outcomes(coverage: &mut Coverage, h: &wukong_check::history::History) {
     use wukong_core::ids::channel::SYSTEM_UID;
+    let mut non_members = std::collections::BTreeSet::new();
     let mut sent_at: std::collections::BTreeMap<u32, u64> = std::collections::BTreeMap::new();
     for (at, event) in &h.events {
         match *event {
@@ -274,14 +260,12 @@ fn count_model_outcomes(coverage: &mut Coverage, h: &wukong_check::history::Hist
                 let (Some(channel), Some(sent_time)) = (i.channel, sent_at.get(&intent)) else { continue };
                 let key = &h.channels[h.origin(channel) as usize].key;
                 let uid = &h.users[i.from as usize];
-                // Channel type 1 is a person channel. Reason codes: 1 is success, 3 is "not a member", 19 is "banned",
-                // and 24 is "disbanded".
-                if key.kind != 1 && reason == 3 {
-                    coverage.removed_member_refused += u64::from(h.model().has_row_changes(key, uid));
+                // Reason codes: 1 is success, 3 is "not a member", 19 is "banned", and 24 is "disbanded".
+                if reason == 3 {
+                    coverage.removed_member_refused += u64::from(h.model().is_member(key, uid, 0, *at).yes);
+                    non_members.insert((key, uid));
                 }
-                if reason == 1 && h.model().may_have_ended(key, uid, *sent_time) {
-                    coverage.sent_after_rejoin += 1;
-                }
+                coverage.sent_after_rejoin += u64::from(reason == 1 && non_members.contains(&(key, uid)));
                 if matches!(reason, 19 | 24) && h.model().is_system(uid, *sent_time, *at).is_certain() {
                     coverage.system_uid_refused += 1;
                 }

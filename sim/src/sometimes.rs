@@ -170,10 +170,6 @@ coverage_counters! {
     long_pauses_then_crash,
     /// Non-empty pages of conversations after the first page.
     conversation_pages,
-    /// Non-empty pages of a user's channels after the first page.
-    channel_pages,
-    /// Non-empty pages of a member, deny or allow list after the first page.
-    list_pages,
     /// Stream events appended more than the stream idle timeout (10 minutes) after the first event of their message.
     long_streams,
     /// Successful SENDACKs for a message that had already been acknowledged.
@@ -196,12 +192,6 @@ coverage_counters! {
     conversations_full,
     /// Conversation sync responses with a partly read conversation.
     unread_seen,
-    /// Successful calls that cleared an unread count.
-    unread_cleared,
-    /// Successful calls that set an unread count above 0.
-    unread_set,
-    /// Successful calls that deleted a conversation.
-    conversation_deleted,
     /// Command sync responses with at least one command.
     commands_synced,
     /// Command sync responses with commands from more than one channel.
@@ -210,8 +200,6 @@ coverage_counters! {
     commands_acked,
     /// Successful SENDACKs for commands.
     command_send_acked,
-    /// Batch send calls that failed for at least one recipient.
-    batch_partly_refused,
     /// Accepted `stream.delta` events.
     deltas_accepted,
     /// Accepted stream events other than `stream.delta`. These events are stored.
@@ -244,10 +232,9 @@ coverage_counters! {
     devices_quit,
     /// Successful calls that disbanded a channel.
     disbanded,
-    /// SENDs rejected because the sender was not a member. Counts only senders whose membership an API call may have
-    /// changed.
+    /// SENDs rejected because the sender was not a member. Counts only senders who may have been one.
     removed_member_refused,
-    /// Accepted SENDs from a user whom an API call may have removed from the channel earlier.
+    /// Accepted SENDs from a user whose earlier SEND to the channel was rejected as that of a non-member.
     sent_after_rejoin,
     /// SENDs from a system account that were rejected with reason 19 (banned) or 24 (disbanded).
     system_uid_refused,
@@ -406,8 +393,6 @@ const REQUIRED: &[&str] = &[
     "late_starts",
     "long_pauses_then_crash",
     "conversation_pages",
-    "channel_pages",
-    "list_pages",
     "long_streams",
     "load_errors.members",
     "load_errors.log",
@@ -459,9 +444,6 @@ const REQUIRED: &[&str] = &[
     "events_read",
     core_counter!(conn.events_sent),
     "unread_seen",
-    "unread_cleared",
-    "unread_set",
-    "conversation_deleted",
     "commands_synced",
     "commands_of_several_channels",
     "commands_acked",
@@ -543,7 +525,6 @@ const RETENTION_REQUIRED: &[&str] = &[
     "deleted by expiry",
     "read across deleted range",
     "read from deleted prefix",
-    "placeholder for deleted message",
     "resend of deleted message deduplicated",
     "resend of pruned message stored again",
     "resend of erased message stored again",
@@ -566,7 +547,6 @@ pub const RARE: &[&str] = &[
     "shutdown_with_unsynced",
     "deferred_inputs",
     "kicked",
-    "batch_partly_refused",
     "call_invalid",
     "call_timed_out",
     "reason.22",

@@ -78,7 +78,7 @@ impl ExternalView {
             else {
                 continue;
             };
-            let name = format!("{} by {}", h.show_channel(call.bounds[0].0), request.actor.login_uid());
+            let name = format!("{} by {}", h.show_channel(call.acked_seqs[0].0), request.actor.login_uid());
             view.add_records(h, alternate, Category::Read, &name, &page.messages);
         }
         view

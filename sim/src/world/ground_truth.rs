@@ -17,13 +17,12 @@ use crate::disk::{Disk, Row};
 use crate::state_machine::SimStateMachine;
 use wukong_check::history::payloads::{payload, tag};
 use wukong_check::history::{
-    BACKEND, ChannelIx, Cursors, Event as HistoryEvent, History, IntentIx, NodeSet, SendDefect, UserIx, ViolationFlags,
+    BACKEND, ChannelIx, Event as HistoryEvent, History, NodeSet, SendDefect, UserIx, ViolationFlags,
 };
 use wukong_core::ids::channel::SYSTEM_UID;
 use wukong_core::ids::{ChannelKey, ChannelNo, SlotId, shard_of, slot_of};
 use wukong_core::shard_msg::{ShardMsg, Work};
 use wukong_core::store::keys::{self, table};
-use wukong_core::store::lists::CmdMsgCursor;
 use wukong_core::store::record::dedup_hash;
 use wukong_core::store::rows::{ChannelHead, Membership, RowFormat};
 use wukong_core::store::{Family, Record, Write, WriteBatch};
@@ -298,9 +297,8 @@ impl<M: SimStateMachine> World<M> {
         {
             return;
         }
-        let location =
-            (SlotId(u16::from_be_bytes([key[0], key[1]])), keys::parse_log_channel_no(key).unwrap_or_default());
-        let intent = tag(&record.payload).and_then(|t| self.find_intent(n, t, location));
+        let slot = SlotId(u16::from_be_bytes([key[0], key[1]]));
+        let intent = tag(&record.payload);
         let is_valid_payload = self.check_payload(record.message_id, &record.payload);
         let intent_info = intent.and_then(|i| self.history.intents.get(i as usize));
         let Some((intent, intent_info)) = intent.zip(intent_info) else {
@@ -313,7 +311,7 @@ impl<M: SimStateMachine> World<M> {
             && super::tap_recv::is_generated_msg_no(&record.client_msg_no);
         let msg_no_ok = has_server_generated_msg_no || intent_info.msg_no == record.client_msg_no;
         let sender_ok = self.history.users[intent_info.from as usize] == record.from_uid && msg_no_ok;
-        let sent_payload = payload(tag(&record.payload).unwrap_or_default(), intent_info.bytes);
+        let sent_payload = payload(intent, intent_info.bytes);
         let payload_ok =
             is_valid_payload && (record.client_msg_no.is_empty() || record.sent_hash() == dedup_hash(&sent_payload));
         let may_be_stored = matches!(intent_info.defect, SendDefect::None | SendDefect::Conflict);
@@ -325,9 +323,9 @@ impl<M: SimStateMachine> World<M> {
                 }
                 // A row repair takes its copy from any member.
                 if !self.nodes[n].storage.disk.was_corrupted(Family::Log, key) {
-                    self.check_fence(n, channel, location.0, &record, batch);
+                    self.check_fence(n, channel, slot, &record, batch);
                 }
-                self.replicas.watch(n, shard_of(location.0, self.scenario.node.shards).0, channel);
+                self.replicas.watch(n, shard_of(slot, self.scenario.node.shards).0, channel);
             }
             _ if !may_be_stored => self
                 .record_event(HistoryEvent::PhantomRow { batch, reason: "a message that should have been rejected" }),
@@ -345,64 +343,6 @@ impl<M: SimStateMachine> World<M> {
             let row = self.log_row(other, channel, seq).map(|row| Record::decode(seq, &row.value));
             row.is_some_and(|r| r.is_ok_and(|r| r.message_id == id))
         })
-    }
-
-    /// Returns the intent of a stored message whose payload has this `tag`, or `None` if no intent matches.
-    ///
-    /// Usually the tag is the index of the intent. A batch send, however, sends one payload to several channels: it has
-    /// one intent per channel, and the tag is the index of the first of them. In that case, the result is the intent
-    /// whose channel has its log at `location` on node `n`.
-    fn find_intent(&mut self, n: usize, tag: IntentIx, location: (SlotId, ChannelNo)) -> Option<IntentIx> {
-        let batch_len = self.history.intents.get(tag as usize)?.batch;
-        (tag..tag + batch_len.max(1)).find(|i| {
-            let channel = self.history.intents[*i as usize].channel;
-            batch_len == 0 || channel.is_some_and(|c| self.log_location(n, c) == Some(location))
-        })
-    }
-
-    /// Records the changes that `batch` makes to existing membership rows and command cursor rows. Must be called
-    /// before the batch is written, because it reads the old rows from the disk.
-    pub(super) fn record_cursor_changes(&mut self, n: usize, batch: &WriteBatch) {
-        if !self.options.oracles {
-            return;
-        }
-        for write in batch {
-            let Write::Put { family: Family::Meta, key, value } = write else { continue };
-            let change = match key.get(2) {
-                Some(&table::MEMBERSHIP) => self.membership_change(n, key, value),
-                Some(&table::COMMAND_CURSOR) => self.command_cursor_change(n, key, value),
-                _ => None,
-            };
-            if let Some(event) = change {
-                self.record_event(event);
-            }
-        }
-    }
-
-    /// Extracts the user and the channel from the key of a membership or command cursor row.
-    fn parse_user_row_key(&self, key: &[u8]) -> Option<(UserIx, ChannelIx)> {
-        let (uid, channel) = keys::table::membership::parse(&bytes::Bytes::copy_from_slice(key))?;
-        Some((self.history.user_ix(&uid)?, *self.history.channel_by_id.get(&channel.id)?))
-    }
-
-    fn membership_change(&self, n: usize, key: &[u8], value: &[u8]) -> Option<HistoryEvent> {
-        let decode = |row: &[u8]| {
-            let m = Membership::decode(&bytes::Bytes::copy_from_slice(row)).ok()?;
-            Some(Cursors { live: m.live, read: m.read_seq, deleted: m.deleted_to })
-        };
-        let old = decode(&self.nodes[n].storage.disk.row(Family::Meta, key)?.value)?;
-        let new = decode(value)?;
-        let (user, channel) = self.parse_user_row_key(key)?;
-        let last = self.seq_bounds(channel).1;
-        (old != new).then_some(HistoryEvent::CursorsChanged { user, channel, old, new, last })
-    }
-
-    fn command_cursor_change(&self, n: usize, key: &[u8], value: &[u8]) -> Option<HistoryEvent> {
-        let decode = |row: &[u8]| CmdMsgCursor::decode(&bytes::Bytes::copy_from_slice(row)).ok().map(|c| c.acked_seq);
-        let old = decode(&self.nodes[n].storage.disk.row(Family::Meta, key)?.value)?;
-        let new = decode(value)?;
-        let (user, channel) = self.parse_user_row_key(key)?;
-        (old != new).then_some(HistoryEvent::CommandCursorChanged { user, channel, old, new })
     }
 
     /// Inspects a head row that node `n` has written.
@@ -454,18 +394,16 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Returns the highest acknowledged seq of `channel` and the highest seq that any node has written.
+    /// Returns the highest seq of `channel` that any node has written.
     #[must_use]
-    pub(crate) fn seq_bounds(&self, channel: ChannelIx) -> (u64, u64) {
+    pub(crate) fn last_written(&self, channel: ChannelIx) -> u64 {
         let ends = self
             .nodes
             .iter()
             .map(|node| last_stored_seq(&node.storage.disk, &self.history, self.scenario.node.slots, channel));
-        (self.last_acked(channel), ends.max().unwrap_or_default())
+        ends.max().unwrap_or_default()
     }
-}
 
-impl<M: SimStateMachine> World<M> {
     /// Returns the longest prefix of the log of `channel` in which each record is on a majority of its voters.
     ///
     /// # Errors
@@ -486,18 +424,6 @@ impl<M: SimStateMachine> World<M> {
             rows.into_iter().find(is_on_majority).cloned()
         };
         Ok((0..).map_while(majority_record).collect())
-    }
-
-    /// Returns the keys of all channels that have a head row on at least one disk.
-    #[must_use]
-    pub fn channels_on_any_disk(&self) -> Vec<ChannelKey> {
-        let mut channels: Vec<_> =
-            self.nodes.iter().flat_map(|n| channels_on_disk(&n.storage.disk, self.scenario.node.slots)).collect();
-        if self.nodes.len() > 1 {
-            channels.sort_unstable();
-            channels.dedup();
-        }
-        channels
     }
 }
 

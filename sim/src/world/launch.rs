@@ -219,9 +219,7 @@ impl<M: SimStateMachine> World<M> {
             sent_intents: Vec::new(),
             pending: BTreeMap::new(),
             pending_resends: 0,
-            last_received_seqs: BTreeMap::new(),
             unacked: Vec::new(),
-            timer_generation: 0,
             is_scripted: false,
             script: std::collections::VecDeque::new(),
             received_msg_nos: std::collections::BTreeSet::new(),
@@ -262,7 +260,7 @@ impl<M: SimStateMachine> World<M> {
                 let device = (self.devices.len() - 1) as u32;
                 let think = rng.around(p.think.0);
                 if self.schedule_first_connect(device, connect_at) {
-                    self.heap.push(connect_at + think, Event::DeviceAction { device, timer_generation: 0 });
+                    self.heap.push(connect_at + think, Event::DeviceAction { device });
                 }
             }
         }
@@ -291,7 +289,7 @@ impl<M: SimStateMachine> World<M> {
         let Device { name, is_scripted, .. } = self.devices[device as usize].clone();
         let connects = is_scripted || self.next_action(&name, true).is_some();
         self.devices[device as usize].wants_connection = connects;
-        self.heap.push(at, Event::Reconnect { device, timer_generation: 0 });
+        self.heap.push(at, Event::Reconnect { device });
         connects
     }
 

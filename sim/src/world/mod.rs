@@ -170,17 +170,11 @@ pub enum Event {
     DeviceAction {
         /// Index of the device.
         device: u32,
-        /// The device's `timer_generation` when the event was scheduled. The event is ignored if that value has
-        /// changed.
-        timer_generation: u32,
     },
     /// A device connects, if it still wants a connection.
     Reconnect {
         /// Index of the device.
         device: u32,
-        /// The device's `timer_generation` when the event was scheduled. The event is ignored if that value has
-        /// changed.
-        timer_generation: u32,
     },
     /// The ping timer of a device fires.
     Ping {
@@ -597,8 +591,8 @@ impl<M: SimStateMachine> World<M> {
             Event::DeliverToClient { conn } => self.deliver_to_client(conn),
             Event::WriteCredit { conn } => self.on_write_credit(conn),
             Event::ServerClose { conn } => self.on_server_close(conn),
-            Event::DeviceAction { device, timer_generation } => self.on_device_action(device, timer_generation),
-            Event::Reconnect { device, timer_generation } => self.reconnect(device, timer_generation),
+            Event::DeviceAction { device } => self.on_device_action(device),
+            Event::Reconnect { device } => self.reconnect(device),
             Event::Ping { device, conn } => self.on_ping_timer(device, conn),
             Event::ScenarioStep { index } => self.run_scenario_step(index),
             Event::SetToken { index } => self.set_pending_token(index),

@@ -11,21 +11,17 @@ use super::ground_truth::last_stored_seq;
 use super::replicas::CONVERGENCE_TIMEOUT;
 use super::{Event, Phase, World};
 use crate::state_machine::{ChannelStatus, SimStateMachine};
+use crate::world::client::backend::ONLINE_COMMANDS;
 use crate::world::client::{Device, DeviceState};
 use std::ops::Range;
 use wukong_check::clock::SEC;
-use wukong_check::history::{Channel, Event as HistoryEvent, requests};
-use wukong_check::oracle::pagination::FULL_LIST_LIMIT;
+use wukong_check::history::{Event as HistoryEvent, requests};
 use wukong_check::scenario::fault::FaultKind;
 use wukong_check::scenario::{RecoveryLength, Size};
 use wukong_core::Input;
-use wukong_core::api::{
-    ApiRequest, ApiResponse, ConversationChannels, ConversationState, ConversationSync, MessageSync, ReadChannel,
-    ReadList, UserChannels,
-};
+use wukong_core::api::{ApiResponse, ConversationState, ConversationSync, MessageSync};
 use wukong_core::ids::channel::{MANAGER_UID, SYSTEM_UID};
 use wukong_core::limits::{RATE_LIMIT_PAUSE_MAX, SYNC_MESSAGES_MAX};
-use wukong_core::store::lists::ListKind;
 use wukong_proto::Actor;
 
 /// Time that clients get to receive all outstanding responses, in nanoseconds.
@@ -368,7 +364,6 @@ impl<M: SimStateMachine> World<M> {
         if to < users.max(channels) {
             return self.schedule(SEC, Event::Check { stage: 8 });
         }
-        self.read_channel_lists();
         self.schedule(2 * SEC, Event::Check { stage: 3 });
     }
 
@@ -382,58 +377,36 @@ impl<M: SimStateMachine> World<M> {
             {
                 continue;
             }
-            let user_channels = self.channels_of(user);
             let query = ConversationSync { msg_count: 3, ..ConversationSync::default() };
             self.sync_conversations(user, query.clone(), false);
             if self.history.conversations_max.is_some() {
                 // One response may not hold all conversations, so also read them page by page, including an empty page
                 // at the end.
                 let page_size = 2 + i64::from(user % 2);
-                for page in 1..=user_channels.len() as i64 / page_size + 2 {
+                for page in 1..=self.history.channels_of(user, false).len() as i64 / page_size + 2 {
                     self.sync_conversations(user, ConversationSync { page, page_size, ..query.clone() }, false);
                 }
             }
-            for limit in [FULL_LIST_LIMIT, 2 + user % 2] {
-                let request = ApiRequest::UserChannels(UserChannels { uid: uid.clone(), after: None, limit });
-                self.call(request, false, user_channels.clone());
-            }
-            self.call(ApiRequest::ConversationChannels(ConversationChannels { uid }), false, user_channels);
             self.sync_commands(user);
         }
     }
 
-    /// Starts the action of `source` that reads `channel`. Returns `false` if the scenario omits it. The number comes
-    /// from the channel's ID, because its index depends on the other actions.
-    fn start_final_read(&mut self, source: &str, channel: u32) -> bool {
-        let number = crc32fast::hash(self.history.channels[channel as usize].key.id.as_bytes());
-        self.start_action(source, number.into()).is_some()
-    }
-
     fn read_channels(&mut self, channels: Range<u32>) {
         for channel in channels {
-            let Some((a, b)) = self.channel_readers(channel) else { continue };
-            if !self.start_final_read("final-reads/channel", channel) {
+            let Some(reader) = self.channel_reader(channel) else { continue };
+            // The number of the action comes from the channel's ID, because its index depends on the other actions.
+            let number = crc32fast::hash(self.history.channels[channel as usize].key.id.as_bytes());
+            if self.start_action("final-reads/channel", number.into()).is_none() {
                 continue;
             }
-            let (_, last_seq) = self.seq_bounds(channel);
-            // Choose a page size of just over half the log, so that the read needs two or more pages. The last request
-            // extends past the end of the log.
+            let last_seq = self.last_written(channel);
+            // Choose a page size of just over half the log, so that the read needs two or more pages.
             let page_size = (1 + last_seq / 2).min(SYNC_MESSAGES_MAX as u64);
-            let query =
-                |start, limit, pull_up| MessageSync { start, limit, pull_up, ..MessageSync::new(Actor::Backend) };
-            self.sync_messages(a, channel, query(0, SYNC_MESSAGES_MAX, false), true);
-            // Each of the two readers may see messages that are hidden from the other, so both must read the whole log.
-            // If the log fits into one response, the request above has already done that for reader `a`.
-            let extra_reader = Some(a).filter(|_| last_seq > SYNC_MESSAGES_MAX as u64);
-            for reader in extra_reader.into_iter().chain([b]) {
-                let mut start = 1;
-                while start + page_size <= last_seq {
-                    self.sync_messages(reader, channel, query(start, page_size as i64, true), false);
-                    start += page_size;
-                }
-                self.sync_messages(reader, channel, query(start, SYNC_MESSAGES_MAX, true), false);
+            for start in (1..=last_seq.max(1)).step_by(page_size as usize) {
+                let limit = page_size as i64;
+                let query = MessageSync { start, limit, pull_up: true, ..MessageSync::new(Actor::Backend) };
+                self.sync_messages(reader, channel, query, start == 1);
             }
-            self.sync_as_backend(channel, last_seq);
         }
     }
 
@@ -456,52 +429,13 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Returns the two users who read `channel` in the final reads. They may be the same user. Returns `None` for the
-    /// `ONLINE_COMMANDS` channel, whose messages are never stored.
-    fn channel_readers(&self, channel: u32) -> Option<(u32, u32)> {
+    /// Returns a user who sees all messages of `channel`: a participant of a two-party channel, or else the system
+    /// account. Returns `None` for the `ONLINE_COMMANDS` channel, whose messages are never stored.
+    fn channel_reader(&mut self, channel: u32) -> Option<u32> {
+        let system = self.history.intern_user(SYSTEM_UID);
         let c = &self.history.channels[channel as usize];
-        if c.key.id.starts_with(crate::world::client::backend::ONLINE_COMMANDS) {
-            return None;
-        }
-        let is_regular_user = |u: u32| ![SYSTEM_UID, MANAGER_UID].contains(&self.history.users[u as usize].as_str());
-        match c.users[..] {
-            [a, b, ..] => Some(if is_regular_user(a) && is_regular_user(b) {
-                (a, b)
-            } else if is_regular_user(a) {
-                (a, a)
-            } else {
-                (b, b)
-            }),
-            [a] => Some((a, a)),
-            [] => {
-                let users: Vec<u32> = (0..self.history.users.len() as u32).filter(|u| is_regular_user(*u)).collect();
-                let n = users.len();
-                Some((users[channel as usize % n], users[(channel as usize + 1) % n]))
-            }
-        }
-    }
-
-    /// Reads the flags and the member, deny and allow lists of every channel that can have members.
-    fn read_channel_lists(&mut self) {
-        use wukong_core::ids::channel_type as t;
-        for channel in 0..self.history.channels.len() as u32 {
-            let Channel { key, origin, .. } = self.history.channels[channel as usize].clone();
-            let has_lists = origin.is_none() && !matches!(key.kind, t::PERSON | t::TEMP);
-            if !has_lists || !self.start_final_read("final-reads/lists", channel) {
-                continue;
-            }
-            self.call(ApiRequest::ReadChannel(ReadChannel { channel: key.clone() }), false, Vec::new());
-            for list in ListKind::ALL {
-                // Use larger pages if the scenario adds offline members to groups, because such groups have hundreds of
-                // members.
-                let small_limit = if self.scenario.groups.iter().any(|g| g.offline > 0) { 200 } else { 2 };
-                for limit in [FULL_LIST_LIMIT, small_limit] {
-                    let channel = key.clone();
-                    let after = wukong_proto::Text::default();
-                    self.call(ApiRequest::ReadList(ReadList { channel, list, after, limit }), false, Vec::new());
-                }
-            }
-        }
+        let participant = c.pair().and_then(|pair| pair.iter().copied().find(|user| *user != system));
+        (!c.key.id.starts_with(ONLINE_COMMANDS)).then_some(participant.unwrap_or(system))
     }
 
     fn check_final_reads(&mut self) {

@@ -135,7 +135,6 @@ impl<M: SimStateMachine> World<M> {
         if let Some(copy) = self.nodes[n].storage.state.older_copy() {
             return Ok(copy.write(batch));
         }
-        self.record_cursor_changes(n, batch);
         if !self.observe_row_repairs(n, batch) {
             self.check_truncations(n, batch);
         }

@@ -281,29 +281,16 @@ impl<M: SimStateMachine> World<M> {
             self.report_violation("CALL", format!("second response to call {call}"));
             return;
         }
-        let channels: Vec<_> = c.bounds.iter().map(|(c, _, _)| *c).collect();
+        let channel = c.acked_seqs.first().map(|(channel, _)| *channel);
         self.log_event(format_args!("call {call} returns {response:?}"));
-        let mut durable = true;
-        let mut highest = Vec::with_capacity(channels.len());
-        if self.options.oracles {
-            for channel in &channels {
-                let (_, written) = self.seq_bounds(*channel);
-                highest.push(written);
+        let durable = match (&response, channel.filter(|_| self.options.oracles)) {
+            (ApiResponse::Messages(page), Some(channel)) => {
+                page.messages.iter().all(|m| self.is_durable(channel, m.seq, m.message_id))
             }
-            if let (ApiResponse::Messages(page), Some(channel)) = (&response, channels.first()) {
-                durable = page.messages.iter().all(|m| self.is_durable(*channel, m.seq, m.message_id));
-            }
-        }
+            _ => true,
+        };
         self.tap_send_result(call, &response);
-        // In a cluster, a call that this node has refused may still take effect later on another node. The end of the
-        // call therefore gives no upper bound for the seqs that the call can see.
-        if self.nodes.len() > 1 && matches!(response, ApiResponse::Refused(_)) {
-            highest.fill(u64::MAX);
-        }
-        let wall = self.wall_clock_range();
         let c = &mut self.history.calls[call.0 as usize];
-        c.wall = (c.wall.0.min(wall.0), c.wall.1.max(wall.1));
-        c.bounds.iter_mut().zip(highest).for_each(|(b, h)| b.2 = h);
         c.durable = durable;
         c.ended = Some(now);
         c.response = Some(response);

@@ -5,7 +5,7 @@ use super::World;
 use crate::state_machine::SimStateMachine;
 use bytes::Bytes;
 use wukong_check::history::payloads::tag;
-use wukong_check::history::{BACKEND, ConnIx, Event as HistoryEvent, IntentIx, UserIx, ViolationFlags};
+use wukong_check::history::{BACKEND, ConnIx, Event as HistoryEvent, ViolationFlags};
 use wukong_core::ids::channel::SYSTEM_UID;
 use wukong_core::ids::channel_type;
 use wukong_proto::{Recv, Setting};
@@ -37,7 +37,6 @@ impl<M: SimStateMachine> World<M> {
             });
             return;
         };
-        let intent = self.intent_in_batch(intent, user, recv);
         let i = &self.history.intents[intent as usize];
         let Some(channel) = i.channel else {
             self.record_event(HistoryEvent::ProtocolViolation {
@@ -90,7 +89,7 @@ impl<M: SimStateMachine> World<M> {
             if recv.timestamp != row.timestamp() {
                 violations.0 |= ViolationFlags::TIMESTAMP;
             }
-            if tag(&row.payload).and_then(|t| self.history.intent_of(t, Some(channel))) != Some(intent) {
+            if tag(&row.payload) != Some(intent) {
                 violations.0 |= ViolationFlags::ROW_MISMATCH;
             }
         }
@@ -103,24 +102,6 @@ impl<M: SimStateMachine> World<M> {
             dup: recv.flags.dup(),
             violations,
         });
-    }
-
-    /// Returns the intent (the history's record of a sent message) that `recv` delivers to `user`.
-    ///
-    /// A batch send has one intent per recipient, but its payload identifies only the first intent, `first`. This
-    /// function picks the intent whose person channel matches `recv`. Returns `first` if none matches, or if the
-    /// message is not part of a batch send.
-    fn intent_in_batch(&self, first: IntentIx, user: UserIx, recv: &Recv) -> IntentIx {
-        let i = &self.history.intents[first as usize];
-        let intents = first..first + i.batch.max(1);
-        let is_for_user = |ix: &u32| {
-            let channel = self.history.intents[*ix as usize].channel;
-            channel.is_some_and(|c| {
-                let users = &self.history.channels[c as usize].users;
-                users.contains(&user) && self.history.client_channel_id(c, user) == recv.channel_id
-            })
-        };
-        intents.clone().find(is_for_user).unwrap_or(first)
     }
 }
 

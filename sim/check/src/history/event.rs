@@ -3,19 +3,8 @@
 //! An *intent* is a message that a client or a backend intended to send, including all its retries. The *core* is the
 //! server logic under test, which runs in shards.
 
-use super::{ChannelIx, ConnIx, History, IntentIx, UserIx, ViolationFlags};
+use super::{ChannelIx, ConnIx, History, IntentIx, ViolationFlags};
 use wukong_api::error::CloseReason;
-
-/// The state and cursors of a membership row, which links a user to a channel.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Cursors {
-    /// Whether the membership is active. `false` after the user left or was put on the deny list.
-    pub live: bool,
-    /// Seq up to which the user has read the channel.
-    pub read: u64,
-    /// Seq up to which the user has deleted the conversation.
-    pub deleted: u64,
-}
 
 /// An event that the simulator observed during a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -137,31 +126,6 @@ pub enum Event {
         duration: u64,
         /// `true` if the core closed the connection, `false` if it should have but did not.
         closed: bool,
-    },
-    /// An existing membership row was overwritten.
-    CursorsChanged {
-        /// The user of the row.
-        user: UserIx,
-        /// The channel of the row.
-        channel: ChannelIx,
-        /// The previous contents of the row.
-        old: Cursors,
-        /// The new contents of the row.
-        new: Cursors,
-        /// The last written seq of the channel at that time.
-        last: u64,
-    },
-    /// A user's cursor in a command channel changed on disk. A command channel stores the `sync_once` messages of its
-    /// parent channel.
-    CommandCursorChanged {
-        /// The user of the cursor.
-        user: UserIx,
-        /// The channel of the cursor.
-        channel: ChannelIx,
-        /// The previous acknowledged seq.
-        old: u64,
-        /// The new acknowledged seq.
-        new: u64,
     },
     /// The core wrote data that violates the wire protocol.
     ProtocolViolation {

@@ -25,7 +25,7 @@ pub mod scope;
 pub mod sessions;
 mod violation;
 
-pub use event::{Cursors, Event};
+pub use event::Event;
 pub use node_set::NodeSet;
 pub use violation::{Subject, Violation, ViolationFlags};
 
@@ -78,10 +78,6 @@ pub struct Intent {
     pub audience: Vec<UserIx>,
     /// Whether the backend asked the server to check the sender's permissions.
     pub check_permissions: bool,
-    /// On the first intent of a batch send, the number of consecutive intents in the batch. 0 on all other intents.
-    ///
-    /// All messages of a batch share one payload. Its tag (see [`payloads`]) is the index of the first intent.
-    pub batch: u32,
 }
 
 /// A deliberate error in a SEND, used to test that the server rejects it.
@@ -184,19 +180,14 @@ pub struct Call {
     pub ended: Option<u64>,
     /// The response, or `None` if there was none.
     pub response: Option<ApiResponse>,
-    /// One `(channel, low, high)` entry per channel that the call may read. The last seq that the call sees must be in
-    /// `low..=high`.
-    ///
-    /// `low` is the last acknowledged seq when the call started. `high` is the last written seq when the call ended.
-    pub bounds: Vec<(ChannelIx, u64, u64)>,
+    /// The channels that the call may read, each with its last acknowledged seq when the call started.
+    pub acked_seqs: Vec<(ChannelIx, u64)>,
     /// Whether all returned messages were durable at the time of the response.
     pub durable: bool,
     /// Whether the process exited before it responded.
     pub lost: bool,
-    /// The message that the call sends, if any. For a batch send, the first message.
+    /// The message that the call sends, if any.
     pub intent: Option<IntentIx>,
-    /// Earliest and latest wall-clock time during the call, in Unix milliseconds.
-    pub wall: (u64, u64),
     /// For a call that sends a message, the checks that failed when the server responded.
     pub violations: ViolationFlags,
 }
@@ -212,11 +203,10 @@ impl Call {
             accepted: None,
             ended: None,
             response: None,
-            bounds: Vec::new(),
+            acked_seqs: Vec::new(),
             durable: true,
             lost: false,
             intent: None,
-            wall: (0, u64::MAX),
             violations: ViolationFlags::default(),
         }
     }
@@ -316,8 +306,6 @@ pub struct History {
     pub leader_changes: Vec<(u64, u16, u8, bool)>,
     /// The records that exist only for a cluster.
     pub cluster: cluster::ClusterHistory,
-    /// The channels that have a head row (the stored summary of a channel's log) on some disk at the end of the run.
-    pub heads: Vec<ChannelKey>,
     /// Whether CONNECT requires a valid token.
     pub token_auth: bool,
     /// The requests to renew a JWT.
@@ -525,19 +513,6 @@ impl History {
             }
             _ => c.key.id.clone(),
         }
-    }
-
-    /// Returns the intent of a stored or delivered payload that has the given `tag` (see [`payloads`]), or `None` if
-    /// there is no such intent.
-    ///
-    /// The intents of a batch send share one tag, so `channel` selects among them.
-    #[must_use]
-    pub fn intent_of(&self, tag: IntentIx, channel: Option<ChannelIx>) -> Option<IntentIx> {
-        let first = self.intents.get(tag as usize)?;
-        if first.batch == 0 {
-            return Some(tag);
-        }
-        (tag..tag + first.batch).find(|i| channel.is_none() || self.intents[*i as usize].channel == channel)
     }
 
     /// Returns the index of the user `uid`, or `None` if the user is unknown.

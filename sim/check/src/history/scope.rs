@@ -19,9 +19,7 @@ use super::{Call, ChannelIx, ConnIx, History, IntentIx, NodeSet};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use wukong_api::api::{
-    ApiRequest, Disband, FindMessages, LastMessage, QuitDevices, ReadChannel, ReadList, SetChannel, SetToken,
-};
+use wukong_api::api::{ApiRequest, Disband, QuitDevices, ReadList, SetChannel, SetToken};
 use wukong_api::limits::{SEND_TIMEOUT, TRANSFER_DRAIN_TIMEOUT, TRANSFER_ELECTION_TIMEOUT};
 use wukong_proto::ReasonCode;
 
@@ -87,17 +85,16 @@ impl Scope {
 
     /// Returns the scope of an API call. A call that may need the slots of several channels or users gets all slots.
     pub fn call(h: &History, call: &Call) -> Self {
-        let read = |uid: &str| call.bounds.first().map(|(channel, ..)| Self::channel(h, *channel) | Self::key(h, uid));
         let slots = match &call.request {
-            ApiRequest::MessageSync(query) => read(query.actor.login_uid()),
-            ApiRequest::FindMessages(FindMessages { locator, .. })
-            | ApiRequest::LastMessage(LastMessage { locator }) => read(locator.actor.login_uid()),
+            ApiRequest::MessageSync(query) => {
+                let reader = Self::key(h, query.actor.login_uid());
+                call.acked_seqs.first().map(|(channel, _)| Self::channel(h, *channel) | reader)
+            }
             ApiRequest::SetToken(SetToken { uid, .. }) | ApiRequest::QuitDevices(QuitDevices { uid, .. }) => {
                 Some(Self::key(h, uid))
             }
             ApiRequest::SetChannel(SetChannel { channel, .. })
             | ApiRequest::Disband(Disband { channel })
-            | ApiRequest::ReadChannel(ReadChannel { channel })
             | ApiRequest::ReadList(ReadList { channel, .. }) => Some(Self::key(h, &channel.id)),
             ApiRequest::CloseConn(close) => Some(Self::conn(h, close.conn.id.0 as ConnIx)),
             _ => None,

@@ -11,8 +11,8 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         let is_command_log = h.channels[channel].origin.is_some();
         for r in log {
             checked += 1;
-            let intent = tag(&r.payload).and_then(|t| h.intent_of(t, Some(channel as u32)));
-            let belongs_here = intent.is_some_and(|i| h.intents[i as usize].channel == Some(channel as u32));
+            let intent = tag(&r.payload).and_then(|i| h.intents.get(i as usize));
+            let belongs_here = intent.is_some_and(|i| i.channel == Some(channel as u32));
             if r.flags.sync_once() != is_command_log || !belongs_here {
                 let name = h.show_channel(channel as u32);
                 let message = format!("{name} seq {}: message {:?} is stored in the wrong log", r.seq, r.client_msg_no);

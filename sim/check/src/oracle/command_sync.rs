@@ -8,14 +8,18 @@
 //! each channel. An *ack* (`CommandAck` call) names no seqs. It acknowledges the commands that the user's last sync
 //! returned.
 
-use super::membership_rows::OutboxLag;
 use super::{Logs, kick, violation};
-use crate::history::model::Completion;
+use crate::clock::SEC;
+use crate::history::scope::{Scope, ScopedFaults};
 use crate::history::{Call, ChannelIx, Event, History, Intent, UserIx, Violation};
 use std::collections::BTreeMap;
-use wukong_api::api::{ApiRequest, ApiResponse, CommandAck, CommandPage, CommandSync};
+use wukong_api::api::{ApiRequest, ApiResponse, ChangeList, CommandAck, CommandPage, CommandSync, ListChange};
 use wukong_api::ids::{channel, channel_type as t};
+use wukong_api::store::lists::ListKind;
 use wukong_proto::Text;
+
+/// The time without faults within which a change of the members reaches the rows of the users.
+const OUTBOX_DELAY_MAX: u64 = 5 * SEC;
 
 /// Acknowledgments that may have taken effect, by user and command channel, as `(time, highest seq)`.
 type AckedSeqs = BTreeMap<(UserIx, ChannelIx), Vec<(u64, u64)>>;
@@ -24,7 +28,7 @@ type AckedSeqs = BTreeMap<(UserIx, ChannelIx), Vec<(u64, u64)>>;
 type LastSeqs = Vec<(ChannelIx, u64)>;
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
-    let outbox_lag = OutboxLag::new(h);
+    let faults = ScopedFaults::new(h);
     let syncs = syncs_by_user(h);
     let possibly_acked = possibly_acked_seqs(h, &syncs);
     let mut certainly_acked: BTreeMap<(UserIx, ChannelIx), u64> = BTreeMap::new();
@@ -59,8 +63,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                     // Look for a missing command. `low` is the last seq whose SEND was acknowledged before the sync. A
                     // response that reached the limit may end before `low`.
                     let full = list.len() == *limit as usize;
-                    for (channel, low, _) in &call.bounds {
-                        let Some(start) = start_seq(h, &outbox_lag, *channel, user, call) else { continue };
+                    for (channel, low) in &call.acked_seqs {
+                        let Some(start) = start_seq(h, &faults, *channel, user, call) else { continue };
                         let acks = possibly_acked.get(&(user, *channel)).into_iter().flatten();
                         let acked_max = acks
                             .filter(|(started, _)| *started <= at)
@@ -161,14 +165,12 @@ fn by_channel<'a>(h: &History, list: impl Iterator<Item = (&'a Text, u64)>) -> B
     out
 }
 
-/// Returns the commands that were stored during `sync`, up to time `until`, in channels that are not in `sync.bounds`.
-///
-/// `sync.bounds` lists the user's channels that the simulator knew when the sync started. The sync may also have
-/// returned commands of other channels.
+/// Returns the commands that were stored during `sync`, up to time `until`, in channels that the simulator did not know
+/// when the sync started. The sync may also have returned these commands.
 fn commands_in_new_channels<'a>(h: &'a History, sync: &'a Call, until: u64) -> impl Iterator<Item = (ChannelIx, u64)> {
     let first = h.events.partition_point(|(at, _)| *at < sync.started);
     let until = completion_time(h, sync).min(until);
-    let is_new = |c: ChannelIx| h.channels[c as usize].origin.is_some() && sync.bounds.iter().all(|b| b.0 != c);
+    let is_new = |c: ChannelIx| h.channels[c as usize].origin.is_some() && sync.acked_seqs.iter().all(|b| b.0 != c);
     h.events[first..].iter().take_while(move |(at, _)| *at <= until).filter_map(move |(_, event)| match *event {
         Event::Stored { channel, seq, .. } if is_new(channel) => Some((channel, seq)),
         _ => None,
@@ -211,7 +213,7 @@ fn possibly_acked_seqs(h: &History, syncs: &[Vec<&Call>]) -> AckedSeqs {
                 // The response is unknown, so the sync may have returned every command. `u64::MAX - 1` stands for all
                 // seqs.
                 None => {
-                    sync.bounds.iter().map(|(channel, ..)| (*channel, u64::MAX - 1)).for_each(&mut raise);
+                    sync.acked_seqs.iter().map(|(channel, ..)| (*channel, u64::MAX - 1)).for_each(&mut raise);
                     commands_in_new_channels(h, sync, until).for_each(&mut raise);
                 }
             }
@@ -241,11 +243,12 @@ fn possibly_acked_seqs(h: &History, syncs: &[Vec<&Call>]) -> AckedSeqs {
 /// Returns the seq above which the user must get every command of the command channel `commands`.
 ///
 /// Returns `None` if it is uncertain whether the user gets any commands from this channel.
-fn start_seq(h: &History, outbox_lag: &OutboxLag<'_>, commands: ChannelIx, user: UserIx, call: &Call) -> Option<u64> {
+fn start_seq(h: &History, faults: &ScopedFaults<'_>, commands: ChannelIx, user: UserIx, call: &Call) -> Option<u64> {
     let at = call.ended.unwrap_or(call.started);
     let c = &h.channels[h.origin(commands) as usize];
     let uid = &h.users[user as usize];
-    let since = outbox_lag.applied_up_to(h, commands, uid, call.started);
+    let since =
+        faults.of(Scope::channel(h, commands) | Scope::key(h, uid)).completed_before(call.started, OUTBOX_DELAY_MAX);
     match c.key.kind {
         t::PERSON | t::AGENT => c.users.contains(&user).then_some(0),
         t::LIVE => None,
@@ -262,8 +265,23 @@ fn start_seq(h: &History, outbox_lag: &OutboxLag<'_>, commands: ChannelIx, user:
         }
         _ if c.users.contains(&user) => None,
         _ => {
-            let row = h.model().row(&c.key, uid, Completion::Response, since, at);
-            row.live.is_certain().then_some(row.commands.high)
+            // A member gets the commands after the first join, even those that were pending during an absence.
+            let is_member = |from, to| h.model().is_member(&c.key, uid, from, to).is_certain();
+            is_member(since, at).then_some(())?;
+            let joined_at = h.calls.iter().find_map(|call| {
+                let ApiRequest::ChangeList(ChangeList { channel, list: ListKind::Members, change }) = &call.request
+                else {
+                    return None;
+                };
+                let adds = matches!(change, ListChange::Add(uids) | ListChange::Set(uids) if uids.contains(uid));
+                let has_joined = adds && *channel == c.key && call.response == Some(ApiResponse::Done);
+                call.ended.filter(|ended| has_joined && is_member(ended + 1, ended + 1))
+            })?;
+            let stored = h.events.iter().take_while(|(at, _)| *at <= joined_at).map(|(_, event)| match *event {
+                Event::Stored { channel, seq, .. } if channel == commands => seq,
+                _ => 0,
+            });
+            stored.max()
         }
     }
 }
@@ -292,7 +310,7 @@ mod tests {
                 ApiRequest::CommandSync(CommandSync { uid: "b".into(), limit: 9, device: None }),
                 ApiResponse::Commands(CommandPage { commands: list, events: Default::default() }),
             );
-            h.calls.last_mut().unwrap().bounds = vec![(commands, 2, 2)];
+            h.calls.last_mut().unwrap().acked_seqs = vec![(commands, 2)];
             if acks.contains(&i) {
                 add_call(
                     &mut h,
@@ -326,8 +344,8 @@ mod tests {
             ),
         );
         assert_passes(check, &h, &[]);
-        // If the channel is not in the sync's bounds, the ack covers only commands stored during the sync.
-        let (channel, ..) = h.calls[0].bounds.remove(0);
+        // If the channel is not in `acked_seqs`, the ack covers only commands stored during the sync.
+        let (channel, ..) = h.calls[0].acked_seqs.remove(0);
         assert_violates(check, &h, &[], "INV-37");
         h.events.push((10_500_000_000, Event::Stored { channel, seq: 1, intent: 0, id: 1, node: 0 }));
         assert_violates(check, &h, &[], "INV-37");

@@ -15,20 +15,13 @@
 //!   end of a fault window. Only the windows of the nodes and slots that an operation needs (its *scope*) count.
 //! - The *recovery phase* is the last part of a run. Faults have stopped, and the clients do their final reads.
 
-mod access;
-mod audience;
 mod availability;
-mod batch_send;
 mod call_deadlines;
-mod canonical_channel_ids;
 mod command_isolation;
 mod command_sync;
-mod conversation_sync;
-mod cursors;
 mod deduplication;
 mod delivery;
 mod delivery_latency;
-mod disband;
 mod durability;
 mod error_causes;
 mod failover;
@@ -47,17 +40,11 @@ mod log_integrity;
 mod login;
 mod low_disk_space;
 mod majority;
-mod membership_rows;
-mod message_lookup;
-pub mod message_sync;
 mod no_echo;
 mod no_persist;
 mod noisy_neighbor;
 mod online_query;
-pub mod pagination;
-mod permission_bypass;
 mod pings;
-pub mod placeholders;
 mod presence;
 mod recipients;
 mod recv_order;
@@ -74,7 +61,6 @@ mod sendacks;
 mod sessions;
 mod slow_readers;
 mod stream_events;
-mod system_uids;
 mod unique_ids;
 mod write_failure;
 mod zone_loss;
@@ -223,10 +209,8 @@ fn first_read_times(h: &History) -> Vec<u64> {
     }
     for call in &h.calls {
         if let Some(intent) = call.intent {
-            let batch = h.intents[intent as usize].batch.max(1);
-            for f in &mut first[intent as usize..(intent + batch) as usize] {
-                *f = (*f).min(call.started);
-            }
+            let f = &mut first[intent as usize];
+            *f = (*f).min(call.started);
         }
     }
     first

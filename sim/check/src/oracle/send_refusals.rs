@@ -21,11 +21,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     }
     let sends = observed_sends(h);
     let interceptor_calls = InterceptorCalls::new(h);
-    let stored: BTreeSet<u32> = logs
-        .iter()
-        .enumerate()
-        .flat_map(|(c, log)| log.iter().filter_map(move |r| h.intent_of(tag(&r.payload)?, Some(c as u32))))
-        .collect();
+    let stored: BTreeSet<u32> = logs.iter().flatten().filter_map(|r| tag(&r.payload)).collect();
     let mut allowed: BTreeMap<u32, bool> = BTreeMap::new();
     let mut checked = 0;
     for send in &sends {

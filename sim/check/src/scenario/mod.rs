@@ -451,14 +451,10 @@ lines! {
         user_flags: u32 = 0,
         /// Weight of adding system accounts.
         system_uids: u32 = 0,
-        /// Weight of clearing or setting an unread count, or deleting a conversation.
-        cursor: u32 = 0,
-        /// Weight of a read-only call, such as reading a list or looking up messages.
+        /// Weight of a read-only call, such as reading a list or the online status.
         read: u32 = 0,
         /// Weight of sending a message.
         send: u32 = 0,
-        /// Weight of a batch send to several users.
-        batch: u32 = 0,
         /// Weight of sending a command to a list of users.
         command: u32 = 0,
         /// Weight of logging out a user's devices.

@@ -45,16 +45,16 @@ const GARBAGE: [&[u8]; 6] = [
 
 impl<M: SimStateMachine> World<M> {
     /// Runs the next scripted or random action of a device in a population, and schedules the following one.
-    pub(crate) fn on_device_action(&mut self, device: u32, timer_generation: u32) {
+    pub(crate) fn on_device_action(&mut self, device: u32) {
         let d = &mut self.devices[device as usize];
-        if self.phase != Phase::Active || d.timer_generation != timer_generation {
+        if self.phase != Phase::Active {
             return;
         }
         let Some(p) = d.population.and_then(|p| self.scenario.populations.get(p)).cloned() else { return };
         let name = d.name.clone();
         let state = d.state;
         let mut schedule = self.schedule_rng(&name);
-        self.schedule(schedule.around(p.think.0), Event::DeviceAction { device, timer_generation });
+        self.schedule(schedule.around(p.think.0), Event::DeviceAction { device });
         let conn = if let DeviceState::Active(conn) = state { Some(conn) } else { None };
         if p.scripted_sends > 0 {
             return conn.into_iter().for_each(|conn| self.run_script_step(device, conn));
@@ -160,9 +160,9 @@ impl<M: SimStateMachine> World<M> {
     }
 
     /// Opens a connection and sends CONNECT, if the device is disconnected and still wants a connection.
-    pub(crate) fn reconnect(&mut self, device: u32, timer_generation: u32) {
+    pub(crate) fn reconnect(&mut self, device: u32) {
         let d = &self.devices[device as usize];
-        if d.timer_generation != timer_generation || !d.wants_connection || d.state != DeviceState::Disconnected {
+        if !d.wants_connection || d.state != DeviceState::Disconnected {
             return;
         }
         let Some(conn) = self.open_conn(device) else {
@@ -293,8 +293,7 @@ impl<M: SimStateMachine> World<M> {
         let mean_backoff =
             if d.connect_failures > FAST_RECONNECTS_MAX { mean_backoff.max(DEFAULT_BACKOFF) } else { mean_backoff };
         let delay = if self.phase == Phase::Active { d.rng.around(mean_backoff) } else { d.rng.around(300 * MS) };
-        let timer_generation = d.timer_generation;
-        self.schedule(delay, Event::Reconnect { device, timer_generation });
+        self.schedule(delay, Event::Reconnect { device });
     }
 
     /// Replaces the token of the device with a new one. The device level of the new token (master or slave) is random.
@@ -344,8 +343,7 @@ impl<M: SimStateMachine> World<M> {
             (Action::Connect, _) => {
                 let d = &mut self.devices[device as usize];
                 d.wants_connection = true;
-                let timer_generation = d.timer_generation;
-                self.reconnect(device, timer_generation);
+                self.reconnect(device);
             }
             (Action::Send, _) => {
                 for _ in 0..f.times {

@@ -15,9 +15,8 @@ use wukong_check::history::{BACKEND, ChannelIx, Intent, IntentIx, UserIx};
 use wukong_check::rng::Rng;
 use wukong_check::scenario::Backend;
 use wukong_core::api::{
-    ApiRequest, ChangeList, ChangeSystemUids, CloseConn, ConversationChannels, CursorMove, Disband, FindMessages,
-    LastMessage, ListChange, MessageSync, MoveCursor, OnlineStatus, QuitDevices, ReadList, SendBatch, SendRequest,
-    SetChannel, SyncByChannels, SystemUids, UserChannels,
+    ApiRequest, ChangeList, ChangeSystemUids, CloseConn, Disband, ListChange, MessageSync, OnlineStatus, QuitDevices,
+    ReadList, SendRequest, SetChannel, SystemUids,
 };
 use wukong_core::ids::{ChannelKey, ConnId, ConnRef, Incarnation, ShardAddr, ShardId, channel, channel_type as t};
 use wukong_core::store::lists::{ChannelFlags, ListKind};
@@ -35,8 +34,8 @@ pub struct BackendState {
     pub channels: Vec<ChannelIx>,
     /// The users of the backend's population.
     pub users: Vec<UserIx>,
-    /// Requests that undo earlier changes. Each is stored with the channels whose logs the request reads.
-    undo_stack: Vec<(ApiRequest, Vec<ChannelIx>)>,
+    /// Requests that undo earlier changes.
+    undo_stack: Vec<ApiRequest>,
     /// Earlier send requests that have a `client_msg_no`. The backend may resend the last of these requests.
     sent_requests: Vec<(ApiRequest, IntentIx)>,
     /// Streamed messages to which the backend is still appending events.
@@ -68,10 +67,10 @@ impl<M: SimStateMachine> World<M> {
         let Some(rng) = self.next_action(&source, !self.is_workload_paused()) else { return };
         self.backends[index].rng = rng;
         if self.backends[index].rng.chance(config.undo)
-            && let Some((request, logs)) = self.backends[index].undo_stack.pop()
+            && let Some(request) = self.backends[index].undo_stack.pop()
         {
             self.coverage.changes_undone += 1;
-            self.call(request, false, logs);
+            self.call(request, false, Vec::new());
             return;
         }
         let weights = [
@@ -84,10 +83,8 @@ impl<M: SimStateMachine> World<M> {
             config.user_lists,
             config.user_flags,
             config.system_uids,
-            config.cursor,
             config.read,
             config.send,
-            config.batch,
             config.command,
             config.quit,
             config.set_token,
@@ -104,14 +101,12 @@ impl<M: SimStateMachine> World<M> {
             6 => self.change_user_list(index),
             7 => self.change_user_flags(index),
             8 => self.change_system_uids(index),
-            9 => self.move_cursor(index),
-            10 => self.send_random_read(index),
-            11 => self.api_send(index, &config),
-            12 => self.api_send_batch(index),
-            13 => self.api_send_command(index, &config),
-            14 => self.quit_devices(index),
-            15 => self.rotate_random_user_token(index),
-            16 => self.continue_stream(index),
+            9 => self.send_random_read(index),
+            10 => self.api_send(index, &config),
+            11 => self.api_send_command(index, &config),
+            12 => self.quit_devices(index),
+            13 => self.rotate_random_user_token(index),
+            14 => self.continue_stream(index),
             _ => self.close_connection(index),
         }
     }
@@ -134,16 +129,15 @@ impl<M: SimStateMachine> World<M> {
 
     /// Picks a random group whose members can be changed. Returns `None` if the backend has no groups, or if the picked
     /// group is an agent channel, whose two members are fixed.
-    fn random_member_channel(&mut self, index: usize) -> Option<(ChannelIx, ChannelKey)> {
+    fn random_member_channel(&mut self, index: usize) -> Option<ChannelKey> {
         let channel = self.random_channel(index)?;
         let key = self.history.channels[channel as usize].key.clone();
-        (key.kind != t::AGENT).then_some((channel, key))
+        (key.kind != t::AGENT).then_some(key)
     }
 
     fn change_list(&mut self, index: usize, list: ListKind) {
-        let Some((channel, key)) = self.random_member_channel(index) else { return };
+        let Some(key) = self.random_member_channel(index) else { return };
         let uids = self.random_uids(index);
-        let logs = self.logs_of(channel);
         let build_request = |change| ApiRequest::ChangeList(ChangeList { channel: key.clone(), list, change });
         let add = build_request(ListChange::Add(uids.clone()));
         let remove = build_request(ListChange::Remove(uids));
@@ -151,8 +145,8 @@ impl<M: SimStateMachine> World<M> {
         // messages in between. For a deny or allow list, the request usually adds users.
         let should_add = self.backends[index].rng.chance(if list == ListKind::Members { 300 } else { 700 });
         let (request, undo) = if should_add { (add, remove) } else { (remove, add) };
-        self.backends[index].undo_stack.push((undo, logs.clone()));
-        self.call(request, false, logs);
+        self.backends[index].undo_stack.push(undo);
+        self.call(request, false, Vec::new());
     }
 
     /// Changes the members of a random group. After injecting a storage read error, the simulator may schedule this
@@ -168,7 +162,7 @@ impl<M: SimStateMachine> World<M> {
 
     /// Replaces the member list of a random group with a random subset of the users.
     fn set_members(&mut self, index: usize) {
-        let Some((channel, key)) = self.random_member_channel(index) else { return };
+        let Some(key) = self.random_member_channel(index) else { return };
         let share = self.backends[index].rng.below(1001) as u32;
         let users = self.backends[index].users.clone();
         let mut uids: Vec<Text> = Vec::new();
@@ -186,17 +180,13 @@ impl<M: SimStateMachine> World<M> {
             );
             self.coverage.staged_sets += 1;
         }
-        let logs = self.logs_of(channel);
-        self.call(
-            ApiRequest::ChangeList(ChangeList { channel: key, list: ListKind::Members, change: ListChange::Set(uids) }),
-            false,
-            logs,
-        );
+        let request = ChangeList { channel: key, list: ListKind::Members, change: ListChange::Set(uids) };
+        self.call(request.into(), false, Vec::new());
     }
 
     fn set_flags_with_undo(&mut self, index: usize, key: ChannelKey, flags: ChannelFlags) {
         let undo = ApiRequest::SetChannel(SetChannel { channel: key.clone(), flags: ChannelFlags::default() });
-        self.backends[index].undo_stack.push((undo, Vec::new()));
+        self.backends[index].undo_stack.push(undo);
         self.call(ApiRequest::SetChannel(SetChannel { channel: key, flags }), false, Vec::new());
     }
 
@@ -225,7 +215,7 @@ impl<M: SimStateMachine> World<M> {
         let Some(channel) = self.random_channel(index) else { return };
         let key = self.history.channels[channel as usize].key.clone();
         let undo = ApiRequest::SetChannel(SetChannel { channel: key.clone(), flags: ChannelFlags::default() });
-        self.backends[index].undo_stack.push((undo, Vec::new()));
+        self.backends[index].undo_stack.push(undo);
         self.call(ApiRequest::Disband(Disband { channel: key }), false, Vec::new());
     }
 
@@ -238,7 +228,7 @@ impl<M: SimStateMachine> World<M> {
         let undo = build_request(ListChange::Remove(uids.clone()));
         let change = if self.backends[index].rng.chance(100) { ListChange::Set(uids) } else { ListChange::Add(uids) };
         let request = build_request(change);
-        self.backends[index].undo_stack.push((undo, Vec::new()));
+        self.backends[index].undo_stack.push(undo);
         self.call(request, false, Vec::new());
     }
 
@@ -256,102 +246,29 @@ impl<M: SimStateMachine> World<M> {
     fn change_system_uids(&mut self, index: usize) {
         let uids = self.random_uids(index);
         let undo = ApiRequest::ChangeSystemUids(ChangeSystemUids { uids: uids.clone(), add: false });
-        self.backends[index].undo_stack.push((undo, Vec::new()));
+        self.backends[index].undo_stack.push(undo);
         self.call(ApiRequest::ChangeSystemUids(ChangeSystemUids { uids, add: true }), false, Vec::new());
     }
 
-    fn move_cursor(&mut self, index: usize) {
-        let (user, uid) = self.random_user(index);
-        let user_channels: Vec<ChannelIx> =
-            self.channels_of(user).into_iter().filter(|c| self.seq_bounds(*c).1 > 0).collect();
-        if user_channels.is_empty() {
-            return;
-        }
-        let rng = &mut self.backends[index].rng;
-        let channel = *rng.pick(&user_channels);
-        let to = match rng.below(5) {
-            0 | 1 => CursorMove::Clear,
-            2 => CursorMove::Unread(rng.below(6)),
-            3 if rng.chance(500) => CursorMove::Unread(rng.below(6)),
-            3 => CursorMove::ReadTo(rng.around(10)),
-            _ if rng.chance(300) => CursorMove::DeleteTo(rng.around(10)),
-            _ => CursorMove::Delete,
-        };
-        let locator = self.channel_locator(user, channel);
-        let request = ApiRequest::MoveCursor(MoveCursor {
-            uid,
-            channel_id: locator.channel_id,
-            channel_type: locator.channel_type,
-            to,
-        });
-        self.call(request, false, vec![channel]);
-    }
-
-    /// Makes a random read. The user and the channel are chosen independently, so the user may have no access.
+    /// Makes a read that races with the changes. The user and the channel are chosen independently, so the user may
+    /// have no access.
     fn send_random_read(&mut self, index: usize) {
-        let (user, uid) = self.random_user(index);
+        let (user, _) = self.random_user(index);
         let channel = self.random_channel(index);
-        let choice = self.backends[index].rng.below(8);
-        match (choice, channel) {
-            (0, _) => {
-                let user_channels = self.channels_of(user);
-                self.call(ApiRequest::ConversationChannels(ConversationChannels { uid }), false, user_channels);
+        let request: ApiRequest = match (self.backends[index].rng.below(4), channel) {
+            (0, Some(channel)) => {
+                let query = MessageSync { limit: 3, ..MessageSync::new(Actor::Backend) };
+                return self.sync_messages(user, channel, query, false);
             }
             (1, Some(channel)) => {
-                let key = self.history.channels[channel as usize].key.clone();
+                let channel = self.history.channels[channel as usize].key.clone();
                 let list = *self.backends[index].rng.pick(&ListKind::ALL);
-                let request =
-                    ApiRequest::ReadList(ReadList { channel: key, list, after: Text::default(), limit: 10_000 });
-                self.call(request, false, Vec::new());
+                ReadList { channel, list, after: Text::default(), limit: 10_000 }.into()
             }
-            (2, Some(channel)) => {
-                let locator = self.channel_locator(user, channel);
-                let channels = vec![(locator.channel_id.clone(), locator.channel_type)];
-                self.call(ApiRequest::LastMessage(LastMessage { locator }), false, vec![channel]);
-                self.call(
-                    ApiRequest::SyncByChannels(SyncByChannels { uid, channels, msg_count: 3, is_small: false }),
-                    false,
-                    vec![channel],
-                );
-            }
-            (3, Some(channel)) => {
-                self.find_messages(user, channel, index);
-                self.sync_messages(user, channel, MessageSync { limit: 3, ..MessageSync::new(Actor::Backend) }, false);
-            }
-            (6, _) => {
-                let user_channels = self.channels_of(user);
-                self.call(ApiRequest::UserChannels(UserChannels { uid, after: None, limit: 2 }), false, user_channels);
-            }
-            (7, Some(channel)) => {
-                let key = self.history.channels[channel as usize].key.clone();
-                let list = *self.backends[index].rng.pick(&ListKind::ALL);
-                let request = ApiRequest::ReadList(ReadList { channel: key, list, after: Text::default(), limit: 100 });
-                self.call(request, false, Vec::new());
-            }
-            (4, _) => {
-                let uids = self.random_uids(index);
-                self.call(ApiRequest::OnlineStatus(OnlineStatus { uids }), false, Vec::new());
-            }
-            _ => {
-                self.call(ApiRequest::SystemUids(SystemUids), false, Vec::new());
-            }
-        }
-    }
-
-    fn find_messages(&mut self, user: UserIx, channel: ChannelIx, index: usize) {
-        let locator = self.channel_locator(user, channel);
-        let last_seq = self.seq_bounds(channel).1;
-        let rng = &mut self.backends[index].rng;
-        let seqs = (0..3).map(|_| 1 + rng.below(last_seq + 2)).collect();
-        let intent_count = self.history.intents.len() as u64;
-        let client_msg_nos = (0..3).map(|_| Text::from(format!("m{}", rng.below(intent_count + 1)))).collect();
-        // Every other user looks up only the user's own messages.
-        let from_uid = if user % 2 == 1 { locator.actor.login_uid().clone() } else { Text::EMPTY };
-        self.call(
-            ApiRequest::FindMessages(FindMessages { locator, seqs, ids: Vec::new(), client_msg_nos, from_uid }),
-            false,
-            vec![channel],
-        );
+            (2, _) => SystemUids.into(),
+            _ => OnlineStatus { uids: self.random_uids(index) }.into(),
+        };
+        self.call(request, false, Vec::new());
     }
 
     /// Records a new API message in the history as an [`Intent`], which describes what the sender meant to send, and
@@ -403,8 +320,7 @@ impl<M: SimStateMachine> World<M> {
 
     /// Makes an API call that sends `intent`. Returns the index of the call, or `None` if no node is available.
     pub(super) fn call_with_intent(&mut self, request: ApiRequest, intent: IntentIx) -> Option<usize> {
-        let log = self.history.intents[intent as usize].channel;
-        let call = self.call(request, false, log.into_iter().collect())?;
+        let call = self.call(request, false, Vec::new())?;
         self.history.calls[call].intent = Some(intent);
         Some(call)
     }
@@ -454,24 +370,6 @@ impl<M: SimStateMachine> World<M> {
             self.backends[index].sent_requests.push((request.clone(), intent));
         }
         self.call_with_intent(request, intent);
-    }
-
-    fn api_send_batch(&mut self, index: usize) {
-        let (_, from) = self.random_user(index);
-        let mut subscribers = self.random_uids(index);
-        subscribers.sort_unstable();
-        subscribers.dedup();
-        let flags = Flags::RED_DOT;
-        let sender = self.history.intern_user(&from);
-        let first = self.history.intents.len() as IntentIx;
-        for uid in &subscribers {
-            let to = self.history.intern_user(uid);
-            let channel = self.history.intern_person_channel(sender, to);
-            let ix = self.add_api_intent(&from, channel, flags, Text::default(), Vec::new());
-            self.history.intents[ix as usize].batch = if ix == first { subscribers.len() as u32 } else { 0 };
-        }
-        let payload = Bytes::from(payload(first, 12));
-        self.call_with_intent(ApiRequest::SendBatch(SendBatch { from_uid: from, subscribers, flags, payload }), first);
     }
 
     /// Sends a command to an explicit list of random users.
@@ -540,11 +438,7 @@ impl<M: SimStateMachine> World<M> {
 
     /// Clears all flags of `channel`, and retries until the call completes.
     pub(super) fn lift_ban(&mut self, channel: ChannelKey) {
-        self.call_until_done(
-            ApiRequest::SetChannel(SetChannel { channel, flags: ChannelFlags::default() }),
-            Vec::new(),
-            100 * MS,
-        );
+        self.call_until_done(SetChannel { channel, flags: ChannelFlags::default() }.into(), 100 * MS);
     }
 
     /// Allows all users to log in again during recovery: lifts all bans on users and person channels, and issues

@@ -6,7 +6,7 @@
 use crate::state_machine::SimStateMachine;
 use crate::world::{Event, World};
 use wukong_check::clock::{MS, SEC};
-use wukong_check::history::{ChannelIx, UserIx};
+use wukong_check::history::UserIx;
 use wukong_check::rng::Rng;
 use wukong_check::scenario::Groups;
 use wukong_core::api::{ApiRequest, ApiResponse, ChangeList, ListChange, SetChannel};
@@ -18,8 +18,6 @@ use wukong_proto::Text;
 #[derive(Clone, Debug)]
 pub struct RetriedCall {
     request: ApiRequest,
-    /// Channels whose logs the call may read.
-    channels: Vec<ChannelIx>,
     /// Index of the latest attempt in `History::calls`. `None` if no attempt was made yet, or if no node was available.
     call: Option<usize>,
     /// `true` once the call has a final response.
@@ -28,9 +26,9 @@ pub struct RetriedCall {
 
 impl<M: SimStateMachine> World<M> {
     /// Makes an API call after `delay` nanoseconds, and retries it until it succeeds or is rejected as invalid.
-    pub(crate) fn call_until_done(&mut self, request: ApiRequest, channels: Vec<ChannelIx>, delay: u64) {
+    pub(crate) fn call_until_done(&mut self, request: ApiRequest, delay: u64) {
         let index = self.retried_calls.len() as u32;
-        self.retried_calls.push(RetriedCall { request, channels, call: None, done: false });
+        self.retried_calls.push(RetriedCall { request, call: None, done: false });
         self.schedule(delay, Event::PollRetriedCall { index });
     }
 
@@ -52,9 +50,7 @@ impl<M: SimStateMachine> World<M> {
                 return;
             }
         }
-        let request = retried.request.clone();
-        let channels = retried.channels.clone();
-        let call = self.call(request, false, channels);
+        let call = self.call(retried.request.clone(), false, Vec::new());
         self.retried_calls[index as usize].call = call;
         self.schedule(SEC, Event::PollRetriedCall { index });
     }
@@ -87,23 +83,16 @@ impl<M: SimStateMachine> World<M> {
             let has_members = !members.is_empty() && g.channel_type != t::AGENT;
             if has_members && self.start_action(&format!("groups{line}"), n.into()).is_some() {
                 let change = ListChange::Add(members);
-                let logs = self.logs_of(channel);
                 let request = ApiRequest::ChangeList(ChangeList { channel: key, list: ListKind::Members, change });
-                self.call_until_done(request, logs, delay);
+                self.call_until_done(request, delay);
             } else if g.channel_type == t::AGENT && self.scenario.node.strict {
                 let request = SetChannel { channel: key, flags: <_>::default() };
-                self.call_until_done(request.into(), Vec::new(), delay);
+                self.call_until_done(request.into(), delay);
             }
             for d in self.devices.iter_mut().filter(|d| d.population == Some(g.population as usize)) {
                 d.groups.push(channel);
             }
         }
-    }
-
-    /// Returns the channel and its command channel, which stores its `sync_once` messages. A membership change reads
-    /// the logs of both.
-    pub(crate) fn logs_of(&mut self, channel: ChannelIx) -> Vec<ChannelIx> {
-        vec![channel, self.history.intern_command_channel(channel)]
     }
 
     /// Returns the key of group `n` of a `groups` line, and the users whose uids are part of the channel ID.

@@ -89,12 +89,8 @@ pub struct Device {
     pub pending: BTreeMap<String, IntentIx>,
     /// Number of scheduled retries of SENDs that were rejected with a transient error.
     pub pending_resends: u32,
-    /// Highest received seq for each channel, keyed by the channel ID that the client sees.
-    pub last_received_seqs: BTreeMap<Text, u64>,
     /// Message ID and seq of each received message whose RECVACK is being withheld.
     pub unacked: Vec<(i64, u64)>,
-    /// The device ignores timer events that carry a different value. Currently always 0.
-    pub timer_generation: u32,
     /// `true` if the device's population follows scripts instead of acting randomly.
     pub is_scripted: bool,
     /// The remaining steps of the device's script.

@@ -55,7 +55,7 @@ impl<M: SimStateMachine> World<M> {
             d.node = Some(*n);
             d.is_impostor = true;
             d.wants_connection = true;
-            self.reconnect(device, 0);
+            self.reconnect(device);
             self.devices[device as usize].wants_connection = false;
         }
     }

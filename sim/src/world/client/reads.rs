@@ -10,11 +10,9 @@ use crate::world::{Phase, World};
 use wukong_check::history::{Call, ChannelIx, UserIx};
 use wukong_core::Input;
 use wukong_core::api::{
-    ApiRequest, ApiResponse, ChannelLocator, CommandAck, CommandPage, CommandSync, ConversationSync, ListPage,
-    MessageSync, ReadList, SetToken, UserChannels,
+    ApiRequest, ApiResponse, CommandAck, CommandPage, CommandSync, ConversationSync, MessageSync, SetToken,
 };
-use wukong_core::ids::{CallId, channel, channel_type, kind};
-use wukong_core::limits::SYNC_MESSAGES_MAX;
+use wukong_core::ids::{CallId, channel, channel_type};
 use wukong_proto::{Actor, Text};
 
 impl<M: SimStateMachine> World<M> {
@@ -22,8 +20,7 @@ impl<M: SimStateMachine> World<M> {
     /// node is available.
     ///
     /// If `any_shard` is set, the call goes to a random shard instead of the request's target shard. `channels` lists
-    /// the channels that the call may read. For each of them, the history records a lower and an upper bound on the
-    /// last seq that the call may see, so that the oracles can check the response.
+    /// the channels that the call may read. The history records their last acknowledged seqs.
     pub(crate) fn call(&mut self, request: ApiRequest, any_shard: bool, channels: Vec<ChannelIx>) -> Option<usize> {
         let Some(n) = self.pick_node_for_call(&request) else {
             // A `SetToken` call must be retried, because the devices already use the new token. Other calls are
@@ -60,11 +57,10 @@ impl<M: SimStateMachine> World<M> {
         let shards = self.running_shard_count(n);
         let target_shard = request.target_shard(self.scenario.node.slots, shards).0;
         let shard = if any_shard { self.rng.clients.below(u64::from(shards)) as u8 } else { target_shard };
-        let bounds = channels.into_iter().map(|c| (c, self.last_acked(c), 0)).collect();
+        let acked_seqs = channels.into_iter().map(|c| (c, self.last_acked(c))).collect();
         let call = self.history.calls.len();
-        let wall = self.wall_clock_range();
         self.log_event(format_args!("call {call} at n{n}: {request:?}"));
-        self.history.calls.push(Call { node: n, bounds, wall, ..Call::new(request.clone(), self.now) });
+        self.history.calls.push(Call { node: n, acked_seqs, ..Call::new(request.clone(), self.now) });
         self.deliver_input(n, shard, Input::Call { call: CallId(call as u64), request });
         call
     }
@@ -74,11 +70,10 @@ impl<M: SimStateMachine> World<M> {
         let user = d.user;
         let any_shard = d.rng.chance(200);
         if d.rng.chance(400) {
-            let query = self.random_conversation_sync(device);
+            let query = ConversationSync { msg_count: d.rng.between(1, 4) as i64, ..ConversationSync::default() };
             self.sync_conversations(user, query, any_shard);
             return;
         }
-        let d = &mut self.devices[device as usize];
         let peer = if d.peers.is_empty() { user } else { *d.rng.pick(&d.peers) };
         let limit = *d.rng.pick(&[0, 1, 2, 5, 100]);
         let pull_up = d.rng.chance(500);
@@ -90,7 +85,7 @@ impl<M: SimStateMachine> World<M> {
             Some(d.groups[random_end as usize % d.groups.len()])
         };
         let channel = group.unwrap_or_else(|| self.history.intern_person_channel(user, peer));
-        let (_, last_seq) = self.seq_bounds(channel);
+        let last_seq = self.last_written(channel);
         let seq_from_random = |random: u64| if random.is_multiple_of(4) { 0 } else { (random >> 8) % (last_seq + 4) };
         let query = MessageSync {
             start: seq_from_random(random_start),
@@ -102,75 +97,8 @@ impl<M: SimStateMachine> World<M> {
         self.sync_messages(user, channel, query, any_shard);
     }
 
-    /// Builds a random conversation sync as an application would: a full sync, or one that is filtered, paged, or based
-    /// on the seqs that the client already has.
-    fn random_conversation_sync(&mut self, device: u32) -> ConversationSync {
-        let d = &mut self.devices[device as usize];
-        let msg_count = d.rng.between(1, 4) as i64;
-        let mut query = ConversationSync { msg_count, is_small: msg_count > 2, ..ConversationSync::default() };
-        match d.rng.below(6) {
-            0 => query.only_unread = true,
-            1 => query.version = 1,
-            2 => query.exclude_types = vec![1],
-            // Page 1 has another size than in the final syncs, which would otherwise use the order that it saves.
-            4 => {
-                query.page = 1 + (msg_count + 2) % 3;
-                query.page_size = msg_count;
-            }
-            3 => {
-                let user = d.user;
-                let groups = d.groups.clone();
-                let seq_max = d.rng.below(20);
-                let is_agent = |c: &ChannelIx| self.history.channels[*c as usize].key.kind == channel_type::AGENT;
-                query.last_seqs = groups
-                    .into_iter()
-                    .filter(|c| !is_agent(c))
-                    .map(|c| {
-                        let kind = self.history.channels[c as usize].key.kind;
-                        // Some clients are ahead of the channel, as they are after a restore.
-                        let (acked, stored) = self.seq_bounds(c);
-                        let seq = if seq_max < 17 { acked.min(seq_max) } else { stored + seq_max };
-                        (self.history.client_channel_id(c, user), kind, seq)
-                    })
-                    .collect();
-            }
-            // A full sync.
-            _ => {}
-        }
-        query
-    }
-
     /// Requests a message sync of `channel` on behalf of `user`.
     pub(crate) fn sync_messages(&mut self, user: UserIx, channel: ChannelIx, query: MessageSync, any_shard: bool) {
-        let locator = self.channel_locator(user, channel);
-        let request = ApiRequest::MessageSync(MessageSync {
-            actor: locator.actor,
-            channel_id: locator.channel_id,
-            channel_type: locator.channel_type,
-            ..query
-        });
-        self.call(request, any_shard, vec![channel]);
-    }
-
-    /// Reads `channel` up to `last_seq` as the backend itself, unless it is a two-party channel. The users who read the
-    /// channel at the end of a run may no longer be members, so their reads may return nothing.
-    pub(crate) fn sync_as_backend(&mut self, channel: ChannelIx, last_seq: u64) {
-        let key = self.history.channels[channel as usize].key.clone();
-        if kind::is_two_party(key.kind) {
-            return;
-        }
-        for start in (1..=last_seq).step_by(SYNC_MESSAGES_MAX as usize) {
-            let actor = Actor::from_login_uid(channel::SYSTEM_UID);
-            let channel_id = key.id.clone();
-            let channel_type = key.kind;
-            let limit = SYNC_MESSAGES_MAX;
-            let query = MessageSync { actor, channel_id, channel_type, start, end: 0, limit, pull_up: true, floor: 0 };
-            self.call(ApiRequest::MessageSync(query), false, vec![channel]);
-        }
-    }
-
-    /// Returns the locator with which a backend addresses `channel` on behalf of `user`.
-    pub(crate) fn channel_locator(&self, user: UserIx, channel: ChannelIx) -> ChannelLocator {
         let c = &self.history.channels[channel as usize];
         let client_channel_id = self.history.client_channel_id(channel, user);
         let channel_id = if c.origin.is_some() { channel::command_id(&client_channel_id) } else { client_channel_id };
@@ -178,17 +106,14 @@ impl<M: SimStateMachine> World<M> {
         // the full channel ID.
         let needs_full_id = c.key.kind == channel_type::AGENT && c.users.first() != Some(&user);
         let channel_id = if needs_full_id { c.key.id.clone() } else { channel_id };
-        ChannelLocator::new(Actor::from_login_uid(self.history.users[user as usize].clone()), channel_id, c.key.kind)
-    }
-
-    /// Returns the channels for which `user` may have a membership row, excluding command channels.
-    pub(crate) fn channels_of(&self, user: UserIx) -> Vec<ChannelIx> {
-        self.history.channels_of(user, false)
+        let actor = Actor::from_login_uid(self.history.users[user as usize].clone());
+        let request = MessageSync { actor, channel_id, channel_type: c.key.kind, ..query };
+        self.call(request.into(), any_shard, vec![channel]);
     }
 
     pub(crate) fn sync_conversations(&mut self, user: UserIx, query: ConversationSync, any_shard: bool) {
         let uid = self.history.users[user as usize].clone();
-        let user_channels = self.channels_of(user);
+        let user_channels = self.history.channels_of(user, false);
         self.call(ApiRequest::ConversationSync(ConversationSync { uid, ..query }), any_shard, user_channels);
     }
 
@@ -198,30 +123,6 @@ impl<M: SimStateMachine> World<M> {
         let limit = *self.rng.clients.pick(&[1, 2, 5, 200, 200]);
         let limit = if self.phase > Phase::Active { 200 } else { limit };
         self.call(ApiRequest::CommandSync(CommandSync { uid, limit, device: None }), false, logs);
-    }
-
-    /// Requests the next page if `call` read one page of a member, deny or allow list, or of a user's channels, and
-    /// more entries may follow. Does nothing during the recovery phase.
-    pub(super) fn request_next_page(&mut self, call: usize) {
-        let c = &self.history.calls[call];
-        let next_request = match (&c.request, &c.response) {
-            _ if self.phase == Phase::Recovering => return,
-            (ApiRequest::UserChannels(UserChannels { uid, limit, .. }), Some(ApiResponse::Channels(page)))
-                if page.len() == *limit as usize =>
-            {
-                ApiRequest::UserChannels(UserChannels { uid: uid.clone(), after: page.last().cloned(), limit: *limit })
-            }
-            (
-                ApiRequest::ReadList(ReadList { channel, list, limit, .. }),
-                Some(ApiResponse::List(ListPage { entries, more: true })),
-            ) => {
-                let after = entries.last().map(|e| e.uid.clone()).unwrap_or_default();
-                ApiRequest::ReadList(ReadList { channel: channel.clone(), list: *list, after, limit: *limit })
-            }
-            _ => return,
-        };
-        let channels = c.bounds.iter().map(|(channel, ..)| *channel).collect();
-        self.call(next_request, false, channels);
     }
 
     /// Handles the response to a `CommandSync` or `CommandAck` call. During the active phase, the client acknowledges

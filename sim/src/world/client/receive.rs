@@ -98,8 +98,6 @@ impl<M: SimStateMachine> World<M> {
     fn on_recv(&mut self, device: u32, conn: ConnIx, recv: &Recv) {
         let recovering = self.phase > Phase::Active;
         let d = &mut self.devices[device as usize];
-        let last_seq = d.last_received_seqs.entry(recv.channel_id.clone()).or_default();
-        *last_seq = (*last_seq).max(recv.message_seq);
         if d.is_scripted {
             d.received_msg_nos.insert(recv.client_msg_no.clone());
         }
@@ -152,7 +150,6 @@ impl<M: SimStateMachine> World<M> {
     pub(crate) fn on_call_ended(&mut self, call: CallId) {
         use wukong_core::api::{ApiRequest, ApiResponse};
         self.on_commands_response(call.0 as usize);
-        self.request_next_page(call.0 as usize);
         self.on_operator_response(call.0 as usize);
         self.read_back(call.0 as usize);
         let c = &self.history.calls[call.0 as usize];

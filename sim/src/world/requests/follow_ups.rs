@@ -79,6 +79,10 @@ pub(super) fn continuation(history: &RequestHistory, call: &RequestCall) -> Opti
             *after = Some(page.next.clone()?);
             true
         }
+        (ApiRequest::UserChannels(query), ApiResponse::Channels(page)) => {
+            query.after = Some(page.last()?.clone());
+            true
+        }
         (ApiRequest::Delete(deletion), ApiResponse::Deletion(next)) => {
             deletion.clone_from(next);
             !next.is_done()

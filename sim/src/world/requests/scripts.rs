@@ -9,7 +9,7 @@ use wukong_core::api::notifications::{ListMentions, NotificationTarget, Register
 use wukong_core::api::{
     ApiRequest, ChangeGroup, ChangeList, ChannelLocator, CheckFile, ConversationChannels, ConversationSync,
     CountUnread, CreateGroup, GroupOp, ListChange, ListConversations, MessageSync, ReadChannel, ReadList, ReadPins,
-    ReadReceipts, Role, SetChannel,
+    ReadReceipts, Role, SetChannel, UserChannels,
 };
 use wukong_core::ids::channel::person_key;
 use wukong_core::ids::{ChannelKey, channel_type, kind};
@@ -45,6 +45,7 @@ fn read_user(uid: &Text, channels: &[ChannelKey]) -> Vec<ApiRequest> {
         ConversationSync { uid: uid.clone(), msg_count: 3, ..<_>::default() }.into(),
         ListConversations { uid: uid.clone(), after: None, limit: 0 }.into(),
         ConversationChannels { uid: uid.clone() }.into(),
+        UserChannels { uid: uid.clone(), after: None, limit: 2 }.into(),
         CountUnread { uid: uid.clone(), include_muted: false }.into(),
         ListMentions { uid: uid.clone() }.into(),
     ];

@@ -26,7 +26,7 @@ impl<M: SimStateMachine> World<M> {
         let d = self.add_device(user, "dev0", 0, 4);
         d.wants_connection = true;
         d.ack_share = 200;
-        self.schedule(SEC, Event::Reconnect { device, timer_generation: 0 });
+        self.schedule(SEC, Event::Reconnect { device });
     }
 
     /// Checks `recv` if it belongs to a channel of the retention workload, and returns `true` in that case.

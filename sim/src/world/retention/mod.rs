@@ -230,7 +230,7 @@ impl RetentionWorkload {
                 actor: Actor::from_login_uid(uid),
                 channel_id,
                 channel_type,
-                start: seq, // Half of the syncs have both bounds, so they get placeholders.
+                start: seq,
                 end: match (seqs[1] % 2, pull_up) {
                     (0, _) => 0,
                     (_, true) => seq + 12,

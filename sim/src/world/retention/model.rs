@@ -10,9 +10,8 @@ use super::content::ContentModel;
 use crate::sometimes::Coverage;
 use std::collections::BTreeMap;
 use wukong_check::clock::{MS, SEC};
-use wukong_check::oracle::placeholders;
 use wukong_core::api::retention::{Deletion, Selection};
-use wukong_core::api::{ApiRequest, FindMessages, MessagePage, MessageSync, SendResult};
+use wukong_core::api::{ApiRequest, FindMessages, MessagePage, SendResult};
 use wukong_core::ids::ChannelKey;
 use wukong_core::store::retention::{RetentionRule, SeqSet};
 use wukong_proto::Text;
@@ -265,32 +264,6 @@ impl ChannelModel {
         })
     }
 
-    /// Checks that the page accounts for every seq that it covers, and that no placeholder hides a readable message.
-    fn check_placeholders(
-        &self,
-        coverage: &mut Coverage,
-        q: &MessageSync,
-        page: &MessagePage,
-        started_at: u64,
-    ) -> Result<(), String> {
-        let last_acked = self.acks.iter().rfind(|(_, ack)| ack.at < started_at).map_or(0, |(seq, _)| *seq);
-        placeholders::check_page(q, page, last_acked).map_err(|error| error.to_string())?;
-        for seq in placeholders::seqs(page) {
-            let is_readable = self.acks.get(&seq).map(|ack| &self.sent[ack.index]).is_some_and(|m| {
-                m.expire == 0
-                    && (m.audience.is_empty()
-                        || m.from == *q.actor.login_uid()
-                        || m.audience.contains(q.actor.login_uid()))
-            });
-            if self.deleted.contains(seq) {
-                coverage.hit("placeholder for deleted message");
-            } else if is_readable || !self.written_sizes.contains_key(&seq) {
-                return Err(format!("{q:?} returned a placeholder for the readable or future seq {seq}"));
-            }
-        }
-        Ok(())
-    }
-
     /// Checks the response to a read that started at `started_at`. The response must not contain a message whose
     /// deletion completed before that time. It also must not omit a requested message that was acknowledged before that
     /// time and is visible to the reader, unless the message is deleted or may have expired at `ended_at`. If
@@ -331,7 +304,6 @@ impl ChannelModel {
                 } else {
                     (q.end + 1..=if q.start == 0 { last } else { q.start }).rev().collect()
                 };
-                self.check_placeholders(coverage, q, page, started_at)?;
                 if ascending && q.start > 0 && (1..=q.start).all(|seq| is_confirmed_deleted(&seq)) {
                     coverage.hit("read from deleted prefix");
                     if page.deleted_to < q.start && !returned.is_empty() {

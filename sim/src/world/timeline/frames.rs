@@ -4,7 +4,7 @@ use super::{Entry, Kind, Lane};
 use crate::state_machine::SimStateMachine;
 use crate::world::World;
 use wukong_check::history::payloads::tag;
-use wukong_check::history::{ChannelIx, ConnIx, Cursors, Event, IntentIx, SendDefect, Subject, UserIx, ViolationFlags};
+use wukong_check::history::{ConnIx, Event, IntentIx, SendDefect, Subject, ViolationFlags};
 use wukong_proto::{ReasonCode, Text};
 
 /// Formats the checks that failed when a frame was written.
@@ -70,13 +70,6 @@ impl<M: SimStateMachine> World<M> {
         [Some(Subject::Message(intent)), channel.map(Subject::Channel), row, id].into_iter().flatten()
     }
 
-    fn describe_cursors(&self, user: UserIx, channel: ChannelIx, change: &str) -> Entry {
-        let uid = &self.history.users[user as usize];
-        let channel = &self.history.channels[channel as usize].key.id;
-        Entry::new(Kind::Channel, format!("the row of {uid} for {channel} changes: {change}"))
-            .about([Subject::User(uid.clone()), Subject::Channel(channel.clone())])
-    }
-
     /// Returns the entry for an event of the history, or `None` if the page never shows such events.
     pub(super) fn describe_event(&self, event: &Event) -> Option<Entry> {
         let status = |node: u8, text: &str| Entry::new(Kind::Status, text).on(node);
@@ -98,15 +91,6 @@ impl<M: SimStateMachine> World<M> {
             Event::EventOut { conn, call } => self
                 .server_entry(Kind::Message, conn, &format!("EVENT of call {call}"))
                 .about([Subject::Call(call.into())]),
-            Event::CursorsChanged { user, channel, old, new, .. } => {
-                let [old, new] = [old, new].map(|Cursors { live, read, deleted }| {
-                    format!("({}, read to {read}, deleted to {deleted})", if live { "member" } else { "no member" })
-                });
-                self.describe_cursors(user, channel, &format!("{old} becomes {new}"))
-            }
-            Event::CommandCursorChanged { user, channel, old, new } => {
-                self.describe_cursors(user, channel, &format!("acknowledged seq {old} becomes {new}"))
-            }
             Event::Leadership { slot, node, on } => {
                 let verb = if on { "becomes" } else { "is no longer" };
                 Entry::new(Kind::Leader { slot, on }, format!("{verb} the leader of slot {slot}")).on(node)

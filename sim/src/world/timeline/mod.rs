@@ -166,11 +166,10 @@ impl<M: SimStateMachine> World<M> {
                 // The workloads outside the history number their calls from large powers of two.
                 let name = format!("call {}", call.0 as u32);
                 let intent = self.history.calls.get(call.0 as usize).and_then(|call| call.intent);
-                let intents = intent.into_iter().flat_map(|i| i..i + self.history.intents[i as usize].batch.max(1));
                 let suffix = intent.map(|intent| format!(" (message {intent})")).unwrap_or_default();
                 let entry = Entry::new(kind, format!("{name}{suffix}: {request:?}"))
                     .between(Lane::Backend, Lane::Node(n))
-                    .about(intents.map(Subject::Message).chain([Subject::Call(call.0)]));
+                    .about(intent.map(Subject::Message).into_iter().chain([Subject::Call(call.0)]));
                 timeline.calls.insert(*call, (entry.clone(), name));
                 entry
             }

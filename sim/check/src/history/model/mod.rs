@@ -3,39 +3,26 @@
 //! For any time range, the model tells which users may have been on a channel's member, deny or allow list, which
 //! values a channel flag may have had, and which reason codes a SEND may have received.
 //!
-//! The model also tracks *membership rows*. Such a row links a user to a channel and is stored in the user's slot. The
-//! server updates the row through the *outbox*, which holds the updates that one slot must still apply to other slots.
-//! The row can therefore lag behind the channel's member list.
-//!
 //! A call without a response may or may not have taken effect, and concurrent calls may have taken effect in either
 //! order. Each query therefore returns a set of possible values, and an oracle reports a violation only for a value
 //! outside that set.
 
-mod access;
 pub(crate) mod register;
-mod rows;
 pub mod verdict;
 
 pub use register::{Maybe, Op};
-pub use rows::{Completion, RowState, SeqRange};
 
-use crate::clock::SEC;
-use crate::history::fault_windows::{FaultWindows, extend_limit};
+use crate::history::fault_windows::FaultWindows;
 use crate::history::{Call, ChannelIx, Event, History, UserIx};
-use crate::scenario::fault::FaultKind;
 use register::{Change, Register};
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_api::api::{
-    ApiRequest, ApiResponse, ChangeList, ChangeSystemUids, Disband, ListChange, MoveCursor, QuitDevices, SetChannel,
-    SetToken,
+    ApiRequest, ApiResponse, ChangeList, ChangeSystemUids, Disband, ListChange, QuitDevices, SetChannel, SetToken,
 };
-use wukong_api::ids::{ChannelKey, channel, channel_type};
-use wukong_api::limits::{CALL_TIMEOUT, OUTBOX_WAIT_TIMEOUT};
+use wukong_api::ids::{ChannelKey, channel, channel_type, kind};
+use wukong_api::limits::CALL_TIMEOUT;
 use wukong_api::store::lists::{ChannelFlags, ListKind};
 use wukong_proto::Text;
-
-/// Maximum time that an outbox entry may take to complete while the process is running, in nanoseconds.
-pub const OUTBOX_DELAY_MAX: u64 = 5 * SEC;
 
 /// The changes of one member, deny or allow list.
 #[derive(Clone, Debug, Default)]
@@ -73,7 +60,7 @@ enum FlagWrite {
     Disbanded,
 }
 
-/// The possible states of channels, lists, tokens and membership rows over the course of a run.
+/// The possible states of channels, lists and tokens over the course of a run.
 ///
 /// All times are nanoseconds since the start of the run. A query with `from` and `to` returns every value that was
 /// possible at some time in `from..=to`.
@@ -88,8 +75,6 @@ pub struct Model {
     tokens: BTreeMap<(Text, u8), Register<(Text, u8)>>,
     /// The `CloseConn` calls, by the uid and the device flag of their connection.
     closes: BTreeMap<(Text, u8), Vec<Op>>,
-    /// The changes of each membership row, by uid and channel.
-    rows: BTreeMap<(Text, ChannelKey), Vec<rows::RowChange>>,
     /// The members of the temporary channels that the server creates for commands to a list of users, by channel id.
     temp_members: BTreeMap<Text, Vec<Text>>,
     /// The times at which a process exited, in order.
@@ -111,30 +96,9 @@ impl Model {
         for call in &h.calls {
             if let Some(op) = m.op(call) {
                 m.apply_call(h, call, op);
-            } else {
-                m.apply_staged(h, call);
             }
         }
-        m.drop_cursor_changes_of_outsiders();
         m
-    }
-
-    /// Applies the possible side effects of `call` if it is a rejected replacement of a whole member list.
-    ///
-    /// The server first stages a long list: it writes the list in several steps, before the list takes effect. It
-    /// rejects the call if another replacement overtakes this one. By then, the server may already have changed the
-    /// membership rows of the users on the staged list.
-    fn apply_staged(&mut self, h: &History, call: &Call) {
-        let ApiRequest::ChangeList(ChangeList { channel, list, change: change @ ListChange::Set(uids) }) =
-            &call.request
-        else {
-            return;
-        };
-        let has_rows = channel.kind != channel_type::PERSON && *list == ListKind::Members;
-        if has_rows && uids.len() > h.page_sizes.command_uids as usize {
-            let op = Op { started: call.started, ended: call.ended.unwrap_or(u64::MAX), certain: false };
-            self.apply_row_changes(h, call, op, channel, change);
-        }
     }
 
     /// Returns the interval in which `call` may have taken effect, or `None` if it certainly had no effect.
@@ -176,7 +140,7 @@ impl Model {
                 self.flags.entry(channel.clone()).or_default().push(Change { op, value: FlagWrite::Disbanded });
             }
             ApiRequest::ChangeList(ChangeList { channel, list, change }) => {
-                self.apply_list_change(h, call, op, channel, *list, change)
+                self.apply_list_change(op, channel, *list, change)
             }
             ApiRequest::Send(send) if send.channel_id.is_empty() => {
                 self.temp_members.insert(channel::temp_channel_id(&send.subscribers), send.subscribers.clone());
@@ -207,123 +171,23 @@ impl Model {
                 let info = &h.conns[close.conn.id.0 as usize];
                 self.closes.entry((h.users[info.user as usize].clone(), info.flag)).or_default().push(op);
             }
-            ApiRequest::MoveCursor(MoveCursor { uid, channel_id, channel_type, to }) => {
-                if let Some(key) = call.bounds.first().map(|b| h.channels[b.0 as usize].key.clone()) {
-                    let change = rows::RowChange::moved(op, *to, call, &rows::hidden_seqs(h, call.bounds[0].0, uid));
-                    self.rows.entry((uid.clone(), key)).or_default().push(change);
-                }
-                let _ = (channel_id, channel_type);
-            }
             _ => {}
         }
     }
 
-    fn apply_list_change(
-        &mut self,
-        h: &History,
-        call: &Call,
-        op: Op,
-        key: &ChannelKey,
-        list: ListKind,
-        change: &ListChange,
-    ) {
-        let named: &[Text] = match change {
-            ListChange::Add(uids) | ListChange::Remove(uids) | ListChange::Set(uids) => uids,
-        };
-        let is_person_channel = key.kind == channel_type::PERSON;
+    fn apply_list_change(&mut self, op: Op, key: &ChannelKey, list: ListKind, change: &ListChange) {
         // Changing the member list creates the `ChannelRecord`. Changing another list may or may not create it.
         let certain = op.certain && list == ListKind::Members;
         self.records.entry(key.clone()).or_default().push(Change { op: Op { certain, ..op }, value: true });
-        if !is_person_channel && list == ListKind::Members {
-            self.apply_row_changes(h, call, op, key, change);
-        }
         let changes = self.lists.entry((key.clone(), list)).or_default();
         match change {
             ListChange::Set(uids) => changes.sets.push((op, uids.iter().cloned().collect())),
-            ListChange::Add(_) | ListChange::Remove(_) => {
+            ListChange::Add(uids) | ListChange::Remove(uids) => {
                 let value = matches!(change, ListChange::Add(_));
-                for uid in named {
+                for uid in uids {
                     changes.uids.entry(uid.clone()).or_default().push(Change { op, value });
                 }
             }
-        }
-    }
-
-    /// Returns how long after the response to `op` the membership rows may still be outdated, in nanoseconds.
-    ///
-    /// The server updates the rows in batches, and each batch needs a disk sync. Slow-disk faults therefore extend this
-    /// time.
-    fn slack(h: &History, op: Op) -> u64 {
-        let stalls = h.fault_periods(&[FaultKind::Pause, FaultKind::DiskStall]);
-        let slack = extend_limit(&stalls, op.ended, OUTBOX_DELAY_MAX);
-        let slow = h
-            .faults
-            .iter()
-            .filter(|(kind, from, _)| *kind == FaultKind::SlowDisk && *from <= op.ended.saturating_add(slack));
-        slack + slow.map(|(_, _, to)| to.saturating_sub(op.ended)).max().unwrap_or(0)
-    }
-
-    /// Returns the time by which the membership rows in other slots reflect `op`.
-    ///
-    /// This is the time of the response, unless the call timed out waiting for the outbox or may have been retried.
-    fn rows_updated_at(&self, h: &History, op: Op) -> u64 {
-        // A call that is retried at a new leader finds its change already applied and does not wait for the outbox.
-        let retried = self.fault_windows.as_ref().is_some_and(|t| t.is_disrupted(op.started, op.ended));
-        if !retried && op.ended.saturating_sub(op.started) < OUTBOX_WAIT_TIMEOUT.as_nanos() as u64 {
-            return op.ended;
-        }
-        let slack = Self::slack(h, op);
-        if let Some(fault_windows) = &self.fault_windows {
-            return fault_windows.deadline(op.ended, slack);
-        }
-        let mut ended = op.ended.saturating_add(slack);
-        let mut down = false;
-        for (at, event) in &h.events {
-            match event {
-                Event::Crash { .. } => down = (op.started..=ended).contains(at),
-                // Pending outbox entries are on disk and complete after the restart.
-                Event::Boot { .. } if std::mem::take(&mut down) => {
-                    ended = ended.max(at + slack.max(Self::slack(h, Op { ended: *at, ..op })));
-                }
-                _ => {}
-            }
-        }
-        if down { u64::MAX } else { ended }
-    }
-
-    /// Records the effect of a member change on membership rows. Only the users in `History::users` are tracked.
-    fn apply_row_changes(&mut self, h: &History, call: &Call, op: Op, key: &ChannelKey, change: &ListChange) {
-        let rows_updated_at = self.rows_updated_at(h, op);
-        let (ListChange::Add(uids) | ListChange::Remove(uids) | ListChange::Set(uids)) = change;
-        let named = uids.iter().collect::<BTreeSet<_>>();
-        let adds = !matches!(change, ListChange::Remove(_));
-        for uid in &h.users {
-            let is_party = access::named_users(key).contains(&uid.as_str());
-            let row_change = match (named.contains(uid), adds) {
-                (true, true) if matches!(change, ListChange::Add(_)) => {
-                    // Adding an existing member leaves the row unchanged. The change is therefore certain only if the
-                    // user was certainly not a member during the call.
-                    let new = self.is_member(key, uid, op.started, op.ended).is_impossible();
-                    rows::RowChange::joined(Op { certain: op.certain && new, ..op }, rows_updated_at, call, true)
-                }
-                // The change may create the row before the channel's first message does.
-                (true, true) if is_party => {
-                    rows::RowChange::joined(Op { certain: false, ..op }, rows_updated_at, call, true)
-                }
-                (true, true) => rows::RowChange::joined(op, rows_updated_at, call, false),
-                _ if is_party => continue,
-                // A replacement removes every previous member that it does not name. The member's row ends later, when
-                // the server cleans up the replaced list. A concurrent call may have written the replaced list, even if
-                // that call started later. Membership is therefore checked for the whole duration of `op`.
-                (false, _) if matches!(change, ListChange::Set(_)) => {
-                    let member = self.is_member(key, uid, op.started, op.ended);
-                    let ended = rows_updated_at.max(op.ended.saturating_add(Self::slack(h, op)));
-                    rows::RowChange::ended(Op { ended, certain: op.certain && member.is_certain(), ..op }, ended)
-                }
-                (true, false) => rows::RowChange::ended(op, rows_updated_at),
-                _ => continue,
-            };
-            self.rows.entry((uid.clone(), key.clone())).or_default().push(row_change);
         }
     }
 
@@ -424,44 +288,15 @@ impl Model {
         }
     }
 
-    /// Returns whether any API call may have changed the membership row of `uid` in channel `key`. Sending a message
-    /// does not count.
+    /// Returns whether the id of the channel `key` names `uid`, or `uid` may have been a member in `from..=to`.
     #[must_use]
-    pub fn has_row_changes(&self, key: &ChannelKey, uid: &Text) -> bool {
-        self.rows.contains_key(&(uid.clone(), key.clone()))
-    }
-
-    /// Returns whether an API call may have ended the membership of `uid` in channel `key` by time `at`.
-    #[must_use]
-    pub fn may_have_ended(&self, key: &ChannelKey, uid: &Text, at: u64) -> bool {
-        self.rows.get(&(uid.clone(), key.clone())).is_some_and(|t| rows::may_have_ended(t, at))
-    }
-
-    /// Returns the possible states at time `to` of the membership row of `uid` in a channel that has a member list.
-    ///
-    /// Initially there is no row. A change that has not completed before `from` may or may not be applied.
-    #[must_use]
-    pub fn row(&self, key: &ChannelKey, uid: &Text, completion: Completion, from: u64, to: u64) -> RowState {
-        self.row_from(RowState::default(), key, uid, completion, (from, to))
-    }
-
-    /// Like [`Self::row`], but for a user whom the channel id names. The first message creates the row, so it is
-    /// initially active.
-    #[must_use]
-    pub fn pair_row(&self, key: &ChannelKey, uid: &Text, completion: Completion, from: u64, to: u64) -> RowState {
-        self.row_from(RowState::pair(), key, uid, completion, (from, to))
-    }
-
-    fn row_from(
-        &self,
-        initial: RowState,
-        key: &ChannelKey,
-        uid: &Text,
-        completion: Completion,
-        (from, to): (u64, u64),
-    ) -> RowState {
-        let changes = self.rows.get(&(uid.clone(), key.clone()));
-        changes.map_or(initial, |t| rows::fold(initial, t, completion, from, to))
+    pub fn is_named_or_member(&self, key: &ChannelKey, uid: &str, (from, to): (u64, u64)) -> Maybe {
+        match self.temp_members.get(&key.id) {
+            _ if kind::names(key, uid) => Maybe::YES,
+            _ if kind::is_two_party(key.kind) => Maybe::NO,
+            Some(members) => Maybe::from_bool(members.iter().any(|member| member.as_str() == uid)),
+            None => self.is_member(key, uid, from, to),
+        }
     }
 }
 

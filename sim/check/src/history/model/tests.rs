@@ -1,6 +1,7 @@
 //! Tests for the possible values of a register, for three-valued logic and for the permission rules.
 
 use super::*;
+use crate::clock::SEC;
 use crate::oracle::synthetic::{add_call, history};
 use wukong_proto::ReasonCode;
 
@@ -54,23 +55,22 @@ fn permissions_of_a_non_member_follow_flags_and_lists() {
         let flags = ChannelFlags { allow_stranger: true, allow_comments, ..ChannelFlags::default() };
         ApiRequest::from(SetChannel { channel: channel.clone(), flags })
     };
-    for (strict, key, requests, reason, may_read) in [
-        (false, &info, vec![], ReasonCode::SUCCESS, true),
-        (false, &info, vec![add(&info, Denied, "a")], ReasonCode::IN_BLACKLIST, false),
-        (false, &info, vec![add(&info, Allowed, "b")], ReasonCode::NOT_IN_WHITELIST, false),
-        (true, &info, vec![], ReasonCode::CHANNEL_NOT_EXIST, false),
-        (true, &info, vec![open(&info, false)], ReasonCode::SUBSCRIBER_NOT_EXIST, true),
-        (true, &live, vec![open(&live, true)], ReasonCode::SUCCESS, true),
-        (true, &live, vec![open(&live, true), add(&live, Allowed, "b")], ReasonCode::NOT_IN_WHITELIST, true),
-        (false, &desk, vec![], ReasonCode::SUCCESS, false),
-        (false, &desk, vec![add(&visitor, Denied, "a")], ReasonCode::IN_BLACKLIST, false),
+    for (strict, key, requests, reason) in [
+        (false, &info, vec![], ReasonCode::SUCCESS),
+        (false, &info, vec![add(&info, Denied, "a")], ReasonCode::IN_BLACKLIST),
+        (false, &info, vec![add(&info, Allowed, "b")], ReasonCode::NOT_IN_WHITELIST),
+        (true, &info, vec![], ReasonCode::CHANNEL_NOT_EXIST),
+        (true, &info, vec![open(&info, false)], ReasonCode::SUBSCRIBER_NOT_EXIST),
+        (true, &live, vec![open(&live, true)], ReasonCode::SUCCESS),
+        (true, &live, vec![open(&live, true), add(&live, Allowed, "b")], ReasonCode::NOT_IN_WHITELIST),
+        (false, &desk, vec![], ReasonCode::SUCCESS),
+        (false, &desk, vec![add(&visitor, Denied, "a")], ReasonCode::IN_BLACKLIST),
     ] {
         let (mut h, at) = (History { strict, ..history(&[]) }, 3 * SEC);
         let channel = h.intern_channel(key.clone(), Vec::from_iter((*key == desk).then_some(1)));
         h.intents[0].channel = Some(channel);
         requests.iter().for_each(|request| add_call(&mut h, 1, 2, request.clone(), ApiResponse::Done));
-        let actual =
-            (h.model().possible_reasons(&h, 0, at, at).reasons, h.model().has_access(&h, channel, "a", (at, at)));
-        assert_eq!(actual, (BTreeSet::from([reason]), Maybe::from_bool(may_read)), "{key:?} after {requests:?}");
+        let actual = h.model().possible_reasons(&h, 0, at, at).reasons;
+        assert_eq!(actual, BTreeSet::from([reason]), "{key:?} after {requests:?}");
     }
 }

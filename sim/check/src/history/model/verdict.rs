@@ -149,6 +149,17 @@ impl Model {
         v.pass(Maybe::YES);
     }
 
+    /// Returns whether channels of the type `kind` work without a record. They also ignore `ban` and `disband`.
+    const fn is_implicit(&self, kind: u8) -> bool {
+        !self.strict && matches!(kind, t::CUSTOMER_SERVICE | t::INFO | t::VISITORS | t::AGENT)
+    }
+
+    /// Returns whether the allow list of the channel `key` may have been empty or have listed `uid` in `from..=to`.
+    fn passes_allow_list(&self, key: &ChannelKey, uid: &str, (from, to): (u64, u64)) -> Maybe {
+        let list = self.lists.get(&(key.clone(), ListKind::Allowed));
+        list.map_or(Maybe::YES, |list| list.is_empty(from, to).or(list.contains(uid, from, to)))
+    }
+
     /// Returns whether non-members may have been allowed to send to the channel `key` in `from..=to`.
     fn accepts_non_members(&self, key: &ChannelKey, from: u64, to: u64) -> Maybe {
         match key.kind {

@@ -13,8 +13,9 @@ use wukong_api::api::{
 };
 use wukong_api::ids::access::resolve;
 use wukong_api::ids::channel::{CMD_SUFFIX, SYSTEM_UID};
-use wukong_api::ids::{ChannelKey, channel_type, kind};
+use wukong_api::ids::{ChannelKey, SlotId, channel_type, kind};
 use wukong_api::store::access::Action;
+use wukong_api::store::keys;
 use wukong_proto::{Actor, Text};
 
 /// A conversation in a user's list, with the messages that it shows.
@@ -316,7 +317,14 @@ impl Rule for UserChannels {
     fn apply(&self, m: &Model<'_>, reply: Reply<'_, Self>) -> Result {
         let listed = reply.get()?;
         ensure(listed.len() <= self.limit.max(1) as usize, format_args!("at most {} channels", self.limit))?;
-        check_channels(m, &self.uid, listed, |_| self.after.is_none() && listed.len() < self.limit as usize)
+        // The pages are in storage order.
+        let position = |key: &ChannelKey| keys::membership(SlotId(0), &self.uid, key);
+        let positions = Vec::from_iter(self.after.iter().chain(listed).map(position));
+        ensure(positions.is_sorted_by(|a, b| a < b), format_args!("ascending channels after the cursor"))?;
+        let end = positions.last().filter(|_| listed.len() >= self.limit.max(1) as usize);
+        check_channels(m, &self.uid, listed, |key| {
+            Some(position(key)) > self.after.as_ref().map(position) && end.is_none_or(|end| position(key) < *end)
+        })
     }
 }
 

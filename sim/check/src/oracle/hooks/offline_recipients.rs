@@ -13,7 +13,7 @@ use crate::clock::SEC;
 use crate::history::model::Maybe;
 use crate::history::payloads::tag;
 use crate::history::scope::Scope;
-use crate::history::{ChannelIx, Event, History, IntentIx, Violation};
+use crate::history::{Event, History, IntentIx, Violation};
 use crate::oracle::presence::{Presence, is_slot_leader, presences};
 use crate::oracle::{Cases, Logs, first_read_times, is_recipient, violation};
 use crate::scenario::hooks::Feed;
@@ -24,7 +24,6 @@ use wukong_api::api::{ApiRequest, ChangeList, ListChange};
 use wukong_api::ids::channel::SYSTEM_UID;
 use wukong_api::ids::{ChannelKey, FeedKind, channel_type};
 use wukong_api::limits::OFFLINE_RECIPIENTS_MAX;
-use wukong_api::store::Record;
 use wukong_proto::Text;
 
 const INVARIANT: &str = "INV-22";
@@ -145,10 +144,6 @@ impl OfflineOracle<'_> {
         Ok(())
     }
 
-    fn intent(&self, channel: Option<ChannelIx>, record: &Record) -> Option<IntentIx> {
-        self.h.intent_of(tag(&record.payload)?, channel)
-    }
-
     /// Checks that every reported user may have been an offline recipient, and is not reported twice without cause.
     fn check_no_false_reports(&self) -> Result<u64, Violation> {
         let h = self.h;
@@ -170,7 +165,7 @@ impl OfflineOracle<'_> {
             if channel.id.starts_with(CHANNEL_PREFIX) {
                 continue;
             }
-            let intent = self.intent(h.channel_by_id.get(&channel.id).copied(), record);
+            let intent = tag(&record.payload).filter(|intent| (*intent as usize) < h.intents.len());
             let Some(intent) = intent.filter(|_| !to.is_empty()) else {
                 return violation(INVARIANT, exchange.at, format!("unknown message or empty recipient list: {item:?}"));
             };
@@ -203,10 +198,10 @@ impl OfflineOracle<'_> {
     /// Checks that every recipient who was certainly offline was reported or is in a dead letter.
     fn check_no_missing_reports(&self, logs: &Logs) -> Result<Cases, Violation> {
         let h = self.h;
-        let stored = (0..).zip(logs).flat_map(|(channel, log)| log.iter().map(move |r| (channel, r)));
-        let stored = stored.filter_map(|(channel, r)| {
-            Some((h.hooks.passed.get(&r.message_id)?.at, self.intent(Some(channel), r)?, r.message_id, Some(r)))
-        });
+        let stored = logs
+            .iter()
+            .flatten()
+            .filter_map(|r| Some((h.hooks.passed.get(&r.message_id)?.at, tag(&r.payload)?, r.message_id, Some(r))));
         // A successful SENDACK (reason 1) with seq 0 identifies a `no_persist` message.
         let no_persist = h.events.iter().filter_map(|(at, event)| match *event {
             Event::AckOut { intent, id, seq: 0, reason: 1, .. } => Some((*at, intent, id, None)),

@@ -55,7 +55,7 @@ impl<'a> TextLosses<'a> {
     pub fn precedes(&self, read: &Call, from: u64) -> bool {
         let Self(h, periods) = self;
         let to = read.ended.unwrap_or(u64::MAX);
-        let slot = read.bounds.first().map(|(channel, ..)| h.slot(&h.channels[*channel as usize].key.id));
+        let slot = read.acked_seqs.first().map(|(channel, ..)| h.slot(&h.channels[*channel as usize].key.id));
         let is_lossy =
             |at: u64| (from..=to).contains(&at) && periods.overlaps(at.saturating_sub(TRANSFER_DURATION_MAX), at);
         let has_new_leader = |slot| h.leader_changes_of(slot).any(|(at, ..)| is_lossy(at));

@@ -110,7 +110,6 @@ fn backend(g: &mut Generator) {
     b.members = 10;
     b.set_members = g.pick(&[0, 0, 6]);
     b.user_flags = 3;
-    b.cursor = 4;
     b.read = 6;
     b.send = 10;
     b.command = 6;

@@ -43,7 +43,6 @@ pub(super) fn steady_users(g: &mut Generator) {
     b.user_lists = 10;
     b.user_flags = 12;
     b.system_uids = 6;
-    b.cursor = 4;
     b.read = g.pick(&[4, 20]);
     b.send = 8;
     b.command = 2;
@@ -94,7 +93,6 @@ pub(super) fn permissions(g: &mut Generator) {
         b.audience = *g.rng.pick(&[200, 600, 950]);
         b.check_permissions = *g.rng.pick(&[100, 500]);
         b.send = *g.rng.pick(&[60, 200]);
-        b.cursor = 20;
         b.read = 20;
         b.user_lists = 8;
         b.user_flags = 8;
