@@ -7,7 +7,7 @@ use crate::channel::limits;
 use crate::ctx::Ctx;
 use crate::map::BTreeMap;
 use crate::shard_msg::Delivery;
-use crate::store::access::{AccessInput, Action, authorize_user};
+use crate::store::access::{AccessInput, Action, ListEntries, authorize_user};
 use crate::store::lists::ListEntryRow;
 use crate::store::rows::{CorruptRow, RowFormat};
 use alloc::boxed::Box;
@@ -41,7 +41,10 @@ impl MemberFloors {
     ) -> Option<Box<Self>> {
         let mut members = Vec::new();
         for (uid, entry) in entries {
-            let input = AccessInput { entries: Some([Some(entry), None, None].into()), ..input };
+            // A push does not load the deny and allow lists. If one of them has entries, it may exclude this member
+            // from an open channel, so the member's floor applies.
+            let entries = ListEntries { member_floor: Some(entry.floor), denied: true, allowed: false };
+            let input = AccessInput { entries: Some(entries), ..input };
             let floor = authorize_user(uid, &input, Action::Read).unwrap_or(entry.floor);
             members.extend((floor > 0).then(|| (uid.clone(), floor)));
         }

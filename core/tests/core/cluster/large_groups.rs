@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use wukong_core::Input;
 use wukong_core::api::hooks::{HookItem, HookPayload, HookResult};
-use wukong_core::api::{ApiRequest, ApiResponse, ChangeList, ListChange, SendRequest, TransferSlot};
+use wukong_core::api::{ApiRequest, ApiResponse, ChangeList, ListChange, SendRequest, SetChannel, TransferSlot};
 use wukong_core::channel::limits::MEMBER_LIST_IDLE;
 use wukong_core::config::{FeedConfig, HistoryVisibility, ShardConfig};
-use wukong_core::ids::{CallId, ChannelKey, FeedKind, Receiver, SlotId, slot_of};
-use wukong_core::store::lists::ListKind;
+use wukong_core::ids::{CallId, ChannelKey, FeedKind, Receiver, SlotId, channel_type, slot_of};
+use wukong_core::store::lists::{ChannelFlags, ListKind};
 use wukong_proto::Text;
 
 const SLOTS: u16 = 12;
@@ -277,6 +277,30 @@ fn resent_push_is_hidden_from_members_who_joined_later() {
         assert_eq!(g.send("g"), 0);
         assert!(g.has_received(joiner, 4));
     }
+}
+
+#[test]
+fn resent_push_in_an_open_room_is_hidden_from_a_denied_member_who_joined_later() {
+    let mut g = Group::new(|_| {});
+    let channel = ChannelKey { id: "g".into(), kind: channel_type::LIVE };
+    let flags = ChannelFlags { history: Some(HistoryVisibility::Joined), allow_stranger: true, ..<_>::default() };
+    g.call(SetChannel { channel: channel.clone(), flags }.into());
+    let add = |list, user| ChangeList { channel: channel.clone(), list, change: ListChange::Add(vec![uid(user)]) };
+    let stalled = (g.leader + 1) % 3;
+    let mut users = (MEMBERS..2 * MEMBERS).filter(|user| g.leader_of(slot_of(uid(*user).as_str(), SLOTS)) == stalled);
+    let member = users.next().unwrap();
+    let joiner = users.next().unwrap();
+    g.log_in(member);
+    g.log_in(joiner);
+    g.call(add(ListKind::Members, member).into());
+    g.call(add(ListKind::Denied, joiner).into());
+    g.c.delayed.insert((g.leader, stalled));
+    let send = SendRequest { channel_id: "g".into(), channel_type: channel.kind, wait: true, ..<_>::default() };
+    g.call(SendRequest { payload: "hi".into(), ..send }.into());
+    g.call(add(ListKind::Members, joiner).into());
+    g.c.crash(stalled);
+    g.c.advance(3 * SECOND);
+    assert_eq!([member, joiner].map(|user| g.has_received(user, 1)), [true, false]);
 }
 
 #[test]

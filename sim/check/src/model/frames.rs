@@ -17,11 +17,11 @@ use std::collections::{BTreeMap, VecDeque};
 use wukong_api::api::{ApiRequest, ChangeList, ListChange};
 use wukong_api::ids::access::resolve;
 use wukong_api::ids::channel::base_key;
-use wukong_api::ids::{ChannelKey, channel_type, kind};
+use wukong_api::ids::{ChannelKey, kind};
 use wukong_api::store::access::Action;
 use wukong_api::store::updates::{DELETED_VERSION, RECALLED_PAYLOAD};
 use wukong_proto::hints::{Hint, HintTopic};
-use wukong_proto::{Event, Frame, ReasonCode, Recv, Text};
+use wukong_proto::{Event, Frame, Recv, Text};
 
 /// The time without faults within which a hint follows its cause.
 const HINT_DELAY_MAX: u64 = 3 * SEC;
@@ -93,15 +93,6 @@ impl Connection {
         let is_reader = |m: &Model<'_>| m.authorize_user(&self.uid, key, Action::Read).is_ok_and(|floor| seq > floor);
         oracle.could(window, |m| m.is_recipient(&self.uid, key, u64::MAX) && is_reader(m))
             || (self.subscriptions.overlaps(key, window) && oracle.could(window, is_viewer))
-            || oracle.h.exempts("MODEL: KI-561", oracle.could(window, |m| self.is_excluded_member(m, key)))
-    }
-
-    /// Returns whether the user is a member of an open channel, and only its deny or allow list keeps the user out.
-    fn is_excluded_member(&self, m: &Model<'_>, key: &ChannelKey) -> bool {
-        let refusal = m.authorize_user(&self.uid, key, Action::Subscribe).err();
-        let is_open = key.kind == channel_type::INFO || m.get::<Channel>(key).flags.allow_stranger;
-        let is_excluded = matches!(refusal, Some(ReasonCode::IN_BLACKLIST | ReasonCode::NOT_IN_WHITELIST));
-        is_open && is_excluded && m.is_recipient(&self.uid, key, u64::MAX)
     }
 
     fn on_recv(&mut self, oracle: &Oracle<'_>, recv: &Recv, at: u64) -> Result<(), Problem> {
