@@ -34,26 +34,25 @@ impl Relay {
         self.queue.retain(|(from, ..)| !from.is_same_process(process));
     }
 
-    /// Takes the next part of the oldest push, with the local shard that it is for. Returns `None` if the queue is
-    /// empty or must wait for credit.
-    fn next_part(&mut self, ctx: &mut Router) -> Option<(ShardAddr, Push)> {
-        let me = ctx.me();
-        let shards = ctx.config.shards;
-        let leader_shard = |entry: &SlotRecipients| me.with_shard(shard_of(entry.slot, shards));
-        let (.., push) = self.queue.front_mut()?;
-        let to = push.recipients.first().map_or(me, leader_shard);
-        if !ctx.has_credit(to, WorkClass::Push) {
+    /// Takes the oldest push. Returns `None` if the queue is empty or must wait for credit.
+    ///
+    /// A push waits once for all of its shards. Otherwise, it would wait behind the local channels at each of them.
+    fn next_push(&mut self, ctx: &mut Router) -> Option<Push> {
+        let (.., push) = self.queue.front()?;
+        if let Some(busiest) = ctx.blocking_push_target(push.recipients.iter().map(|entry| leader_shard(ctx, entry))) {
             self.is_scheduled = true;
-            ctx.wait_for_credit(to, WorkClass::Push, PusherRun::Relay);
+            ctx.wait_for_credit(busiest, WorkClass::Push, PusherRun::Relay);
             return None;
-        }
-        if push.recipients.iter().skip(1).any(|entry| leader_shard(entry) != to) {
-            return push.split_off(|entry| leader_shard(entry) == to).map(|part| (to, part));
         }
         let (from, credit, push) = self.queue.pop_front()?;
         ctx.finish_work_with_cost(from, WorkClass::Push, credit);
-        Some((to, push))
+        Some(push)
     }
+}
+
+/// Returns the shard of this node that has the slot of `entry`.
+fn leader_shard(ctx: &Router, entry: &SlotRecipients) -> ShardAddr {
+    ctx.me().with_shard(shard_of(entry.slot, ctx.config.shards))
 }
 
 impl Pusher {
@@ -72,24 +71,36 @@ impl Pusher {
         }
     }
 
-    /// Relays at most `page_sizes.turn` parts of pushes, and returns their number. The parts for this shard need no
-    /// shard message.
+    /// Relays pushes until it has sent `page_sizes.turn` parts, and returns the number of parts.
     pub(super) fn run_relay(&mut self, ctx: &mut Router, slots: &Slots, users: &Users) -> usize {
-        let parts_max = ctx.config.page_sizes.turn as usize;
         self.relay.is_scheduled = false;
-        for relayed in 0..parts_max {
-            let Some((to, part)) = self.relay.next_part(ctx) else { return relayed };
-            if to == ctx.me() {
-                let cost = ctx.push_credit_cost(&part);
-                ctx.consume_credit(to, WorkClass::Push, cost);
-                self.on_push(ctx, slots, users, to, part);
-            } else {
-                let boxed = ctx.spare_boxes.box_push(part);
-                ctx.send_work(to, Work::Push(boxed));
+        let mut parts = 0;
+        while parts < ctx.config.page_sizes.turn as usize {
+            let Some(mut push) = self.relay.next_push(ctx) else { return parts };
+            let to = push.recipients.last().map_or(ctx.me(), |entry| leader_shard(ctx, entry));
+            while let Some(other) = push.recipients.iter().map(|entry| leader_shard(ctx, entry)).find(|s| *s != to)
+                && let Some(part) = push.split_off(|entry| leader_shard(ctx, entry) == other)
+            {
+                self.relay_part(ctx, slots, users, other, part);
+                parts += 1;
             }
+            self.relay_part(ctx, slots, users, to, push);
+            parts += 1;
         }
         self.relay.is_scheduled = true;
         ctx.run_queue.push_back(PusherRun::Relay);
-        parts_max
+        parts
+    }
+
+    /// Passes a part of a push to the local shard `to`. A part for this shard needs no shard message.
+    fn relay_part(&mut self, ctx: &mut Router, slots: &Slots, users: &Users, to: ShardAddr, part: Push) {
+        if to == ctx.me() {
+            let cost = ctx.push_credit_cost(&part);
+            ctx.consume_credit(to, WorkClass::Push, cost);
+            self.on_push(ctx, slots, users, to, part);
+        } else {
+            let boxed = ctx.spare_boxes.box_push(part);
+            ctx.send_work(to, Work::Push(boxed));
+        }
     }
 }

@@ -126,18 +126,40 @@ impl Router {
         self.serving == Some(CreditRun { shard: to, class })
     }
 
-    /// Returns the unused credit for `to`. It is negative if the work in flight exceeds the credit.
-    pub fn credit_balance(&self, to: ShardAddr, class: WorkClass) -> isize {
-        self.credit_index(to).map_or(0, |index| self.credit_windows[index].1[class as usize].credit)
+    /// Returns the remote shard for whose push credit the running state machine has waited, if any.
+    pub fn served_remote_push_target(&self) -> Option<ShardAddr> {
+        let serving = self.serving.filter(|run| run.class == WorkClass::Push)?;
+        (!self.ctx.is_local(serving.shard)).then_some(serving.shard)
     }
 
-    /// Returns whether the waiter that is being served may exceed the credit for `to`. It must have waited longer than
-    /// the waiters for that credit, and the work in flight must use less than twice the full credit.
-    pub fn may_exceed_credit(&self, to: ShardAddr, class: WorkClass) -> bool {
-        let Some(index) = self.credit_index(to) else { return false };
-        let window = &self.credit_windows[index].1[class as usize];
-        let is_oldest = window.waiting.oldest_number().is_none_or(|number| self.serving_number < number);
-        is_oldest && window.credit > -full_credit(&self.ctx.config, class)
+    /// Returns whether the pushes in flight to `to` use less than twice the full credit, and twice the link's limit.
+    pub fn has_push_overdraft(&self, to: ShardAddr) -> bool {
+        let full = full_credit(&self.ctx.config, WorkClass::Push);
+        self.push_window(to).is_some_and(|window| window.credit > -full)
+            && (self.ctx.is_local(to) || !self.shard_links.is_work_overdraft_exhausted(to, WorkClass::Push))
+    }
+
+    fn push_window(&self, to: ShardAddr) -> Option<&CreditWindow> {
+        self.credit_index(to).map(|index| &self.credit_windows[index].1[WorkClass::Push as usize])
+    }
+
+    /// Returns the shard for whose credit a push to the local `shards` must wait, or `None` if it may be sent now.
+    ///
+    /// Two busy shards may never have credit at the same time. A push therefore waits for the one with the least
+    /// credit. While it uses the credit for which it has waited, it may exceed the credit of the others, unless their
+    /// waiters are older.
+    pub fn blocking_push_target(&self, shards: impl Iterator<Item = ShardAddr> + Clone) -> Option<ShardAddr> {
+        let has_credit = |shard| self.has_credit(shard, WorkClass::Push);
+        let served = self.serving.filter(|run| run.class == WorkClass::Push && has_credit(run.shard));
+        let is_served = served.is_some_and(|run| shards.clone().any(|shard| shard == run.shard));
+        let oldest_waiter = |shard| self.push_window(shard)?.waiting.oldest_number();
+        let may_exceed = |shard| {
+            is_served
+                && oldest_waiter(shard).is_none_or(|number| self.serving_number < number)
+                && self.has_push_overdraft(shard)
+        };
+        let blocking = shards.filter(|shard| !has_credit(*shard) && !may_exceed(*shard));
+        blocking.min_by_key(|shard| self.push_window(*shard).map_or(0, |window| window.credit))
     }
 
     /// Runs `key` when `to` has credit again, after the keys that already wait for it. A key that already waits keeps
@@ -191,12 +213,23 @@ impl Router {
         self.send_msg(to, ShardMsg::Work(work));
     }
 
+    /// Like [`Self::send_work`], for a waiter that was served earlier and could not send then.
+    pub fn send_reserved_work(&mut self, to: ShardAddr, work: Work) {
+        let cost = self.credit_cost(&work);
+        self.deduct_credit(to, work.class(), cost);
+        self.send_msg(to, ShardMsg::Work(work));
+    }
+
     /// Consumes `cost` credits for work that the caller passes to `to`.
     pub fn consume_credit(&mut self, to: ShardAddr, class: WorkClass, cost: u32) {
         if self.ctx.instruments.is_enabled() {
             let event = if self.has_credit(to, class) { WaitEvent::Use } else { WaitEvent::Overdraft };
             self.ctx.instruments.report_wait(Resource::Credit(to, class), event);
         }
+        self.deduct_credit(to, class, cost);
+    }
+
+    fn deduct_credit(&mut self, to: ShardAddr, class: WorkClass, cost: u32) {
         if let Some(window) = self.credit_window(to, class) {
             window.credit -= cost as isize;
             if class == WorkClass::Push {

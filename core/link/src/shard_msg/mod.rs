@@ -194,9 +194,17 @@ impl ShardLinks {
     /// Returns whether the queued work messages of this class for the shard `to` have reached their byte limit.
     #[must_use]
     pub fn is_work_credit_exhausted(&self, to: ShardAddr, class: WorkClass) -> bool {
-        self.find(to).is_some_and(|(peer, link)| {
-            link.work_bytes[class as usize] >= limits::SHARD_LINK_WORK_BYTES / peer.links.len()
-        })
+        self.has_queued_work(to, class, limits::SHARD_LINK_WORK_BYTES)
+    }
+
+    /// Returns whether the queued work messages of this class for the shard `to` have reached twice their byte limit.
+    #[must_use]
+    pub fn is_work_overdraft_exhausted(&self, to: ShardAddr, class: WorkClass) -> bool {
+        self.has_queued_work(to, class, 2 * limits::SHARD_LINK_WORK_BYTES)
+    }
+
+    fn has_queued_work(&self, to: ShardAddr, class: WorkClass, peer_bytes: usize) -> bool {
+        self.find(to).is_some_and(|(peer, link)| link.work_bytes[class as usize] >= peer_bytes / peer.links.len())
     }
 
     /// Returns whether the queue for the shard `to` has capacity for `content`, which is a request or a response.

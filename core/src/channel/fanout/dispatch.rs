@@ -97,6 +97,9 @@ impl Channels {
             }
             return;
         }
+        if channel.fanout.members.is_scanning() {
+            pending.reserve_served_credit(ctx);
+        }
         if pending.needs_timer() {
             pending.wait_for_remote_credit(ctx, ChannelRun::Credit { index });
             scheduler.needs_timer.insert(index);
@@ -330,7 +333,7 @@ impl Channel {
             self.fanout.members.start_scan(self.write.policy());
             self.fanout.members.load_next_page(ctx, (self.slot, &self.key), index);
         } else {
-            pending.finish_send();
+            pending.finish_send(ctx);
         }
         true
     }
@@ -350,7 +353,7 @@ impl Channel {
             self.fanout.members.load_next_page(ctx, (self.slot, &self.key), index);
             return false;
         }
-        pending.finish_send();
+        pending.finish_send(ctx);
         self.fanout.members.end_scan();
         true
     }

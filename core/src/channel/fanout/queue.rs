@@ -70,10 +70,6 @@ impl OutgoingQueue {
 /// Makes the channel at `index` wait if a target's shard on this node has no push credit. Returns `true` if the channel
 /// must wait. For a push that is sent again, `missing` holds the slots that still need it.
 ///
-/// Two busy shards may never have credit at the same time. A channel therefore waits for the one with the least credit.
-/// While it uses the credit for which it has waited, it may exceed the credit of the others, unless their waiters are
-/// older.
-///
 /// Missing credit for a shard on another node never blocks the channel. The push is sent to that shard later instead.
 pub(super) fn wait_if_no_credit(
     ctx: &mut Router,
@@ -83,11 +79,7 @@ pub(super) fn wait_if_no_credit(
 ) -> bool {
     let slots = targets.iter().map(|(slot, _)| *slot).filter(|slot| missing.is_none_or(|set| set.contains(*slot)));
     let shards = slots.map(|slot| ctx.slot_leader(slot).shard).filter(|shard| ctx.is_local(*shard));
-    let has_credit = |shard| ctx.has_credit(shard, WorkClass::Push);
-    let is_served = || shards.clone().any(|shard| ctx.is_serving(shard, WorkClass::Push) && has_credit(shard));
-    let may_send = |shard| has_credit(shard) || (ctx.may_exceed_credit(shard, WorkClass::Push) && is_served());
-    let blocking = shards.clone().filter(|shard| !may_send(*shard));
-    let Some(busiest) = blocking.min_by_key(|shard| ctx.credit_balance(*shard, WorkClass::Push)) else { return false };
+    let Some(busiest) = ctx.blocking_push_target(shards) else { return false };
     ctx.wait_for_credit(busiest, WorkClass::Push, ChannelRun::Credit { index });
     true
 }

@@ -36,6 +36,7 @@ mod outbox;
 mod phones;
 mod presence;
 mod push;
+mod push_credit;
 mod quiesced_reads;
 mod read_retries;
 mod replicas;

@@ -95,6 +95,9 @@ pub(super) struct PendingPushes {
     paused: BTreeMap<SlotId, PausedSlot>,
     /// The number of the push that is being sent, and the slots to which it is being sent.
     current: Option<(u64, SlotSet)>,
+    /// The remote shards that have served the channel as a waiter for their credit while it was reading members. The
+    /// next push to each of them needs no credit, because other waiters use it up before the members are loaded.
+    reservations: Vec<ShardAddr>,
     /// The id of the log load in flight, and the number of the push that it is for.
     loading: Option<(u64, u64)>,
     /// The earliest time at which a failed load may be retried.
@@ -162,6 +165,19 @@ impl PendingPushes {
         }
     }
 
+    /// Keeps the place of a channel that is being served as a waiter for remote credit, but must first read members.
+    pub fn reserve_served_credit(&mut self, ctx: &mut Router) {
+        if let Some(relay) = ctx.served_remote_push_target().filter(|relay| !self.reservations.contains(relay)) {
+            cover!(ctx, "remote credit reserved for a paged push");
+            self.reservations.push(relay);
+        }
+    }
+
+    fn has_reservation(&self, ctx: &Router, leader: ShardAddr) -> bool {
+        let relay = relay_for(ctx, leader);
+        self.reservations.contains(&relay) && ctx.has_push_overdraft(relay)
+    }
+
     /// Returns the position of the push with this number or, if there is none, of the next push.
     fn position_of(&self, number: u64) -> usize {
         self.pushes.partition_point(|push| push.number < number)
@@ -218,9 +234,10 @@ impl PendingPushes {
     /// Returns whether push `number` may be sent to `slot` now. The ordering rule in the module documentation must
     /// allow it, and there must be credit if the slot's leader is remote.
     fn can_send(&self, ctx: &Router, slot: SlotId, number: u64) -> bool {
+        let leader = ctx.routes().get(slot).leader;
         self.first_missed.get(&slot).is_none_or(|first_missed| *first_missed >= number)
             && !self.paused.contains_key(&slot)
-            && !is_out_of_remote_credit(ctx, ctx.routes().get(slot).leader)
+            && (!is_out_of_remote_credit(ctx, leader) || self.has_reservation(ctx, leader))
     }
 
     /// Finds the oldest missed pushes that could be sent now.
@@ -348,15 +365,21 @@ impl PendingPushes {
             ctx.counters.channel.pushes_remote += u64::from(!ctx.is_local(to));
             let deliveries = with_floors.as_ref().unwrap_or(&push.deliveries).clone();
             let boxed = ctx.spare_boxes.box_push(Push { id, source, recipients, deliveries });
-            ctx.send_work(to, Work::Push(boxed));
+            if self.reservations.contains(&to) {
+                ctx.send_reserved_work(to, Work::Push(boxed));
+            } else {
+                ctx.send_work(to, Work::Push(boxed));
+            }
         }
         lost.into_iter().for_each(|slot| self.pause(ctx, slot));
     }
 
     /// Ends the current push after its last page was sent. If the queue uses too much memory and the push's messages
     /// are stored, drops them from memory. They can be reloaded from the log.
-    pub fn finish_send(&mut self) {
+    pub fn finish_send(&mut self, ctx: &Router) {
         let Some((number, slots)) = self.current.take() else { return };
+        self.reservations
+            .retain(|relay| slots.iter().all(|slot| relay_for(ctx, ctx.routes().get(slot).leader) != *relay));
         let position = self.position_of(number);
         let push = &mut self.pushes[position];
         push.sent_up_to.retain(|slot, _| !slots.contains(*slot));
@@ -375,7 +398,7 @@ impl PendingPushes {
     ) {
         self.start_send(ctx, position, Some(all_targets));
         self.send_page(ctx, source, all_targets);
-        self.finish_send();
+        self.finish_send(ctx);
     }
 
     /// Removes and returns the oldest push if every slot has accepted it.
