@@ -146,6 +146,7 @@ pub fn finish<M: SimStateMachine>(world: &mut World<M>) -> Outcome {
         let (oracle_violations, counts) = oracle::check_all(&world.history, &logs);
         violations.extend(oracle_violations);
         checks = counts;
+        world.history.exempts("run without tight time limits", !world.history.hooks.normal_speed);
         let exemptions = world.history.exemptions.take().into_iter();
         world.coverage.variants.extend(exemptions.map(|(name, uses)| (("exemption", name), uses)));
         external = ExternalView::new(&world.scenario, &world.history, &logs);

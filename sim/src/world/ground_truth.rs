@@ -322,7 +322,8 @@ impl<M: SimStateMachine> World<M> {
                     self.record_event(HistoryEvent::Stored { channel, seq, intent, id, node: n as u8 });
                 }
                 // A row repair takes its copy from any member.
-                if !self.nodes[n].storage.disk.was_corrupted(Family::Log, key) {
+                let is_repair = self.nodes[n].storage.disk.was_corrupted(Family::Log, key);
+                if !self.history.exempts("FENCE: row repair", is_repair) {
                     self.check_fence(n, channel, slot, &record, batch);
                 }
                 self.replicas.watch(n, shard_of(slot, self.scenario.node.shards).0, channel);

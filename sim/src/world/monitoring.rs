@@ -50,7 +50,8 @@ impl<M: SimStateMachine> World<M> {
         let sim_shard = &self.nodes[n].process.shards[usize::from(shard)];
         let earlier = &sim_shard.monitoring;
         // After a failed write, the shard's memory is ahead of its disk and of its outputs.
-        if self.now < earlier.next_check_at || !self.options.oracles || self.nodes[n].storage.has_failed() {
+        let has_failed = || self.history.exempts("MONITORING: failed write", self.nodes[n].storage.has_failed());
+        if self.now < earlier.next_check_at || !self.options.oracles || has_failed() {
             return;
         }
         let Some(machine) = sim_shard.machine.as_shard() else { return };
@@ -112,10 +113,11 @@ impl<M: SimStateMachine> World<M> {
             ensure!(route.epoch != report.epoch || !names_other_node, "{report:?} contradicts {route:?}");
             self.check_slot_report(n, report)?;
         }
-        let gauge = |name| metrics.gauges.iter().find(|gauge| gauge.name == name).map_or(0, |gauge| gauge.value);
+        let gauge = |name| metrics.gauges.iter().find(|gauge| gauge.name == name).map(|gauge| gauge.value);
         let moves = || reports.iter().filter_map(|report| report.replica_move.as_ref());
         // The cluster slot has no report, but its moves count.
-        let is_count = |name, count: usize| (count as u64..=count as u64 + 1).contains(&gauge(name));
+        let is_count =
+            |name, count: usize| gauge(name).is_some_and(|value| value == count as u64 || value == count as u64 + 1);
         ensure!(
             is_count("slots_moving", moves().count())
                 && is_count("slot_moves_blocked", moves().filter(|progress| progress.is_blocked()).count()),
@@ -141,8 +143,8 @@ impl<M: SimStateMachine> World<M> {
                 && is_equal(&report.learners, &config.learners),
             "{report:?} contradicts {config:?} or the applied index {applied}"
         );
-        let machine = &self.nodes[n].process.shards;
-        let in_sync: Vec<NodeId> = machine.iter().flat_map(|s| s.machine.confirmed_in_sync(report.slot)).collect();
+        let shards = &self.nodes[n].process.shards;
+        let in_sync: Vec<NodeId> = shards.iter().flat_map(|s| s.machine.confirmed_in_sync(report.slot)).collect();
         let is_confirmed = |voter: &NodeId| *voter == report.leader || in_sync.contains(voter);
         let is_listed = |voter: &NodeId| report.out_of_sync.iter().any(|progress| progress.node == *voter);
         // During a move, a node ID may stand for two stores.

@@ -374,7 +374,10 @@ impl<M: SimStateMachine> World<M> {
                 let message = format!("the shard link from n{n} to n{} failed: {fault:?}", node_index(*node));
                 self.report_violation("SHARD-MSG", message);
             }
-            Observation::PeerFrameInvalid { node, error } if !self.nodes[n].process.stray_frames.was_malformed => {
+            Observation::PeerFrameInvalid { .. } if self.nodes[n].process.stray_frames.unreported > 0 => {
+                self.nodes[n].process.stray_frames.unreported -= 1;
+            }
+            Observation::PeerFrameInvalid { node, error } => {
                 let message = format!("n{n} received an invalid frame from n{}: {error:?}", node_index(*node));
                 self.report_violation("LINK", message);
             }
@@ -385,7 +388,9 @@ impl<M: SimStateMachine> World<M> {
                 }
             }
             Observation::ClockChanged { from, status } => self.on_clock_changed(n, *from, *status),
-            Observation::SlotStopped { .. } if self.nodes[n].storage.corruption_fault.is_some() => {
+            Observation::SlotStopped { .. }
+                if self.history.exempts("SLOT: corrupt row", self.nodes[n].storage.corruption_fault.is_some()) =>
+            {
                 self.coverage.hit("corrupt slot stopped");
             }
             Observation::SlotStopped { slot, reason } => {

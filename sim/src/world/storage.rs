@@ -135,7 +135,8 @@ impl<M: SimStateMachine> World<M> {
         if let Some(copy) = self.nodes[n].storage.state.older_copy() {
             return Ok(copy.write(batch));
         }
-        if !self.observe_row_repairs(n, batch) {
+        let deletes_log = self.observe_row_repairs(n, batch);
+        if !self.history.exempts("INV-3: corrupt head row", deletes_log) {
             self.check_truncations(n, batch);
         }
         self.check_replica_writes(n, batch);

@@ -16,8 +16,8 @@ use wukong_proto::peer::{FRAME_HEADER_BYTES, FrameHead, decode_frame, frame_clas
 pub(super) struct StrayFrames {
     /// The number of Raft frames that are still to be copied.
     pub due: u32,
-    /// Whether the process has received a malformed frame, and may therefore report one.
-    pub was_malformed: bool,
+    /// The number of malformed frames that the process has received, and has not yet reported.
+    pub unreported: u32,
 }
 
 /// Changes the head of a frame.
@@ -60,7 +60,7 @@ impl<M: SimStateMachine> World<M> {
         let Some(frame) = with_defect(frame, defect) else { return };
         let state = &mut self.nodes[n].process.stray_frames;
         state.due -= 1;
-        state.was_malformed |= counter == MALFORMED;
+        state.unreported += u32::from(counter == MALFORMED);
         // The shard resets the link on which a malformed frame has arrived.
         if let Some(peer) = self.peer_host(n, *node).filter(|_| counter == MALFORMED) {
             self.history.faults.push((FaultKind::Reset, self.now, self.now));

@@ -230,6 +230,8 @@ impl<M: SimStateMachine> World<M> {
             self.history.full_write_queues.push((self.now, n as u8));
         }
         let recorded = std::mem::replace(&mut sim_shard.overload_counts, (refusals, evictions));
+        let may_include_forwards = self.history.is_cluster() && !must_forward;
+        self.history.exempts("rejection with scarce resources", may_include_forwards && recorded.0 < refusals);
         self.history.overload_refusals.extend((recorded.0..refusals).map(|_| (self.now, n as u8)));
         self.history.early_evictions.extend((recorded.1..evictions).map(|_| (self.now, n as u8)));
     }

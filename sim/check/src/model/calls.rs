@@ -247,7 +247,7 @@ pub(super) fn check(oracle: &mut Oracle<'_>) -> Result<u64, Violation> {
     loop {
         let first_end = pending.operations.iter().map(|(number, operation)| (operation.deadline(), *number)).min();
         if calls.get(next_call).is_some_and(|call| first_end.is_none_or(|(at, _)| call.started < at)) {
-            check_failure_has_cause(oracle, next_call)?;
+            check_timeout_has_cause(oracle, next_call)?;
             pending.start(oracle, next_call, 0);
             next_call += 1;
             continue;
@@ -260,8 +260,8 @@ pub(super) fn check(oracle: &mut Oracle<'_>) -> Result<u64, Violation> {
     }
 }
 
-/// Checks that a call times out or fails only because of a fault. `Busy` can also be the result of a race.
-fn check_failure_has_cause(oracle: &Oracle<'_>, index: usize) -> Result<(), Violation> {
+/// Checks that a call times out only because of a fault.
+fn check_timeout_has_cause(oracle: &Oracle<'_>, index: usize) -> Result<(), Violation> {
     let h = oracle.h;
     let call = &h.requests.calls[index];
     let has_timed_out =

@@ -71,7 +71,8 @@ impl Oracle<'_> {
     /// Returns whether `condition` may have held at some moment of `window`.
     pub fn could(&self, window: Window, condition: impl Fn(&Model<'_>) -> bool) -> bool {
         let executions = self.enumerate(Context { window, call: None, operation: None, part: 0 }, &condition);
-        let is_incomplete = self.h.exempts("MODEL: too many possible states", self.has_overflowed.take());
+        let is_incomplete = self.has_overflowed.take();
+        self.undecided.update(|count| count + u64::from(is_incomplete));
         is_incomplete || executions.iter().any(|(holds, _)| *holds)
     }
 

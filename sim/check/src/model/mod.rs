@@ -24,8 +24,9 @@ mod tests;
 mod versions;
 
 use crate::history::fault_windows::FaultWindows;
-use crate::history::requests::StoredMessage;
+use crate::history::requests::{RequestHistory, StoredMessage};
 use crate::history::{History, Violation};
+use crate::oracle::Cases;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -47,6 +48,8 @@ struct Oracle<'a> {
     has_overflowed: Cell<bool>,
     /// The number of executions beyond the first one of each rule.
     extra_executions: Cell<usize>,
+    /// The number of conditions about frames, hook calls and notifications that had too many possible states.
+    undecided: Cell<u64>,
 }
 
 impl<'a> Oracle<'a> {
@@ -62,21 +65,28 @@ impl<'a> Oracle<'a> {
             messages,
             has_overflowed: false.into(),
             extra_executions: 0.into(),
+            undecided: 0.into(),
         }
     }
 }
 
 /// Checks MODEL: the responses, frames, hook calls and notifications of the request workload are those of the model.
-/// Returns the number of checked calls, frames and items.
-pub(crate) fn check(h: &History, _: &[Vec<Record>]) -> Result<u64, Violation> {
-    if h.requests.calls.is_empty() {
-        return Ok(0);
+/// The cases are the calls, frames and items. Those with too many possible states count as exempted.
+pub(crate) fn check(h: &History, _: &[Vec<Record>]) -> Result<Cases, Violation> {
+    let RequestHistory { calls, frames, hook_items, .. } = &h.requests;
+    if calls.is_empty() {
+        return Ok(Cases::default());
     }
     let mut oracle = Oracle::new(h);
-    let calls = calls::check(&mut oracle)?;
-    if h.exempts("MODEL: too many possible states", oracle.has_overflowed.get()) {
-        return Ok(calls);
+    let mut cases = Cases::from(calls::check(&mut oracle)?);
+    if oracle.has_overflowed.get() {
+        let definite_calls = calls.iter().filter(|call| !call.has_failed()).count();
+        cases.exempted = (definite_calls + frames.len() + hook_items.len()) as u64 - cases.checked;
+    } else {
+        oracle.extra_executions.set(0);
+        cases.checked += frames::check(&oracle)? + hooks::check(&oracle)? + notifications::check(&oracle)?;
+        cases.exempted = oracle.undecided.get();
     }
-    oracle.extra_executions.set(0);
-    Ok(calls + frames::check(&oracle)? + hooks::check(&oracle)? + notifications::check(&oracle)?)
+    h.exempts("MODEL: too many possible states", cases.exempted > 0);
+    Ok(cases)
 }
