@@ -26,7 +26,7 @@ const REPEATS_MAX: usize = 3;
 /// Time after the last event of the violation for which a large run's faults and leaders are shown, in nanoseconds.
 /// Some oracles report the time at which a message was stored, although a later fault prevented its delivery.
 const FOLLOW_UP: u64 = 5 * SEC;
-/// Maximum number of rows. Those closest to the violation stay.
+/// Maximum number of rows. The violation's own rows are kept first, and then the rows that are closest in time.
 const ROWS_MAX: usize = 160;
 
 /// One row of the page.
@@ -91,7 +91,7 @@ fn names(subjects: &Subjects) -> impl Iterator<Item = &Text> {
     })
 }
 
-/// Returns the messages and calls of a violation, under all their names. `named` holds what the violation names.
+/// Returns the messages and calls of a violation, under all their identifiers. `named` are the subjects that it names.
 fn find_operations(entries: &[Entry], named: &Subjects, at: u64) -> Subjects {
     let operations_of = |entry: &Entry| Vec::from_iter(entry.subjects.iter().filter(|s| is_operation(s)).cloned());
     let mut operations: Subjects = named.iter().filter(|s| is_operation(s)).cloned().collect();
@@ -111,7 +111,7 @@ fn find_operations(entries: &[Entry], named: &Subjects, at: u64) -> Subjects {
         }
         operations.extend(recent);
     }
-    // A frame or a log row links the names of one message. The second pass finds the messages that had the same seq.
+    // A frame or a log row links the IDs of a message. The second pass finds the messages that had the same seq.
     for _ in 0..2 {
         let linked = messages().filter(|entry| concerns(entry, &operations)).flat_map(operations_of);
         operations.extend(linked.collect::<Vec<_>>());

@@ -1,6 +1,6 @@
 //! Shortens the texts of a page, most of which contain `Debug` output.
 
-/// Fields that explain no failure.
+/// Fields that are omitted, because they rarely help to explain a failure.
 const OMITTED_FIELDS: [&str; 6] = ["timestamp_ms", "drift_ms", "client_seq", "setting", "epoch", "is_silent"];
 /// Values that say that a field is unused.
 const EMPTY_VALUES: [&str; 8] = ["None", "false", "0", "\"\"", "b\"\"", "[]", "{}", "Flags(0)"];
@@ -18,7 +18,7 @@ pub fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
 
-/// Omits empty fields and repeated type names, abbreviates long numbers, and cuts the result after `chars_max`.
+/// Omits empty fields and repeated type names, abbreviates long numbers, and truncates to `chars_max` characters.
 pub fn shorten(text: &str, chars_max: usize) -> String {
     let mut short = shorten_numbers(&omit_fields(text));
     if let Some((end, _)) = short.char_indices().nth(chars_max) {

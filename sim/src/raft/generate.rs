@@ -1,7 +1,7 @@
 //! Generates the plan of a seed.
 //!
-//! Most bugs need a rare order of events, not many entries. Most plans therefore have a light load, which leaves the
-//! CPU time to faults. Each plan enables only some of the fault families (swarm testing).
+//! Most bugs need a rare order of events, not many entries. Most plans therefore have a light load, so that the CPU
+//! time is spent on faults. Each plan enables only some of the fault families (swarm testing).
 
 use super::plan::{Episode, FaultKind, Plan, TRIGGERS};
 use wukong_check::rng::Rng;
@@ -45,7 +45,7 @@ impl Plan {
                 plan.sync_us = *rng.pick(&[5_000, 10_000, 20_000]);
                 plan.duration_ms = duration_ms / 3;
             }
-            // Slow links and disks, so that elections overlap and faults meet unfinished work.
+            // Slow links and disks, so that elections overlap and faults interrupt unfinished work.
             1..5 => {
                 plan.latency_us = *rng.pick(&[2_000, 10_000, 30_000]);
                 plan.sync_us = *rng.pick(&[2_000, 10_000, 30_000]);

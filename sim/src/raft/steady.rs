@@ -9,7 +9,7 @@ use wukong_raft::steady::{Ack, Append, Header, SteadyInput};
 /// The number of fields of a message that [`compare`] can change.
 pub const FIELDS: usize = 7;
 
-/// Verifies the steady step for the closest steady form of `input` on a copy of `group`. Returns whether it was taken.
+/// Converts `input` to a steady input, and verifies its step on a copy of `group`. Returns whether a steady step ran.
 /// If `input` is a message, `change` is the number of a field and the amount to add to it.
 ///
 /// # Panics

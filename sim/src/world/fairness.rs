@@ -1,7 +1,7 @@
 //! Checks FAIRNESS: a shard serves the state machines that wait for a scarce resource in the order of their arrival.
 //!
 //! A waiter is *passed* if a later waiter, or a state machine that has not waited, uses the resource. That is allowed
-//! only as an overdraft, and only a limited number of times. A waiter that runs but gets nothing keeps its place.
+//! only for a limited number of *overdrafts* (uses while it is exhausted). A waiter that gets nothing keeps its place.
 
 use anyhow::{Result, bail, ensure};
 use std::collections::BTreeMap;
@@ -134,7 +134,7 @@ impl<W: Copy + Ord + std::fmt::Debug> Waiters<W> {
         }
     }
 
-    /// `user_number` is the arrival number of the user, or `None` if it has not waited.
+    /// Counts an overdraft. `user_number` is the arrival number of its state machine, or `None` if that has not waited.
     fn on_overdraft(&mut self, resource: Resource, user_number: Option<u64>, limit: u64) -> Result<()> {
         let Some((number, oldest)) = self.order.first_key_value() else { return Ok(()) };
         self.overdrafts += u64::from(user_number.is_none_or(|user_number| user_number > *number));

@@ -50,7 +50,7 @@ impl ShardRecording {
     }
 }
 
-/// What happens to the files before their replay.
+/// The change that is made to the files before their replay.
 #[derive(Clone, Copy, Debug)]
 enum Alteration {
     None,

@@ -1,4 +1,4 @@
-//! Compares what a shard reports to operators with what the simulator knows (`MONITORING`): the metrics, the
+//! Compares a shard's reports for operators with the simulator's own records (`MONITORING`): the metrics, the
 //! connections, the status of the slots and of the cluster, and the timeline.
 
 use super::net::ClientConn;
@@ -18,7 +18,7 @@ use wukong_core::timeline::{StepKind, TimelineSnapshot};
 
 /// Minimum time between two checks of a shard, in nanoseconds.
 const CHECK_INTERVAL: u64 = 2 * SEC;
-/// Like [`CHECK_INTERVAL`], after the cluster has recovered.
+/// Minimum time between two checks of a shard after the cluster has recovered, in nanoseconds.
 const IDLE_CHECK_INTERVAL: u64 = 20 * SEC;
 
 /// The state of the previous check of one shard.
@@ -78,7 +78,7 @@ impl<M: SimStateMachine> World<M> {
         conn.node == n && conn.shard == shard && conn.incarnation == self.incarnation(n)
     }
 
-    /// Checks that exactly the sessions have statistics, and that these count each byte.
+    /// Checks that a connection has statistics if and only if it is logged in, and that they count each byte.
     fn check_conn_stats(&self, n: usize, shard: u8, machine: &Shard) -> Result<()> {
         let is_open = |(_, conn): &(u64, &ClientConn)| conn.server_open && self.is_conn_of(conn, n, shard);
         for (id, conn) in (0..).zip(&self.conns).filter(is_open) {

@@ -14,7 +14,7 @@ const ROWS_MAX: usize = 2_000;
 /// The seq at which all logs end for the check of the rules.
 const LOG_END: u64 = 1;
 
-/// The result of a clamp.
+/// A row after [`clamp`] has lowered its seqs.
 struct Clamped {
     /// The new value, or `None` if the row is dropped.
     value: Option<Bytes>,

@@ -135,7 +135,7 @@ impl<M: SimStateMachine> World<M> {
         self.record_saturation(n, since);
     }
 
-    /// Ends the slowness of a scenario with scarce resources, like any other fault. Its credit stays scarce.
+    /// Restores normal CPU and link speeds for the recovery phase if resources are scarce. The credit stays scarce.
     pub(super) fn end_slowness(&mut self) {
         if self.scenario.has_scarce_resources() {
             let default = Timing::default();

@@ -1,7 +1,7 @@
 //! Generates any API request from its type.
 //!
 //! A request is *deserialized* from random values ([`source`]), so a new request or field needs no code here. The
-//! name of a field selects its pool of values ([`values`]). The pools are small, so that requests meet each other.
+//! name of a field selects its pool of values ([`values`]). The pools are small, so that requests often conflict.
 
 mod source;
 mod values;
@@ -32,7 +32,7 @@ pub const USERS: [&str; 6] = [
 ];
 /// The number of users with devices. Only the other workloads revoke logins, so these users keep theirs.
 pub const CONNECTED_USERS: usize = 3;
-/// The `request_id` with which the first user creates the group that its members manage.
+/// The `request_id` of the `CreateGroup` with which the first user creates a group during the setup.
 pub const FIRST_GROUP: &str = "first";
 
 /// The lengths in bytes at which a text may have a limit.
@@ -40,7 +40,7 @@ const TEXT_LIMITS: [usize; 10] = [32, 64, 120, 128, 255, 1_024, 2_048, 16_384, 2
 /// The lengths at which a list may have a limit.
 const LIST_LIMITS: [usize; 6] = [100, 128, 200, 256, 500, 1_000];
 
-/// The relative frequency of the requests that differ from the default of 2.
+/// The relative frequency of each kind of request. Kinds that are not listed have the weight 2.
 const WEIGHTS: &[(&str, u32)] = &[
     ("Send", 120),
     ("UpdateMessage", 30),
@@ -118,7 +118,7 @@ pub struct Pools {
     /// The weight of each of [`KINDS`].
     weights: Vec<u32>,
     slots: u16,
-    /// Whether the clocks are right, so that the model knows when a message expires.
+    /// Whether messages may expire. After a clock jump, the model would not know when they do.
     has_expiry: bool,
     /// Whether the server has its default page sizes. With tiny pages, a long list would dominate the run.
     has_long_lists: bool,
@@ -181,7 +181,7 @@ impl Pools {
         rng.weighted(&self.weights)
     }
 
-    /// Selects a channel, one of its recent messages and a user. `age` makes the message that much older.
+    /// Selects a channel, one of its recent messages and a user. `age` skips that many of the newest messages.
     pub fn subject(&self, rng: &mut Rng, age: usize) -> Subject {
         let channel = rng.pick(&self.channels).clone();
         let messages = self.messages.get(&channel).map(Vec::as_slice).unwrap_or_default();
@@ -212,7 +212,7 @@ impl Pools {
             let is_list = sized_fields[field];
             let sizes = if is_list { &LIST_LIMITS[..] } else { &TEXT_LIMITS };
             let with_size = |size| generate(Some((field, size))).0;
-            // A field for which the server knows no limit gets a size at which the model may expect one.
+            // If the server validates no limit for this field, try a common one, in case only the model has it.
             let limit = sizes.iter().find(|size| is_valid(&with_size(**size)) && !is_valid(&with_size(**size + 1)));
             let size = *limit.unwrap_or_else(|| rng.pick(&sizes[..sizes.len() / 2]));
             let resized = with_size(size + rng.index(2));

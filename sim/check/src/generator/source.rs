@@ -13,7 +13,7 @@ pub(super) struct Source<'a> {
     pub rng: Rng,
     /// The name of the request.
     pub request: &'static str,
-    /// Makes the content of the request unique.
+    /// A number that makes the content of the request unique.
     pub number: u64,
     /// The name of the innermost field, newtype or variant.
     pub field: &'static str,
@@ -23,7 +23,7 @@ pub(super) struct Source<'a> {
     pub sized_fields: Vec<bool>,
     /// The index in `sized_fields` of the field that gets a given size, and that size.
     resized: Option<(usize, usize)>,
-    /// The position in a list that has a given size. Its elements are distinct.
+    /// The number of the next element while a resized list is generated, which makes its elements distinct.
     pub long_list_position: Option<usize>,
 }
 
@@ -52,7 +52,7 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// Records a text or a list, and returns its size if that is given.
+    /// Records a text or a list. Returns its size if it is the field that `resized` selects.
     fn given_size(&mut self, is_list: bool) -> Option<usize> {
         self.sized_fields.push(is_list);
         self.resized.filter(|(field, _)| field + 1 == self.sized_fields.len()).map(|(_, size)| size)

@@ -72,7 +72,7 @@ impl Source<'_> {
         }
     }
 
-    /// Returns a number. `is_byte` tells the type of a channel from its seq, where both are in one tuple.
+    /// Returns a number. `is_byte` distinguishes a channel type from a seq in a tuple that has both.
     pub fn number_for(&mut self, is_byte: bool) -> u64 {
         let message = &self.subject.message;
         let any_seq = self.rng.below(message.seq + 4);
@@ -178,14 +178,14 @@ impl Source<'_> {
         }
     }
 
-    /// Returns the ID of a recent file whose channel and uploader are selected.
+    /// Returns the ID of a recent file for whose channel ID and uploader `selects` returns `true`.
     fn any_file(&mut self, selects: impl Fn(&str, &str) -> bool) -> Option<String> {
         let files = self.pools.files.iter().rev().filter(|(_, channel, uploader)| selects(&channel.id, uploader));
         let ids = Vec::from_iter(files.take(4).map(|(id, ..)| id.to_string()));
         ids.get(self.rng.index(ids.len())).cloned()
     }
 
-    /// Returns the ID of the subject's channel in a form that suits the request, or in a list that of any channel.
+    /// Returns a channel ID in the form that the request needs: of any channel in a list, and otherwise of the subject.
     fn channel_id(&mut self) -> String {
         let is_item = matches!(self.field, "channels" | "last_seqs");
         self.channel = if is_item { self.rng.pick(&self.pools.channels) } else { &self.subject.channel }.clone();

@@ -2,7 +2,7 @@
 
 use super::{Event, History};
 
-/// The lifetime of each client connection. All fields are indexed by connection.
+/// The lifetime of each client connection. All fields are indexed by connection. Times are in nanoseconds.
 pub(crate) struct ConnLifetimes {
     /// Time of the successful CONNACK. `None` if the connection never logged in.
     pub connected: Vec<Option<u64>>,

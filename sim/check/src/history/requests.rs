@@ -18,7 +18,7 @@ pub const PREFIX: &str = "chat-";
 pub const SPAM: &str = "spam";
 /// The reason with which the interceptor rejects a payload.
 pub const SPAM_REASON: ReasonCode = ReasonCode(200);
-/// The time without faults within which a call with an unknown outcome takes effect, if it ever does.
+/// The fault-free time in nanoseconds within which a call with an unknown outcome takes effect, if it ever does.
 pub const UNKNOWN_OUTCOME_TIMEOUT: u64 = 3 * SEC;
 
 /// Returns whether the interceptor rejects `payload`.
@@ -27,7 +27,7 @@ pub fn is_spam(payload: &[u8]) -> bool {
     payload.windows(SPAM.len()).take(100).any(|word| word == SPAM.as_bytes())
 }
 
-/// One attempt of an API call.
+/// One attempt of an API call. Times are in simulated nanoseconds, except in `wall_ms`.
 #[derive(Clone, Debug)]
 pub struct RequestCall {
     /// The request.
@@ -42,7 +42,7 @@ pub struct RequestCall {
     pub ended: u64,
     /// The bounds of the servers' wall clocks during the call, in Unix milliseconds.
     pub wall_ms: (u64, u64),
-    /// Whether all earlier calls have ended, together with their effects in other slots.
+    /// Whether the call is one of the final reads, before which all changes have taken effect in all slots.
     pub is_quiet: bool,
     /// The response, if any.
     pub response: Option<ApiResponse>,
@@ -100,14 +100,14 @@ pub struct StoredMessage {
     pub record: Record,
     /// The bounds of the timestamps of all copies, because two leaders can store the same SEND at the same seq.
     pub timestamp_ms: (u64, u64),
-    /// Time of the first write.
+    /// Time of the first write, in nanoseconds.
     pub at: u64,
 }
 
 /// One item of a call to the workload's hook receiver.
 #[derive(Clone, Debug)]
 pub struct ReportedItem {
-    /// Time of the call.
+    /// Time of the call, in nanoseconds.
     pub at: u64,
     /// The kind of the feed.
     pub feed: FeedKind,
@@ -134,7 +134,7 @@ pub struct RequestHistory {
     pub intercepted_types: Vec<u8>,
     /// Whether the cluster starts below the newest feature level.
     pub has_upgrade: bool,
-    /// Whether the run has recovered from its faults, so that all deliveries must be complete.
+    /// Whether the final reads have ended, so that all deliveries must be complete.
     pub is_complete: bool,
 }
 

@@ -15,7 +15,7 @@ use wukong_api::error::Refusal;
 /// The time without faults within which a change reaches other slots (INV-34).
 const DEFERRED_CHANGE_TIMEOUT: u64 = 5 * SEC;
 
-/// One part of a call.
+/// A call, or one item of a call whose rule uses `Model::for_each`.
 struct Operation<'a> {
     index: usize,
     call: &'a RequestCall,
@@ -26,15 +26,15 @@ struct Operation<'a> {
     /// The time by which the changes in other slots are complete.
     deferred_until: u64,
     has_ended: bool,
-    /// The number of added versions that the operation has considered, or `None` before its first evaluation.
+    /// The length of `Rows::added` at the last evaluation, or `None` before the first one.
     evaluated_at: Option<usize>,
     /// The rows that any execution has read.
     read: BTreeSet<RowId>,
     /// The executions that match the response.
     matches: Vec<Trace>,
-    /// The distinct differences of the other executions.
+    /// The responses that the other executions expect, as text.
     mismatches: BTreeSet<String>,
-    /// The rows that any matching execution has changed.
+    /// The rows that any matching execution has changed, each with whether that change is deferred.
     changed: BTreeSet<(bool, RowId)>,
 }
 
@@ -67,7 +67,7 @@ impl<'a> Operation<'a> {
         if self.has_ended { self.deferred_until } else { self.window.1 }
     }
 
-    /// Returns whether a row of the operation has got a version since the last call of this function.
+    /// Returns whether a row of the operation has a new version since the last call of this function.
     fn take_is_stale(&mut self, added: &[RowId]) -> bool {
         let is_changed = |row: &RowId| self.changed.iter().any(|(_, changed)| changed == row);
         let known = self.evaluated_at.replace(added.len());
@@ -129,7 +129,7 @@ impl<'a> Operation<'a> {
     }
 }
 
-/// The texts of validation errors are not part of the model.
+/// Compares two refusals, except for the texts of validation errors, which the model does not have.
 fn is_same(expected: &Refusal, actual: &Refusal) -> bool {
     expected == actual || matches!((expected, actual), (Refusal::Invalid(_), Refusal::Invalid(_)))
 }
@@ -209,7 +209,7 @@ impl<'a> Pending<'a> {
         counts.max().unwrap_or(0)
     }
 
-    /// Runs the next step of an operation.
+    /// Ends an operation and checks its response or, if that is done, ends its deferred changes.
     fn finish(&mut self, oracle: &mut Oracle<'_>, number: usize) -> Result<(), Violation> {
         let Some(mut operation) = self.operations.remove(&number) else { return Ok(()) };
         let is_definite = operation.outcome != CallOutcome::Unknown;
@@ -260,7 +260,7 @@ pub(super) fn check(oracle: &mut Oracle<'_>) -> Result<u64, Violation> {
     }
 }
 
-/// Checks that a call times out only because of a fault.
+/// Checks that a call times out only during a fault. Other failures, such as `Busy`, can also result from a race.
 fn check_timeout_has_cause(oracle: &Oracle<'_>, index: usize) -> Result<(), Violation> {
     let h = oracle.h;
     let call = &h.requests.calls[index];

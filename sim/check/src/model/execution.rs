@@ -8,7 +8,7 @@ use std::any::TypeId;
 use std::cell::RefCell;
 use std::rc::Rc;
 
-/// The number of executions beyond the first one of each rule above which the oracle gives up a run.
+/// The limit of `Oracle::extra_executions`, above which the oracle stops checking a run.
 const EXTRA_EXECUTIONS_MAX: usize = 40_000;
 
 /// The operation for which code runs.
@@ -88,7 +88,7 @@ impl<'a> Model<'a> {
         self.context.call.expect("only rules need their call")
     }
 
-    /// Returns any number below `count`, which must not be 0.
+    /// Returns each number below `count` in a separate execution. `count` must not be 0.
     pub fn choose(&self, count: usize) -> usize {
         if count == 1 {
             return 0;
@@ -102,12 +102,12 @@ impl<'a> Model<'a> {
         trace.choices[position].0
     }
 
-    /// Returns `true` or `false`.
+    /// Returns `false` in one execution and `true` in another, for a case in which the server may do either.
     pub fn either(&self) -> bool {
         self.choose(2) == 1
     }
 
-    /// Returns the value of a row at any moment of the call.
+    /// Returns each value that a row may have had during the call, in a separate execution.
     pub fn get<T: Row>(&self, key: impl Into<Key>) -> Rc<T> {
         let row = (TypeId::of::<T>(), key.into());
         let mut values = self.oracle.rows.values::<T>(&row, self.context.window, self.context.operation);
@@ -168,8 +168,8 @@ impl<'a> Model<'a> {
         executions.into_iter().map(|(value, _)| value).collect()
     }
 
-    /// Returns any value that `read` may have had during the call. This needs fewer executions than `read` itself if
-    /// many versions of the rows give the same result.
+    /// Returns each distinct result of `read` during the call in a separate execution. This needs fewer executions than
+    /// calling `read` directly if many versions of the rows give the same result.
     pub fn derive<T: PartialEq>(&self, read: impl Fn(&Model<'_>) -> T) -> T {
         let mut values = Vec::new();
         for value in self.possible(self.context.window, read) {

@@ -29,7 +29,7 @@ const HINT_DELAY_MAX: u64 = 3 * SEC;
 /// The description of a wrong frame.
 pub(super) type Problem = &'static str;
 
-/// The frames that one connection has got so far.
+/// The frames that one connection has received so far.
 #[derive(Default)]
 pub(super) struct Connection {
     uid: Text,
@@ -42,7 +42,7 @@ pub(super) struct Connection {
 }
 
 impl Model<'_> {
-    /// Returns whether the message `seq` is pushed to `uid`, unless it has an audience.
+    /// Returns whether the message `seq` is pushed to `uid`, assuming that it has no audience.
     pub fn is_recipient(&self, uid: &Text, key: &ChannelKey, seq: u64) -> bool {
         self.authorize_user(uid, key, Action::Receive).is_ok_and(|floor| seq > floor)
     }
@@ -141,7 +141,7 @@ impl Connection {
             return Ok(());
         }
         if let Some((id, kind, hint)) = Hint::parse(event) {
-            // A hint without an ID stands for a command, which a connection gets only before it opts in or out.
+            // A hint without an ID was sent as a command. A connection gets those only before it opts in or out.
             if self.enabled.get(&hint.topic()) != (!event.id.is_empty()).then_some(&true) {
                 return Err("a hint without an opt-in");
             }
@@ -204,7 +204,7 @@ impl Connection {
                 oracle.could(window, |m| m.get::<Channel>(key).members.contains_key(uid))
                     || oracle.h.requests.calls.iter().any(|call| call.started <= at && removes(call))
             }
-            // These repeat what the user has done.
+            // These hints only report the user's own actions.
             Hint::ConversationRead { .. }
             | Hint::ConversationSettingsChanged
             | Hint::UnreadChanged { .. }
@@ -212,7 +212,7 @@ impl Connection {
         }
     }
 
-    /// Returns a message that the connection lacks, although it has a later one or has lasted to the end of the run.
+    /// Describes a message that the connection lacks, although it has a later one or was open until the end of the run.
     fn find_missing(&self, oracle: &Oracle<'_>, connected_at: u64, is_final: bool) -> Option<String> {
         for (key, log) in &oracle.h.requests.stored {
             let received = self.received.get(key);

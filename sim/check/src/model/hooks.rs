@@ -1,6 +1,6 @@
 //! Checks the calls to the hook receiver of the request workload.
 //!
-//! A call has neither recalled content nor an offline user who is no recipient. By the end of the run, the receiver has
+//! No call has recalled content, or reports a non-recipient as offline. By the end of the run, the receiver has
 //! accepted every message and its last version.
 
 use super::Oracle;

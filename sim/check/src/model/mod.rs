@@ -1,9 +1,9 @@
 //! The sequential model of the product's rules, and the oracles that compare the request workload with it.
 //!
 //! The model's state is a set of *rows* ([`state`]). Each request has one [`Rule`](rules::Rule): plain sequential code
-//! that reads and changes rows, and compares the response with them. A rule knows nothing of concurrency or faults:
+//! that reads and changes rows, and compares the response with them. The oracle handles concurrency and faults:
 //!
-//! - The oracle keeps the possible values of each row ([`versions`]). There are several while calls overlap, and after
+//! - It keeps the possible values of each row ([`versions`]). There are several while calls overlap, and after
 //!   a call with an unknown outcome.
 //! - It runs a rule once for each combination of the values that the rule reads ([`execution`]). One of these
 //!   *executions* must match the response. The changes of the matching ones become the new possible values.
@@ -46,7 +46,7 @@ struct Oracle<'a> {
     messages: BTreeMap<i64, (&'a ChannelKey, &'a Arc<StoredMessage>)>,
     /// Whether an enumeration has exceeded its limit since this flag was last cleared.
     has_overflowed: Cell<bool>,
-    /// The number of executions beyond the first one of each rule.
+    /// The total number of executions, without the first one of each enumeration.
     extra_executions: Cell<usize>,
     /// The number of conditions about frames, hook calls and notifications that had too many possible states.
     undecided: Cell<u64>,

@@ -35,7 +35,7 @@ pub(super) struct Channel {
 pub(super) struct Member {
     /// The seq up to which the history is hidden from the member.
     pub floor: u64,
-    /// The start of the call that has added the member.
+    /// The start time of the call that has added the member, in nanoseconds.
     pub since: u64,
 }
 
@@ -83,7 +83,7 @@ impl Update {
     }
 }
 
-/// Each reaction by seq and uid, by channel. A cleared reaction is empty.
+/// The emoji of each reaction by seq and uid, by channel. A cleared reaction has no entry.
 pub(super) type Reactions = BTreeMap<(u64, Text), Text>;
 
 /// The IDs of the pinned messages, oldest pin first, by channel.
@@ -104,7 +104,7 @@ pub(super) struct Conversation {
     /// The last seq at the time when the user marked the conversation as unread, or 0.
     pub marked_seq: u64,
     pub is_activated: bool,
-    /// Whether the user's other devices must learn `read_seq` from the feed. They need not after a join.
+    /// Whether the user's other devices must learn `read_seq` from the feed. `false` if a join has set it.
     pub is_read_seq_in_feed: bool,
 }
 
@@ -112,7 +112,7 @@ pub(super) struct Conversation {
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Settings {
     pub notify: NotifyLevel,
-    /// In Unix seconds.
+    /// The end of the mute in Unix seconds, or 0.
     pub mute_until: u64,
     pub pinned: bool,
 }

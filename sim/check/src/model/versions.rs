@@ -11,7 +11,7 @@ use std::rc::Rc;
 use wukong_api::ids::ChannelKey;
 use wukong_proto::Text;
 
-/// The number of simultaneous versions of one row above which the oracle gives up.
+/// The number of simultaneous versions of one row above which the oracle stops checking a run.
 pub(super) const VERSIONS_MAX: usize = 200;
 
 /// The type of a row. Each type is a table, in which a missing row has the default value.
@@ -102,7 +102,7 @@ impl Version {
         Rc::ptr_eq(&self.value, &other.value) && self.applied == other.applied
     }
 
-    /// Returns whether all that can follow `other` can also follow this version.
+    /// Returns whether `other` is redundant: it has the same value, and differs only by further optional changes.
     fn covers(&self, other: &Self) -> bool {
         Rc::ptr_eq(&self.value, &other.value)
             && self.applied.is_subset(&other.applied)
@@ -173,7 +173,7 @@ impl Rows {
         versions.current.len()
     }
 
-    /// Ends a change of `row` at the time `now`. Returns `false` if the change `is_certain`, but no version has it.
+    /// Ends a change of `row` at the time `now`. Returns `false` if `is_certain` is set but no version has the change.
     pub fn finish(&mut self, id: ChangeId, row: &RowId, is_certain: bool, now: u64) -> bool {
         let Some(versions) = self.rows.get_mut(row) else { return !is_certain };
         versions.changed_at = now;

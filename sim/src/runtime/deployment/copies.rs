@@ -129,7 +129,7 @@ impl Operator {
         for member in self.members.iter().filter(|member| member.number != host.number) {
             deployment.call_node(member, options.id).await;
         }
-        // The second exit comes from the mark in the data directory.
+        // Only the exit after a restart has this text, which comes from the marker file in the data directory.
         self.stop_after_exits(host, &["If this cluster is intended"], 1).await?;
         host.put_dir(&original_dir);
         deployment.start(host, options);

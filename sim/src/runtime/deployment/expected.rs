@@ -12,7 +12,7 @@ use wukong_maintenance::file_sweep::ObjectStore;
 use wukong_proto::Text;
 
 pub(super) const FILE_TIMEOUTS: FileTimeouts = FileTimeouts { upload_ms: 500, unused_ms: 3_000 };
-/// The groups, whose own retention rule keeps all messages.
+/// The groups whose own retention rule keeps all messages.
 pub(super) const KEPT_GROUPS: [&str; 3] = ["archive", "team", ERASED_GROUP];
 /// The groups that have the default rule, which keeps [`DEFAULT_RULE_COUNT`] messages.
 pub(super) const TRIMMED_GROUPS: [&str; 3] = ["news", "alerts", "status"];
@@ -26,7 +26,7 @@ pub(super) const ERASED_USER: &str = "eve";
 pub(super) enum Requirement {
     Keep,
     Delete,
-    /// The message was sent during an erasure, or the file's message was late or has an unknown outcome.
+    /// An erasure covers the message, but the message was not acknowledged before that erasure started.
     Either,
 }
 

@@ -47,7 +47,7 @@ pub(super) enum Formation {
 }
 
 impl Formation {
-    /// The formations, the more complex ones twice. The length has no common factor with that of `Procedure::ALL`.
+    /// The formations that seeds rotate through, some of them twice. The length is coprime to that of `Procedure::ALL`.
     pub const ALL: [Self; 19] = [
         Self::Plain,
         Self::ExtraNode,
@@ -71,7 +71,7 @@ impl Formation {
     ];
     pub const SINGLE_NODE: [Self; 3] = [Self::Confirmed, Self::AutoInit, Self::FromStandalone];
 
-    /// A host name may be stale, so a node waits instead of exiting for some mistakes.
+    /// Returns whether the node exits only if it has IP addresses. With host names, which may be stale, it waits.
     pub const fn needs_ip_addrs(self) -> bool {
         matches!(self, Self::WrongId | Self::WrongOption(Mistake::Secret))
     }

@@ -282,7 +282,7 @@ impl Deployment {
         });
     }
 
-    /// Checks which processes are ready.
+    /// Checks that no ready process is restricted (`ADMISSION`) or shares its store with another (`ONE-PROCESS`).
     pub(super) fn check_ready_processes(&self) {
         let mut stores = Vec::new();
         for host in lock(&self.hosts).iter().filter(|host| host.is_ready()) {

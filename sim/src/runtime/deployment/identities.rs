@@ -34,7 +34,7 @@ impl Host {
     }
 }
 
-/// All that the data directories have stored so far.
+/// The bootstrap states, cluster identity and topologies that the data directories have stored so far.
 #[derive(Default)]
 pub(super) struct Identities {
     states: BTreeMap<StoreId, BootstrapState>,

@@ -46,7 +46,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use wukong_check::rng::Rng;
 
-/// The clock of madsim starts in 2022, which a data directory takes for a clock that is not set.
+/// The clock of madsim starts in 2022, and a data directory treats such an early time as an unset clock.
 const CLOCK_ADVANCE: Duration = Duration::from_secs(5 * 365 * 24 * 3_600);
 /// Time limit for each wait of the operator. It includes the faults, which end after at most 12 s.
 const WAIT_MAX: Duration = Duration::from_secs(120);

@@ -1,5 +1,5 @@
 //! Checks the controller's decision on random changes, without making them. The simulated operator makes only sensible
-//! changes, one at a time, and therefore meets few of the rules.
+//! changes, one at a time, and therefore exercises few of the rules.
 
 use super::peer_addr;
 use crate::state_machine::SimStateMachine;

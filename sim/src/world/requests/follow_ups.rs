@@ -1,4 +1,4 @@
-//! What a client does with a response: it remembers IDs, reads the next page, and keeps its position in each feed.
+//! Handles responses like a client: remembers IDs, reads the next page, and keeps the position in each feed.
 
 use super::{Job, World};
 use crate::state_machine::SimStateMachine;

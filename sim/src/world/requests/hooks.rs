@@ -20,7 +20,7 @@ use wukong_core::ids::{FeedKind, HookId, Receiver, slot_of};
 
 /// The receiver of the feeds and of the checks. No scenario uses this ID.
 const RECEIVER: Receiver = Receiver(301);
-/// The milliseconds in which reading a message prevents its notification.
+/// The delay of a notification in milliseconds. Reading the message within it prevents the notification.
 const DELAY_MS: u32 = 200;
 /// The overdue time in milliseconds from which the push service no longer fails, so that the backoff stays short.
 const FAILING_MS: u64 = 700;
@@ -181,7 +181,7 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Plays a push service that sometimes fails.
+    /// Simulates a push service that sometimes fails.
     fn push_to_devices(&mut self, prepared: &PreparedNotification) -> FinishNotification {
         let mut attempt = prepared.attempt.clone();
         for device in &prepared.devices {

@@ -37,11 +37,11 @@ const TICK: u64 = 300 * MS;
 /// Upper bound for the number of requests in one burst.
 const BURST_MAX: u64 = 100;
 
-/// A request that waits for its turn.
+/// A request that is queued or in flight.
 #[derive(Clone, Debug)]
 struct Job {
     request: ApiRequest,
-    /// See [`RequestCall::previous`].
+    /// The index of the call whose response this request continues, if any.
     previous: Option<usize>,
     /// The number of times that the request is repeated after a failure.
     retries: u32,
@@ -57,7 +57,7 @@ impl Job {
     }
 }
 
-/// Returns whether the model must consider both outcomes of `request` if it fails. The disks show those of the others.
+/// Returns whether a failure of `request` gives the model more possible states. For a SEND, the disks show the outcome.
 fn multiplies_states(request: &ApiRequest) -> bool {
     use ApiRequest::{FinishNotification, QueueNotifications, Send};
     let is_change = request.properties().retry_policy != RetryPolicy::AnyOrder;
@@ -170,7 +170,7 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Returns the longest pause with which several bursts overlap the start of the next fault, even in a long run.
+    /// Returns the maximum delay of the next burst, so that several bursts overlap the start of the next fault.
     fn time_until_burst_at_fault(&self) -> u64 {
         let starts = self.scenario.faults.iter().map(|fault| fault.fields.at.0).filter(|at| at + 100 * MS > self.now);
         starts.min().map_or(u64::MAX, |at| at.saturating_sub(self.now + 200 * MS).max(30 * MS))

@@ -38,7 +38,7 @@ fn create_channel(key: &ChannelKey, members: Vec<Text>) -> Vec<ApiRequest> {
     requests
 }
 
-/// Returns the reads of all that a user sees.
+/// Returns the requests that read a user's conversations, mentions and messages.
 fn read_user(uid: &Text, channels: &[ChannelKey]) -> Vec<ApiRequest> {
     let actor = Actor::from_login_uid(uid.clone());
     let mut requests = vec![

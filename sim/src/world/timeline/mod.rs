@@ -1,4 +1,4 @@
-//! Records a run as a list of sentences, from which the page of a failure is made (see `crate::page`).
+//! Records a run as a list of event descriptions, from which the page of a failure is made (see `crate::page`).
 //!
 //! The simulator records a timeline only when it repeats a failed run. Recording changes nothing in the run.
 

@@ -1,4 +1,4 @@
-//! Who may do what in a channel (docs/reference/permissions.md).
+//! The permissions of users in a channel (docs/reference/permissions.md).
 
 use super::require;
 use crate::model::execution::Model;
@@ -176,7 +176,7 @@ impl Rules<'_> {
         if !is_for_members && self.subscribe().is_ok() { Ok(self.channel.floor) } else { self.read_as_participant() }
     }
 
-    /// Only the backend knows the users of a group that it has never created.
+    /// Like `receive`, but without strict rules any user may read a group that the backend has never created.
     fn read_as_participant(&self) -> Access {
         let names_nobody = matches!(self.class, Group | Temp | Room)
             || (self.class == CustomerService && kind::visitor(self.key).is_none());

@@ -1,4 +1,4 @@
-//! The requests of operators and of the runtime's own loops.
+//! The requests of operators and of the runtime's maintenance loops.
 
 use super::{INVALID, Reply, Result, Rule, ensure, expect, require};
 use crate::model::execution::Model;

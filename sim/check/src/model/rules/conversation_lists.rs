@@ -138,7 +138,7 @@ fn check_synced(
                 view.messages.last().is_some_and(|newest| newest.seq > client_seq) || client_seq > view.last_seq;
             expect("the unread count", 0, if is_new { row.unread(&view) } else { 0 })
         }
-        // The device keeps what it has, so that must still be right.
+        // The device keeps its stored entry, which must therefore still be current.
         (None, Some(listed)) => {
             let Some(known) = known.filter(|_| query.version > 0) else {
                 return ensure(false, format_args!("a conversation"));
@@ -289,7 +289,7 @@ impl Rule for CountUnread {
     }
 }
 
-/// Compares a list of channels with the channels in which the user takes part. `is_covered` tells which ones the list
+/// Compares a list of channels with the channels in which the user takes part. `is_covered` selects those that the list
 /// must have.
 fn check_channels(
     m: &Model<'_>,

@@ -53,7 +53,7 @@ fn open(m: &Model<'_>, uid: &Text, id: &str, kind: u8) -> Result<Option<ChannelK
     Ok(m.authorize_user(uid, &key, Action::KeepConversation).is_ok().then_some(key))
 }
 
-/// Changes a conversation, and creates it if necessary. One that the user has left stays as it is.
+/// Changes a conversation, and creates it if necessary. Has no effect if the user has left the channel.
 fn change(m: &Model<'_>, uid: &Text, key: &ChannelKey, change: impl Fn(&mut Conversation) + 'static) {
     m.update((uid, key), move |c: &mut Conversation| {
         if *c.is_live.get_or_insert(true) {

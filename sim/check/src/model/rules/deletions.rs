@@ -32,7 +32,7 @@ fn selected(m: &Model<'_>, deletion: &Deletion, (from, to): (u64, u64)) -> Resul
         Selection::Sender(uid) => record.from_uid == *uid,
         Selection::User(uid) => record.from_uid == *uid || record.is_only_for(uid),
         Selection::Rule(_) => {
-            // A concurrent deletion of newer messages does not save the older ones.
+            // A concurrent deletion of newer messages does not prevent that of the older ones.
             let newer = (log.len() as u64 - record.seq).max((existing.len() - index - 1) as u64);
             record.expire > 0 || (1..=newer).contains(&deletion.progress.rule.count)
         }
@@ -44,7 +44,7 @@ fn selected(m: &Model<'_>, deletion: &Deletion, (from, to): (u64, u64)) -> Resul
     Ok(records.map(|(_, record)| record.seq).filter(|seq| (from..=to).contains(seq)).collect())
 }
 
-/// The first step fixes the range, so that a delayed step cannot delete newer messages.
+/// Checks the first step, which determines the range so that a delayed step cannot delete newer messages.
 fn start(m: &Model<'_>, deletion: &Deletion, reply: &Reply<'_, Deletion>) -> Result {
     let Deletion { channel: key, actor, selection, .. } = deletion;
     let last_seq = m.get::<Log>(key).len() as u64;

@@ -32,7 +32,7 @@ fn patch_group(group: &mut Channel, patch: &GroupPatch) -> Result {
     patch_profile(&mut group.profile, &patch.profile)
 }
 
-/// Checks that `actor` may reach `uids` with an invitation, which counts like a message.
+/// Checks that `actor` may reach `uids` with an invitation, which needs the same permission as a message.
 fn check_invitations(m: &Model<'_>, actor: &Text, uids: &[Text]) -> Result {
     require(!kind::is_visitor(actor), ReasonCode::NOT_ALLOW_SEND)?;
     let ban = if m.is_system_account(actor) { Ok(()) } else { m.check_bans(actor) };
@@ -71,7 +71,7 @@ impl Rule for CreateGroup {
 }
 
 impl Model<'_> {
-    /// Returns whether a clock jump has started a new period for the daily quotas.
+    /// Returns whether the daily quotas have started a new period. After a clock jump, both results are possible.
     pub(super) fn may_be_another_day(&self) -> bool {
         self.h.has_clock_jump(self.context.window.1) && self.either()
     }

@@ -39,7 +39,7 @@ impl Message {
         if self.update.is_recalled { RECALLED_PAYLOAD } else { newest }
     }
 
-    /// Returns whether the message can be unread.
+    /// Returns whether the message is included in unread counts.
     pub fn counts(&self) -> bool {
         !self.is_silent && !self.update.is_recalled
     }
@@ -111,7 +111,7 @@ impl Model<'_> {
         lifetime_ms > 0 && self.has_passed((earliest + lifetime_ms, latest + lifetime_ms))
     }
 
-    /// Reads a channel with the given access. A user without access sees only the messages that name that user.
+    /// Reads a channel with the given access. A user without access sees only the messages addressed to that user.
     pub fn view(&self, reader: &Actor, key: &ChannelKey, access: Access, floor: u64) -> View {
         let log = self.get::<Log>(key);
         let deleted = self.get::<Deleted>(key);
@@ -229,8 +229,7 @@ impl Rule for Authorize {
     }
 }
 
-/// Returns whether `reader` may see a message with this `client_msg_no` that is not recalled, among the messages or the
-/// commands of a channel.
+/// Returns whether `reader` sees a message or a command of the channel that `matches` and is not recalled.
 fn can_stream(m: &Model<'_>, reader: &Actor, key: &ChannelKey, matches: impl Fn(&Record) -> bool) -> bool {
     let commands = ChannelKey { id: channel::command_id(&key.id), kind: key.kind };
     let has_message = |key| m.read(reader, key, 0).messages.iter().any(|m| matches(m) && !m.update.is_recalled);

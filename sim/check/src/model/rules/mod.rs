@@ -61,7 +61,7 @@ type Executions = Vec<(Result, Trace)>;
 
 /// The expected behavior of a request.
 pub(super) trait Rule: RequestSpec {
-    /// Executes the valid request on the model, and compares the result with `reply`.
+    /// Executes the request, which has passed validation, on the model, and compares the result with `reply`.
     fn apply(&self, m: &Model<'_>, reply: Reply<'_, Self>) -> Result;
 
     /// Returns all executions of the rule. `response` is `None` unless the call has succeeded.

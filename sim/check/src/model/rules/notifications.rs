@@ -1,6 +1,6 @@
 //! The devices that are notified, and the mentions that are listed (docs/guide/notifications.md).
 //!
-//! These rules reject surplus notifications. `model/notifications.rs` finds the missing ones.
+//! These rules reject unexpected notifications. `model/notifications.rs` finds the missing ones.
 
 use super::messages::Message;
 use super::{Failure, Reply, Result, Rule, ensure, expect, require};
@@ -18,12 +18,12 @@ use wukong_proto::mentions::Mentions;
 use wukong_proto::{Actor, ReasonCode, Text};
 
 impl Model<'_> {
-    /// Removes the registrations of a user whose device type is selected. `None` stands for any type.
+    /// Removes a user's registrations for whose device type `selects` returns `true`. `None` means any type.
     pub(super) fn end_registrations(&self, uid: &Text, selects: impl Fn(Option<u8>) -> bool + 'static) {
         self.update(uid, move |targets: &mut Targets| targets.retain(|target| !selects(target.device_flag)));
     }
 
-    /// Returns whether a message may have mentioned `uid`. Only the backend, the owner and the admins mention all.
+    /// Returns whether a message may have mentioned `uid`. Only the backend, owner and admins can mention all.
     fn may_mention(&self, uid: &Text, key: &ChannelKey, message: &Message) -> bool {
         let Mentions { all, uids } = Mentions::parse(&message.payload);
         let has_role = |m: &Model<'_>| m.get::<Channel>(key).role_of(&message.from_uid) != Role::Member;
@@ -31,7 +31,7 @@ impl Model<'_> {
         !kind::is_two_party(key.kind) && (uids.contains(uid) || mentions_all)
     }
 
-    /// Returns the unread messages of a user that are worth a notification.
+    /// Returns the unread messages of a user that can cause a notification.
     fn noteworthy(&self, uid: &Text, key: &ChannelKey) -> Vec<Message> {
         let reader = Actor::from_login_uid(uid.clone());
         let view = self.view(&reader, key, self.authorize(&reader, key, Action::Receive), 0);

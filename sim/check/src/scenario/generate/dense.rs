@@ -1,4 +1,4 @@
-//! Draws *dense* scenarios: short runs in which bursts of messages meet scarce resources, so that queues are long.
+//! Draws *dense* scenarios: short runs with bursts of messages and scarce resources, so that queues are long.
 
 use super::{Draw, Generator, faults, hooks, injection, settings, workloads};
 use crate::clock::{MS, US};
@@ -26,7 +26,7 @@ pub(super) const DRAWS: &[Draw] = &[
     ("injection", 400, 400, injection),
 ];
 
-/// The time for which the users are active.
+/// The time for which the users are active, in milliseconds.
 const ACTIVE_TIME: u64 = 6_000;
 
 /// Returns the time by which the slots have leaders and the users have logged in.
@@ -73,7 +73,7 @@ fn bursts(g: &mut Generator) {
     g.s.groups = vec![Groups { count, share: g.pick(&[800, 1_000]), ..Groups::default() }];
 }
 
-/// Large messages meet a write queue of 32 KiB per shard, and one disk stalls.
+/// Messages are large, the write queue holds 32 KiB per shard, and one disk stalls.
 fn small_queues(g: &mut Generator) {
     g.s.node.queue_divisor = 8_192 / u32::from(g.s.node.shards);
     g.s.populations.iter_mut().for_each(|p| p.payload = 2_000);
@@ -117,7 +117,7 @@ fn backend(g: &mut Generator) {
     g.s.backends.push(b);
 }
 
-/// Most faults start when a queue is long. The others start on a phase that they cause, or at a random time.
+/// Most faults start when a queue is long. The others start on another protocol phase, or at a random time.
 fn random_faults(g: &mut Generator) {
     g.victim = g.random_node();
     let node_faults = [K::Crash, K::Crash, K::Shutdown, K::Pause, K::DiskStall, K::DiskStall, K::ReadStall, K::Storm];

@@ -10,7 +10,7 @@ use crate::scenario::line::Nanos;
 /// The time by which all channels have quiesced, if the workload pauses at [`WARM_UP`].
 const QUIESCED_AT: u64 = WARM_UP + 12_000;
 
-/// Several voters are corrupt, so that none of them can be given up before rows are repaired in place.
+/// Several voters are corrupt, so that no store can be replaced before rows are repaired in place.
 pub(super) fn corrupt_voters(g: &mut Generator) {
     if g.s.node.nodes < 3 {
         return;
@@ -40,7 +40,7 @@ pub(super) fn corrupt_state(g: &mut Generator) {
     g.s.run.length = Nanos((at + 4_000) * MS);
 }
 
-/// The repairs take minutes, during which only the heartbeats cost CPU time.
+/// Reduces the shards and slots, because their heartbeats cost CPU time during the minutes that the repairs take.
 fn use_small_cluster(g: &mut Generator) {
     g.s.node.shards = 1;
     g.s.node.slots = g.s.node.slots.min(2);
@@ -49,7 +49,7 @@ fn use_small_cluster(g: &mut Generator) {
 
 fn add_bit_rot(g: &mut Generator, node: Target, at: u64, data: CorruptData, share: u32) {
     let scrub_delay = g.pick(&[0, 100_000]);
-    // A read of head rows fails for a whole page, so a row repair finds only a garbled one.
+    // An unreadable head row fails the read of its whole page, so a row repair can find only garbled ones.
     let is_garbled = data == CorruptData::Heads || g.rng.chance(400);
     let f = g.add(K::BitRot, node, at, scrub_delay);
     f.data = data;
@@ -57,7 +57,7 @@ fn add_bit_rot(g: &mut Generator, node: Target, at: u64, data: CorruptData, shar
     f.garbled = is_garbled;
 }
 
-/// A follower returns while the messages that it has missed are corrupt on the other voters. Its own rows follow.
+/// A follower restarts while the messages that it has missed are corrupt on the other voters. Later, so are its own.
 fn corrupt_messages(g: &mut Generator) {
     if g.s.retention.channels == 0 && g.rng.chance(700) {
         workloads::retention(g);
@@ -95,13 +95,13 @@ fn lost_voter(g: &mut Generator) {
     pause_workload(g);
 }
 
-/// The restart removes the channels from memory, from where the node would write their head rows again.
+/// Corrupts head rows and restarts the node, which would otherwise rewrite those rows from memory.
 fn restart_with_corrupt_heads(g: &mut Generator, node: Target) {
     add_bit_rot(g, node, QUIESCED_AT + 1, CorruptData::Heads, 400);
     g.add(K::Crash, node, QUIESCED_AT + 2, 100);
 }
 
-/// A channel that continues without a voter would no longer match that voter's log.
+/// Stops the workload, because a channel that advanced without a voter would no longer match that voter's log.
 fn pause_workload(g: &mut Generator) {
     g.add_idle(WARM_UP, 1_000_000);
     g.s.run.length = Nanos((QUIESCED_AT + 2_000) * MS);
