@@ -86,6 +86,14 @@ macro_rules! request_kinds {
                 $(ApiRequest::$name(request) => request.check().is_ok(),)*
             }
         }
+
+        /// Returns the request as the HTTP layer would pass it on, or `None` if that layer would reject it.
+        fn normalized(mut request: ApiRequest) -> Option<ApiRequest> {
+            match &mut request {
+                $(ApiRequest::$name(request) => request.normalize_and_check().ok()?,)*
+            }
+            Some(request)
+        }
     };
 }
 
@@ -223,7 +231,8 @@ impl Pools {
             }
         }
         self.restrict(&mut request, subject, rng);
-        request
+        // The core must not rely on the checks of the HTTP layer, so it also gets the requests that fail them.
+        normalized(request.clone()).unwrap_or(request)
     }
 
     /// Keeps a request from disturbing the other workloads, and sets the fields that depend on each other.

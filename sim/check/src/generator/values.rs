@@ -10,7 +10,7 @@ use wukong_api::ids::channel::{SYSTEM_UID, peer};
 use wukong_api::ids::{channel_type, kind, slot_of};
 use wukong_proto::{Flags, Setting};
 
-const INVALID_NAMES: [&str; 4] = ["", "chat-a#b", "chat-x____cmd", "chat-\u{7}"];
+const INVALID_NAMES: [&str; 5] = ["", "chat-a#b", "chat-a,b", "chat-x____cmd", "chat-\u{7}"];
 const WORDS: [&str; 4] = ["chat-alpha", "chat-beta", "chat-你好", ""];
 /// The requests in which a key of the person type names one user instead of a chat.
 const USER_RECORD_REQUESTS: [&str; 7] =
@@ -169,9 +169,11 @@ impl Source<'_> {
                     format!("chat-{number}")
                 }
             }
-            (_, "after" | "event_key" | "topic") => self.mostly("", 200, &[any_user]).into(),
+            (_, "event_key") => self.mostly("", 200, &[any_user, any_user, "__finish__"]).into(),
+            (_, "after" | "topic") => self.mostly("", 200, &[any_user]).into(),
             (_, "emoji") => self.pick(&["👍", "👍", "❤️", "😂", ""]).into(),
             (_, "content_type") => self.mostly("image/png", 200, &["text/html", "png"]).into(),
+            (_, "name" | "avatar") if self.rng.chance(50) => self.pick(&INVALID_NAMES).into(),
             (_, "avatar") => format!("/{}", self.any_file(|_, _| true).unwrap_or_default()),
             (_, "address" | "device_id" | "token") => format!("chat-{}", self.rng.below(4)),
             _ => self.pick(&WORDS).into(),

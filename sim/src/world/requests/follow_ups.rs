@@ -1,5 +1,6 @@
 //! Handles responses like a client: remembers IDs, reads the next page, and keeps the position in each feed.
 
+use super::scripts::PINNED_TOPIC;
 use super::{Job, World};
 use crate::state_machine::SimStateMachine;
 use std::collections::BTreeMap;
@@ -7,12 +8,12 @@ use wukong_check::generator::{KnownMessage, kind_of};
 use wukong_check::history::requests::{RequestCall, RequestHistory};
 use wukong_check::rng::Rng;
 use wukong_core::api::{
-    ApiRequest, ApiResponse, CheckFile, ConversationState, ConversationSync, FileState, FileTimeouts,
-    ListConversations, ReadUpdates, RemoveFile, RetryPolicy,
+    ApiRequest, ApiResponse, ChangeCursor, ChannelLocator, CheckFile, ConversationState, ConversationSync, FileState,
+    FileTimeouts, ListConversations, PinMessage, ReadUpdates, RemoveFile, RetryPolicy,
 };
-use wukong_core::ids::ChannelKey;
 use wukong_core::ids::channel::{person_key, stored_key_for_send};
-use wukong_proto::Text;
+use wukong_core::ids::{ChannelKey, channel_type};
+use wukong_proto::{Actor, Text};
 
 /// Identifies a feed that one user follows: the kind of request, the uid, and the channel if there is one.
 pub(super) type ChainKey = (&'static str, Text, ChannelKey);
@@ -48,7 +49,14 @@ fn next_sync(history: &RequestHistory, call: &RequestCall, query: &ConversationS
     }
     let last_seqs =
         entries.iter().filter_map(|((id, kind), entry)| Some(((*id).clone(), *kind, entry.recents.first()?.seq)));
-    ConversationSync { version, last_seqs: last_seqs.collect(), is_small: false, ..query.clone() }
+    // After a restore, a device can have a conversation that the server lacks.
+    let lost = call.previous.is_none().then(|| ("chat-lost".into(), channel_type::GROUP, 7));
+    ConversationSync { version, last_seqs: last_seqs.chain(lost).collect(), is_small: false, ..query.clone() }
+}
+
+/// Clients get and return a cursor as text.
+fn as_text_and_back(cursor: ChangeCursor) -> Option<ChangeCursor> {
+    ChangeCursor::parse(&cursor.to_string())
 }
 
 /// Returns the request that continues after the response to `call`, and whether a client sends it at once.
@@ -56,19 +64,19 @@ pub(super) fn continuation(history: &RequestHistory, call: &RequestCall) -> Opti
     let mut request = call.request.clone();
     let is_needed = match (&mut request, call.response.as_ref()?) {
         (ApiRequest::ReadUpdates(query), ApiResponse::Updates(page)) => {
-            query.cursor = Some(page.next);
+            query.cursor = as_text_and_back(page.next);
             page.more
         }
         (ApiRequest::ReadReactions(request), ApiResponse::Reactions(page)) => {
-            request.query.cursor = Some(page.next);
+            request.query.cursor = as_text_and_back(page.next);
             page.more
         }
         (ApiRequest::SyncConversationSettings(query), ApiResponse::SettingsChanges(page)) => {
-            query.cursor = Some(page.next);
+            query.cursor = as_text_and_back(page.next);
             page.more
         }
         (ApiRequest::SyncReadState(request), ApiResponse::ReadStateChanges(page)) => {
-            request.page.cursor = Some(page.next);
+            request.page.cursor = as_text_and_back(page.next);
             page.more
         }
         (ApiRequest::ConversationSync(query), ApiResponse::Conversations(_)) => {
@@ -123,6 +131,11 @@ impl<M: SimStateMachine> World<M> {
         match (&call.request, &call.response) {
             (ApiRequest::Send(send), Some(ApiResponse::Sent(sent))) if sent.seq > 0 && !send.flags.sync_once() => {
                 let Ok(key) = stored_key_for_send(&send.from_uid, &send.channel_id, send.channel_type) else { return };
+                if send.topic == PINNED_TOPIC {
+                    let locator = ChannelLocator::new(Actor::Backend, key.id.clone(), key.kind);
+                    let pin = PinMessage { locator, message_id: sent.message_id, is_pinned: true, floor: 0 };
+                    workload.queued.push_front(Job::retried(pin, None));
+                }
                 let message = KnownMessage { id: sent.message_id, seq: sent.seq, version: 0, send: (**send).clone() };
                 pools.messages.entry(key).or_default().push(message);
             }

@@ -9,12 +9,32 @@ use wukong_core::api::notifications::{ListMentions, NotificationTarget, Register
 use wukong_core::api::{
     ApiRequest, ChangeGroup, ChangeList, ChannelLocator, CheckFile, ConversationChannels, ConversationSync,
     CountUnread, CreateGroup, GroupOp, ListChange, ListConversations, MessageSync, ReadChannel, ReadList, ReadPins,
-    ReadReceipts, Role, SetChannel, UserChannels,
+    ReadReceipts, Role, SendRequest, SetChannel, UserChannels,
 };
 use wukong_core::ids::channel::person_key;
 use wukong_core::ids::{ChannelKey, channel_type, kind};
 use wukong_core::store::lists::{ChannelFlags, ListKind};
 use wukong_proto::{Actor, Text};
+
+/// The topic of the messages that the backend pins after it has sent them.
+pub(super) const PINNED_TOPIC: &str = "chat-pinned";
+
+/// Returns one message more than a channel can have pinned.
+fn messages_to_pin(key: &ChannelKey) -> impl Iterator<Item = ApiRequest> {
+    (0..=50).map(|number| {
+        let send = SendRequest { channel_id: key.id.clone(), channel_type: key.kind, wait: true, ..<_>::default() };
+        let payload = format!(r#"{{"pinned":{number}}}"#);
+        let client_msg_no = format!("{PINNED_TOPIC}-{number}").into();
+        let subscribers = Vec::from_iter((number == 1).then(|| USERS[1].into()));
+        SendRequest { topic: PINNED_TOPIC.into(), payload: payload.into(), client_msg_no, subscribers, ..send }.into()
+    })
+}
+
+/// Returns the request that makes `uid` an admin of a group.
+fn promote(key: &ChannelKey, uid: &Text) -> ApiRequest {
+    let op = GroupOp::SetRole(Role::Admin);
+    ChangeGroup { actor: Actor::Backend, channel: key.clone(), op, uids: vec![uid.clone()] }.into()
+}
 
 /// Returns the requests that create a channel with these members. The first user owns the groups.
 fn create_channel(key: &ChannelKey, members: Vec<Text>) -> Vec<ApiRequest> {
@@ -77,12 +97,19 @@ impl<M: SimStateMachine> World<M> {
             requests.push(SetChannel { channel: person_key(uid), flags }.into());
         }
         for key in &self.requests.pools.channels {
-            let members = USERS[1..5].iter().filter(|_| rng.chance(700)).map(|uid| Text::from(*uid));
-            requests.extend(create_channel(key, members.collect()));
+            let members = Vec::from_iter(USERS[1..5].iter().filter(|_| rng.chance(700)).map(|uid| Text::from(*uid)));
+            requests.extend(create_channel(key, members.clone()));
+            let admins = members.iter().filter(|_| key.kind == channel_type::GROUP && rng.chance(300));
+            requests.extend(admins.map(|uid| promote(key, uid)));
         }
         for uid in USERS.map(Text::from).into_iter().filter(|_| rng.chance(500)) {
             let target = NotificationTarget { device_id: uid.clone(), address: uid.clone(), ..<_>::default() };
             requests.push(RegisterTarget { uid, target, login_index: None }.into());
+        }
+        if let Some(key) = self.requests.pools.channels.first().filter(|key| key.kind == channel_type::GROUP)
+            && rng.chance(80)
+        {
+            requests.extend(messages_to_pin(key));
         }
         self.requests.setup = self.select_actions("request-setup", requests).into();
         let first = self.requests.setup.front().map(|request| Job::retried(request.clone(), None));

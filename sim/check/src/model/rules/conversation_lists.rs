@@ -132,7 +132,10 @@ fn check_synced(
             listed.expect_entry(entry, query.msg_count.min(1_000) as usize, client_seq.max(read_to))
         }
         (None, _) if may_omit => Ok(()),
-        (None, None) => ensure(known.is_none() || query.only_unread, format_args!("the removal of the conversation")),
+        (None, None) => {
+            let is_foreign = client_seq > 0 && query.version > 0 && known_entry(m, key).is_none();
+            ensure(!(known.is_some() || is_foreign) || query.only_unread, format_args!("its removal"))
+        }
         (None, Some(Listed { row, view })) if query.only_unread => {
             let is_new =
                 view.messages.last().is_some_and(|newest| newest.seq > client_seq) || client_seq > view.last_seq;
@@ -164,7 +167,10 @@ impl Rule for ConversationSync {
         ensure(count <= capacity, format_args!("at most {capacity} conversations"))?;
         let newest = entries.iter().filter_map(|entry| entry.recents.first()).filter(|record| !record.is_tombstone());
         ensure(newest.rev().is_sorted_by_key(|record| record.order_key()), format_args!("the newest one first"))?;
-        m.for_each_channel(entries.iter().map(stored_key), |key| {
+        let named = self.last_seqs.iter().filter_map(|(id, kind, _)| resolve(&self.uid, id, *kind).ok());
+        let mut omitted = BTreeSet::from_iter(named.filter(|_| self.version > 0));
+        omitted.retain(|key| entries.iter().all(|entry| stored_key(entry) != *key));
+        m.for_each_channel(entries.iter().map(stored_key).chain(omitted), |key| {
             let entry = entries.iter().find(|entry| stored_key(entry) == *key);
             check_synced(m, self, key, entry, entries.len() >= capacity || self.page > 1)
         })
