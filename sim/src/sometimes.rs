@@ -656,6 +656,10 @@ fn missing_with_changes(coverage: &Coverage) -> Vec<String> {
     all.chain(below_floor.map(|(name, _)| *name)).map(str::to_owned).collect()
 }
 
+/// The requests that only other workloads send with valid arguments. The model must check a success of all others.
+const ONLY_REJECTED_REQUESTS: [&str; 5] =
+    ["DropDeadLetter", "Import", "ReadDeadLetter", "RetryDeadLetter", "TransferSlot"];
+
 /// Returns the names of the required counters that are still 0. Every input, request and kind of register is required.
 /// In a cluster, a fault must also have started on every protocol phase. If some runs had membership changes, the
 /// result includes `missing_with_changes`.
@@ -667,6 +671,12 @@ pub fn missing_required(coverage: &Coverage) -> Vec<String> {
         if is_cluster { (REQUIRED_IN_CLUSTERS, ProtocolPhase::COMMON) } else { (&[][..], &[][..]) };
     let required_variants = (variants::INPUTS.iter().map(|name| ("input", *name)))
         .chain(generator::KINDS.iter().map(|name| ("request", *name)))
+        .chain(
+            generator::KINDS
+                .iter()
+                .filter(|name| !ONLY_REJECTED_REQUESTS.contains(name))
+                .map(|name| ("success", *name)),
+        )
         .chain(Kind::ALL.map(|(_, name)| ("register", name)))
         .chain(Site::ALL.iter().filter(|_| has_changes(coverage)).map(|(_, name)| ("site", *name)))
         .chain(phases.iter().chain(ProtocolPhase::SATURATION).map(|phase| ("phase", phase.name())))

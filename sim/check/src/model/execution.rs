@@ -193,7 +193,12 @@ impl<'a> Model<'a> {
     /// Returns whether the servers' clocks have passed a time that is known to be within `bounds`, in Unix
     /// milliseconds.
     pub fn has_passed(&self, bounds: (u64, u64)) -> bool {
+        self.call().wall_ms.0 > bounds.1 || (self.overlaps_call(bounds) && self.either())
+    }
+
+    /// Returns whether the servers' clocks may have been within `bounds` during the call.
+    pub fn overlaps_call(&self, bounds: (u64, u64)) -> bool {
         let (earliest, latest) = self.call().wall_ms;
-        earliest > bounds.1 || (latest >= bounds.0 && self.either())
+        earliest <= bounds.1 && bounds.0 <= latest
     }
 }

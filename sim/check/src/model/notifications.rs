@@ -68,6 +68,18 @@ fn is_due(
         && oracle.always(at_end, |m| !m.get::<Deleted>(key).contains(&seq) && !m.get::<Updates>(key).contains_key(&seq))
 }
 
+/// Returns whether the last pending message of an attempt is a mention that may have been removed.
+fn ends_with_removed_mention(oracle: &Oracle<'_>, Attempt { call, prepared, .. }: &Attempt<'_>) -> bool {
+    let NotificationAttempt { entry, seq, .. } = &prepared.attempt;
+    oracle.could((call.started, call.ended), |m| {
+        let Some(last) = m.get::<Log>(&entry.channel).get(*seq as usize - 1).cloned() else { return false };
+        let Mentions { all, uids } = Mentions::parse(&last.record.payload);
+        let is_recalled = m.get::<Updates>(&entry.channel).get(seq).is_some_and(|update| update.is_recalled);
+        let is_removed = is_recalled || last.record.expire > 0 || m.get::<Deleted>(&entry.channel).contains(seq);
+        is_removed && (all || uids.contains(&entry.uid))
+    })
+}
+
 /// Describes a device that gets a message of which it has already been notified.
 fn find_repeated(attempts: &[Attempt<'_>]) -> Option<(u64, String)> {
     attempts.iter().find_map(|Attempt { call, prepared, .. }| {
@@ -118,7 +130,8 @@ pub(super) fn check(oracle: &Oracle<'_>) -> Result<u64, Violation> {
                 continue;
             }
             let window = (oracle.sent_at(stored), first.map_or(u64::MAX, |first| first.call.ended));
-            if is_due(oracle, (uid, target), key, stored, window) {
+            let has_lost_mention = || first.is_some_and(|first| ends_with_removed_mention(oracle, first));
+            if is_due(oracle, (uid, target), key, stored, window) && !h.exempts("NOTIFY: KI-465", has_lost_mention()) {
                 let message =
                     format!("{} of {uid} is not notified of seq {} of {}", target.address, record.seq, key.id);
                 return Err(Violation::new("MODEL", window.1, message));

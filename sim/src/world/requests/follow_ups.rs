@@ -1,6 +1,6 @@
 //! Handles responses like a client: remembers IDs, reads the next page, and keeps the position in each feed.
 
-use super::scripts::PINNED_TOPIC;
+use super::scripts::pin_after;
 use super::{Job, World};
 use crate::state_machine::SimStateMachine;
 use std::collections::BTreeMap;
@@ -8,12 +8,12 @@ use wukong_check::generator::{KnownMessage, kind_of};
 use wukong_check::history::requests::{RequestCall, RequestHistory};
 use wukong_check::rng::Rng;
 use wukong_core::api::{
-    ApiRequest, ApiResponse, ChangeCursor, ChannelLocator, CheckFile, ConversationState, ConversationSync, FileState,
-    FileTimeouts, ListConversations, PinMessage, ReadUpdates, RemoveFile, RetryPolicy,
+    ApiRequest, ApiResponse, ChangeCursor, CheckFile, ConversationState, ConversationSync, FileState, FileTimeouts,
+    ListConversations, ReadUpdates, RemoveFile, RetryPolicy,
 };
 use wukong_core::ids::channel::{person_key, stored_key_for_send};
 use wukong_core::ids::{ChannelKey, channel_type};
-use wukong_proto::{Actor, Text};
+use wukong_proto::Text;
 
 /// Identifies a feed that one user follows: the kind of request, the uid, and the channel if there is one.
 pub(super) type ChainKey = (&'static str, Text, ChannelKey);
@@ -121,6 +121,7 @@ impl<M: SimStateMachine> World<M> {
         let call = &history.calls[index];
         if workload.setup.front() == Some(&job.request) {
             workload.setup.pop_front();
+            pin_after(call).into_iter().for_each(|pin| workload.setup.push_front(pin));
             workload.queued.extend(workload.setup.front().map(|next| Job::retried(next.clone(), None)));
         }
         if let Some((next, is_needed)) = continuation(history, call) {
@@ -131,11 +132,6 @@ impl<M: SimStateMachine> World<M> {
         match (&call.request, &call.response) {
             (ApiRequest::Send(send), Some(ApiResponse::Sent(sent))) if sent.seq > 0 && !send.flags.sync_once() => {
                 let Ok(key) = stored_key_for_send(&send.from_uid, &send.channel_id, send.channel_type) else { return };
-                if send.topic == PINNED_TOPIC {
-                    let locator = ChannelLocator::new(Actor::Backend, key.id.clone(), key.kind);
-                    let pin = PinMessage { locator, message_id: sent.message_id, is_pinned: true, floor: 0 };
-                    workload.queued.push_front(Job::retried(pin, None));
-                }
                 let message = KnownMessage { id: sent.message_id, seq: sent.seq, version: 0, send: (**send).clone() };
                 pools.messages.entry(key).or_default().push(message);
             }

@@ -4,12 +4,13 @@ use super::follow_ups::continuation;
 use super::{Job, World};
 use crate::state_machine::SimStateMachine;
 use wukong_check::generator::{FIRST_GROUP, USERS};
+use wukong_check::history::requests::RequestCall;
 use wukong_check::rng::Rng;
 use wukong_core::api::notifications::{ListMentions, NotificationTarget, RegisterTarget};
 use wukong_core::api::{
-    ApiRequest, ChangeGroup, ChangeList, ChannelLocator, CheckFile, ConversationChannels, ConversationSync,
-    CountUnread, CreateGroup, GroupOp, ListChange, ListConversations, MessageSync, ReadChannel, ReadList, ReadPins,
-    ReadReceipts, Role, SendRequest, SetChannel, UserChannels,
+    ApiRequest, ApiResponse, ChangeGroup, ChangeList, ChannelLocator, CheckFile, ConversationChannels,
+    ConversationSync, CountUnread, CreateGroup, GroupOp, ListChange, ListConversations, MessageSync, PinMessage,
+    ReadChannel, ReadList, ReadPins, ReadReceipts, Role, SendRequest, SetChannel, UserChannels,
 };
 use wukong_core::ids::channel::person_key;
 use wukong_core::ids::{ChannelKey, channel_type, kind};
@@ -17,7 +18,7 @@ use wukong_core::store::lists::{ChannelFlags, ListKind};
 use wukong_proto::{Actor, Text};
 
 /// The topic of the messages that the backend pins after it has sent them.
-pub(super) const PINNED_TOPIC: &str = "chat-pinned";
+const PINNED_TOPIC: &str = "chat-pinned";
 
 /// Returns one message more than a channel can have pinned.
 fn messages_to_pin(key: &ChannelKey) -> impl Iterator<Item = ApiRequest> {
@@ -28,6 +29,14 @@ fn messages_to_pin(key: &ChannelKey) -> impl Iterator<Item = ApiRequest> {
         let subscribers = Vec::from_iter((number == 1).then(|| USERS[1].into()));
         SendRequest { topic: PINNED_TOPIC.into(), payload: payload.into(), client_msg_no, subscribers, ..send }.into()
     })
+}
+
+/// Returns the request that pins the message of `call`, if that is one of [`messages_to_pin`].
+pub(super) fn pin_after(call: &RequestCall) -> Option<ApiRequest> {
+    let (ApiRequest::Send(send), Some(ApiResponse::Sent(sent))) = (&call.request, &call.response) else { return None };
+    let locator = ChannelLocator::new(Actor::Backend, send.channel_id.clone(), send.channel_type);
+    let pin = PinMessage { locator, message_id: sent.message_id, is_pinned: true, floor: 0 };
+    (send.topic == PINNED_TOPIC).then(|| pin.into())
 }
 
 /// Returns the request that makes `uid` an admin of a group.
@@ -107,7 +116,8 @@ impl<M: SimStateMachine> World<M> {
             requests.push(RegisterTarget { uid, target, login_index: None }.into());
         }
         if let Some(key) = self.requests.pools.channels.first().filter(|key| key.kind == channel_type::GROUP)
-            && rng.chance(80)
+            && self.nodes.len() == 1
+            && rng.chance(150)
         {
             requests.extend(messages_to_pin(key));
         }

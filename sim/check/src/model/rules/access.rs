@@ -38,8 +38,9 @@ impl Model<'_> {
         let is_self = **uid == *owner;
         let owner = self.user(owner);
         require(!owner.denied.contains(uid), ReasonCode::IN_BLACKLIST)?;
-        let is_open = owner.flags.allow_stranger || !self.h.person_whitelist || is_assigned || is_self;
-        require(owner.allowed.contains(uid) || (is_open && !owner.flags.whitelist_only), ReasonCode::NOT_IN_WHITELIST)
+        let is_open = owner.flags.allow_stranger || !self.h.person_whitelist || is_assigned;
+        let needs_entry = !is_open || (owner.flags.whitelist_only && !is_self);
+        require(owner.allowed.contains(uid) || !needs_entry, ReasonCode::NOT_IN_WHITELIST)
     }
 
     /// Decides an action of `actor`. The system uid acts as the backend.

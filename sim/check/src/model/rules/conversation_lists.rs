@@ -80,7 +80,7 @@ impl Listed {
     fn expect_state(&self, entry: &api::Conversation) -> Result {
         let Self { row, view } = self;
         expect("the newest seq", entry.recents.first().map(|r| r.seq), view.messages.last().map(|m| m.seq))?;
-        expect("the unread count", entry.unread, row.unread(view))?;
+        row.expect_unread(view, entry.unread)?;
         expect("the floor", entry.floor, row.deleted_to.max(view.floor.min(view.last_seq)))
     }
 
@@ -224,10 +224,9 @@ fn check_summary(m: &Model<'_>, uid: &Text, key: &ChannelKey, page: &Conversatio
     expect_messages(&Vec::from_iter(&summary.last_message), view.messages.last())?;
     let state = (summary.read_seq, summary.deleted_to, summary.activated_ms > 0);
     expect("read_seq, deleted_to and the activation", state, (row.read_seq, row.deleted_to, row.is_activated))?;
-    ensure(
-        view.messages.is_empty() || summary.unread == row.unread(&view),
-        format_args!("{} unread", row.unread(&view)),
-    )?;
+    if !view.messages.is_empty() {
+        row.expect_unread(&view, summary.unread)?;
+    }
     Ok(true)
 }
 

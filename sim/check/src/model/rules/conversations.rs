@@ -31,6 +31,12 @@ impl Conversation {
         let is_marked = self.marked_seq.min(view.last_seq) > position.max(view.deleted_to);
         (count as u64).max(is_marked.into())
     }
+
+    /// Compares an unread count, which the server may have taken at another moment than it has read the messages.
+    pub(super) fn expect_unread(&self, view: &View, actual: u64) -> Result {
+        let expected = self.unread(view);
+        ensure(actual.abs_diff(expected) <= view.expiring, format_args!("the unread count {expected}, not {actual}"))
+    }
 }
 
 impl Settings {

@@ -73,6 +73,8 @@ pub(in crate::model) struct View {
     pub messages: Vec<Message>,
     /// Whether a page can be shorter than its limit, because it skips expired messages or has large ones.
     pub has_short_pages: bool,
+    /// The number of messages that expire during the call, so that a part of the response may still have them.
+    pub expiring: u64,
 }
 
 impl View {
@@ -104,13 +106,14 @@ pub(super) fn expect_messages<'a>(records: &[&Record], messages: impl IntoIterat
     messages.iter().zip(records).try_for_each(|(message, record)| message.expect_same(record))
 }
 
-impl Model<'_> {
-    pub fn has_expired(&self, stored: &StoredMessage) -> bool {
-        let (earliest, latest) = stored.timestamp_ms;
-        let lifetime_ms = u64::from(stored.record.expire) * 1_000;
-        lifetime_ms > 0 && self.has_passed((earliest + lifetime_ms, latest + lifetime_ms))
-    }
+/// Returns the bounds of the time at which a message expires, in Unix milliseconds. `None` means never.
+fn expiry_ms(stored: &StoredMessage) -> Option<(u64, u64)> {
+    let (earliest, latest) = stored.timestamp_ms;
+    let lifetime_ms = u64::from(stored.record.expire) * 1_000;
+    (lifetime_ms > 0).then_some((earliest + lifetime_ms, latest + lifetime_ms))
+}
 
+impl Model<'_> {
     /// Reads a channel with the given access. A user without access sees only the messages addressed to that user.
     pub fn view(&self, reader: &Actor, key: &ChannelKey, access: Access, floor: u64) -> View {
         let log = self.get::<Log>(key);
@@ -127,6 +130,7 @@ impl Model<'_> {
             deleted_to: (floor.min(last_seq)..last_seq).find(|seq| !deleted.contains(&(seq + 1))).unwrap_or(last_seq),
             messages: Vec::new(),
             has_short_pages: false,
+            expiring: 0,
         };
         let original = Rc::default();
         for stored in log.iter().filter(|stored| stored.record.seq > floor && !deleted.contains(&stored.record.seq)) {
@@ -135,7 +139,9 @@ impl Model<'_> {
                 [] => view.has_access,
                 _ => has_backend_rights(reader) || record.is_visible_to(reader.login_uid()),
             };
-            let has_expired = is_visible && self.has_expired(stored);
+            let expiry = expiry_ms(stored).filter(|_| is_visible);
+            let has_expired = expiry.is_some_and(|expiry| self.has_passed(expiry));
+            view.expiring += u64::from(expiry.is_some_and(|expiry| self.overlaps_call(expiry)));
             let message =
                 Message { stored: stored.clone(), update: updates.get(&record.seq).unwrap_or(&original).clone() };
             view.has_short_pages |= has_expired || record.payload.len().max(message.content().len()) > 100_000;

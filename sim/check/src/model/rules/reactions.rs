@@ -2,7 +2,7 @@
 
 use super::{Reply, Result, Rule, ensure, expect, limit, require};
 use crate::model::execution::Model;
-use crate::model::state::{Channel, Pins, Reactions};
+use crate::model::state::{Channel, Deleted, Pins, Reactions, Updates};
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_api::api::{ApiResponse, PinMessage, React, ReactionSummaries, ReadPins, ReadReactions, Role};
 use wukong_api::error::ErrorCode;
@@ -36,7 +36,17 @@ impl Model<'_> {
         let actual = summaries.iter().map(|(seq, summary)| {
             (*seq, (summary.counts.iter().map(|(emoji, count)| (emoji, *count)).collect(), summary.own.clone()))
         });
-        expect("the reactions", actual.collect(), expected)
+        let mut actual = BTreeMap::from_iter(actual);
+        // The server reads the summaries after the messages, and a removed message loses its reactions.
+        let differing = actual.keys().chain(expected.keys()).filter(|seq| actual.get(seq) != expected.get(seq));
+        for seq in BTreeSet::from_iter(differing.copied()) {
+            let is_recalled = |m: &Model<'_>| m.get::<Updates>(key).get(&seq).is_some_and(|update| update.is_recalled);
+            if expected.contains_key(&seq) && self.could(|m| m.get::<Deleted>(key).contains(&seq) || is_recalled(m)) {
+                actual.remove(&seq);
+                expected.remove(&seq);
+            }
+        }
+        expect("the reactions", actual, expected)
     }
 }
 
