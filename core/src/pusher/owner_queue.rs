@@ -214,7 +214,7 @@ impl OwnerQueue {
             // The empty batch keeps its place, so that the sequence numbers complete in order.
             let deliveries = core::mem::take(&mut batch.deliveries);
             for recipient in core::mem::take(&mut batch.conns) {
-                deliveries.iter().for_each(|delivery| self.send(ctx, owner, recipient, delivery.clone()));
+                deliveries.iter().for_each(|delivery| _ = self.send(ctx, owner, recipient, delivery.clone()));
             }
         }
         let is_queued = !batch.conns.is_empty();
@@ -240,15 +240,24 @@ impl OwnerQueue {
             && batch.channel().is_some_and(|channel| !self.channels.index_and_find(&self.batches, channel))
     }
 
-    fn send(&self, ctx: &mut Router, owner: ShardAddr, recipient: (ConnId, SlotId, Epoch), delivery: Arc<Delivery>) {
+    /// Sends one delivery, and returns `false` if its connection is skipped.
+    fn send(
+        &self,
+        ctx: &mut Router,
+        owner: ShardAddr,
+        recipient: (ConnId, SlotId, Epoch),
+        delivery: Arc<Delivery>,
+    ) -> bool {
         let (conn_id, slot, epoch) = recipient;
         let conn = ConnRef { shard: owner, id: conn_id };
         let is_origin = delivery.origin == Some(conn);
         // Skip the connection that sent the message, and the kicked connections. A kick bypasses this queue and
         // arrives first, so the owner would discard the delivery.
-        if !is_origin && !self.kicked.contains(&(conn_id, epoch)) {
+        let is_needed = !is_origin && !self.kicked.contains(&(conn_id, epoch));
+        if is_needed {
             ctx.send_work(owner, Work::Deliver { conn, delivery, slot, epoch });
         }
+        is_needed
     }
 
     fn try_admit(&mut self, ctx: &Ctx, batch: &OwnerBatch) -> bool {
@@ -287,9 +296,10 @@ impl OwnerQueue {
                     ctx.wait_for_credit(owner, WorkClass::Deliver, PusherRun::OwnerQueue(owner));
                     return handled;
                 }
-                self.send(ctx, owner, batch.conns[conn_index], delivery.clone());
+                if self.send(ctx, owner, batch.conns[conn_index], delivery.clone()) {
+                    self.overtaken_events = 0;
+                }
                 handled += events;
-                self.overtaken_events = 0;
                 self.delivered += 1;
             }
             self.sent_seq = batch.push_seq;
