@@ -125,6 +125,7 @@ pub struct Pools {
     pub now_ms: u64,
     /// The weight of each of [`KINDS`].
     weights: Vec<u32>,
+    seed: u64,
     slots: u16,
     /// Whether messages may expire. After a clock jump, the model would not know when they do.
     has_expiry: bool,
@@ -137,9 +138,11 @@ pub struct Pools {
 /// The channel, the message and the user that the requests of one burst have in common.
 #[derive(Clone, Debug)]
 pub struct Subject {
-    channel: ChannelKey,
+    /// The channel, in stored form.
+    pub channel: ChannelKey,
     message: KnownMessage,
-    user: Text,
+    /// The user.
+    pub user: Text,
 }
 
 impl Pools {
@@ -176,6 +179,7 @@ impl Pools {
         Self {
             channels,
             weights: KINDS.iter().map(weight).collect(),
+            seed: s.seed,
             slots: s.node.slots,
             has_expiry: s.faults.iter().all(|fault| fault.kind != FaultKind::ClockJump),
             has_long_lists: s.node.page_size.0.is_none(),

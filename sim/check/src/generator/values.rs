@@ -6,6 +6,7 @@
 use super::USERS;
 use super::source::Source;
 use crate::history::requests::SPAM;
+use crate::rng::Rng;
 use wukong_api::ids::channel::{SYSTEM_UID, peer};
 use wukong_api::ids::{channel_type, kind, slot_of};
 use wukong_proto::{Flags, Setting};
@@ -21,8 +22,11 @@ impl Source<'_> {
         *self.rng.pick(items)
     }
 
-    /// Returns `usual`, or with the probability `per_mille` one of `others`.
+    /// Returns `usual`, or with the probability `per_mille` one of `others`. Each seed has some fields in which the
+    /// others are much more frequent (swarm testing).
     fn mostly<T: Copy>(&mut self, usual: T, per_mille: u32, others: &[T]) -> T {
+        let is_frequent = Rng::fork(self.pools.seed, self.field, 0).chance(200);
+        let per_mille = if is_frequent { (5 * per_mille).min(600) } else { per_mille };
         if self.rng.chance(per_mille) { self.pick(others) } else { usual }
     }
 
@@ -214,7 +218,7 @@ impl Source<'_> {
 
     /// Returns a unique payload, which may mention users, link a file or be rejected by the interceptor.
     fn payload(&mut self) -> String {
-        let content = self.mostly("你好", 50, &[SPAM]);
+        let content = self.mostly("你好", if self.request == "Send" { 30 } else { 150 }, &[SPAM]);
         let mut fields = format!(r#""n":{},"content":"{content}""#, self.number);
         if self.request == "Send" {
             let subject = self.subject;

@@ -116,14 +116,18 @@ impl<M: SimStateMachine> World<M> {
 
     /// Handles the definite result of the call with this `index`.
     pub(super) fn follow_up(&mut self, index: usize, job: &Job) {
+        if self.requests.setup.pop_front_if(|request| *request == job.request).is_some() {
+            pin_after(&self.history.requests.calls[index])
+                .into_iter()
+                .for_each(|pin| self.requests.setup.push_front(pin));
+            match self.requests.setup.front() {
+                Some(next) => self.requests.queued.push_back(Job::retried(next.clone(), None)),
+                None => self.plan_feed_reads(),
+            }
+        }
         let workload = &mut self.requests;
         let history = &self.history.requests;
         let call = &history.calls[index];
-        if workload.setup.front() == Some(&job.request) {
-            workload.setup.pop_front();
-            pin_after(call).into_iter().for_each(|pin| workload.setup.push_front(pin));
-            workload.queued.extend(workload.setup.front().map(|next| Job::retried(next.clone(), None)));
-        }
         if let Some((next, is_needed)) = continuation(history, call) {
             workload.chains.extend(chain_key(&call.request).map(|key| (key, index)));
             workload.queued.extend(is_needed.then(|| Job::retried(next, Some(index))));

@@ -132,8 +132,8 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Runs one action of a burst. Most bursts are a few requests that race each other. Some repeat one kind of request
-    /// often enough to reach a limit.
+    /// Runs one action of a burst. Most bursts are a few requests that race each other, and many end with a read of
+    /// their effects. Some repeat one kind of request often enough to reach a limit.
     pub(super) fn on_request_action(&mut self, burst: u64, position: u64) {
         if self.phase != Phase::Active {
             return;
@@ -141,6 +141,8 @@ impl<M: SimStateMachine> World<M> {
         let mut shared = Rng::fork(self.scenario.seed, "request burst", burst);
         let is_repetition = shared.chance(4);
         let length = *shared.pick(if is_repetition { &[25, 60] } else { &[1, 1, 2, 2, 3, 4] });
+        let has_one_kind = is_repetition || shared.chance(250);
+        let ends_with_read = shared.chance(350);
         let mut delays = self.schedule_rng("requests");
         if position == 0 {
             let delay = delays.around(self.scenario.requests.think.0).min(self.time_until_burst_at_fault());
@@ -149,6 +151,8 @@ impl<M: SimStateMachine> World<M> {
         if position + 1 < length {
             let delay = if is_repetition { 15 * MS } else { *delays.pick(&[0, MS / 10, MS, 5 * MS]) };
             self.schedule(delay, Event::RequestAction { burst, position: position + 1 });
+        } else if position + 1 == length && ends_with_read {
+            self.schedule(delays.around(30 * MS), Event::RequestAction { burst, position: length });
         }
         let number = burst * BURST_MAX + position;
         if self.is_workload_paused() || self.requests.pending_calls() >= CALLS_MAX {
@@ -160,11 +164,17 @@ impl<M: SimStateMachine> World<M> {
         }
         self.requests.pools.now_ms = self.wall_clock_range().0;
         let pools = &self.requests.pools;
-        let kind = pools.kind(if is_repetition { &mut shared } else { &mut rng });
+        let kind = pools.kind(if has_one_kind { &mut shared } else { &mut rng });
         let subject = pools.subject(&mut shared, if is_repetition { position as usize } else { 0 });
-        let request = pools.generate(&mut rng, kind, &subject, number);
+        let request = if position == length {
+            rng.pick(&scripts::read_subject(&subject)).clone()
+        } else {
+            pools.generate(&mut rng, kind, &subject, number)
+        };
         if !multiplies_states(&request) || self.requests.open_changes() < OPEN_CHANGES_MAX {
             let job = self.continue_chain(request, &mut rng);
+            // An impatient client sends its request twice.
+            self.requests.queued.extend((job.retries > 0 && rng.chance(60)).then(|| job.clone()));
             self.requests.queued.push_back(job);
             self.start_request_jobs();
         }

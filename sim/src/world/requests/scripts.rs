@@ -3,14 +3,15 @@
 use super::follow_ups::continuation;
 use super::{Job, World};
 use crate::state_machine::SimStateMachine;
-use wukong_check::generator::{FIRST_GROUP, USERS};
+use wukong_check::generator::{FIRST_GROUP, Subject, USERS};
 use wukong_check::history::requests::RequestCall;
 use wukong_check::rng::Rng;
 use wukong_core::api::notifications::{ListMentions, NotificationTarget, RegisterTarget};
 use wukong_core::api::{
     ApiRequest, ApiResponse, ChangeGroup, ChangeList, ChannelLocator, CheckFile, ConversationChannels,
     ConversationSync, CountUnread, CreateGroup, GroupOp, ListChange, ListConversations, MessageSync, PinMessage,
-    ReadChannel, ReadList, ReadPins, ReadReceipts, Role, SendRequest, SetChannel, UserChannels,
+    ReadChannel, ReadList, ReadPins, ReadReactions, ReadReceipts, ReadUpdates, Role, SendRequest, SetChannel,
+    SyncConversationSettings, SyncReadState, UserChannels,
 };
 use wukong_core::ids::channel::person_key;
 use wukong_core::ids::{ChannelKey, channel_type, kind};
@@ -96,6 +97,28 @@ fn read_channel(key: &ChannelKey) -> Vec<ApiRequest> {
     ]
 }
 
+/// Returns the first reads of the feeds of a user, and of those of `channels` as that user sees them.
+fn read_feeds(uid: &Text, channels: &[ChannelKey]) -> Vec<ApiRequest> {
+    let page = SyncConversationSettings { uid: uid.clone(), cursor: None, limit: 2 };
+    let mut requests = vec![
+        ConversationSync { uid: uid.clone(), msg_count: 3, ..<_>::default() }.into(),
+        SyncReadState { page: page.clone() }.into(),
+        page.into(),
+    ];
+    for key in channels {
+        let locator = ChannelLocator::new(Actor::from_login_uid(uid.clone()), key.id.clone(), key.kind);
+        let query = ReadUpdates { locator, cursor: None, limit: 2, floor: 0 };
+        requests.extend([ReadReactions { query: query.clone() }.into(), query.into()]);
+    }
+    requests
+}
+
+/// Returns the reads that can show the effects of a burst.
+pub(super) fn read_subject(Subject { user, channel, .. }: &Subject) -> Vec<ApiRequest> {
+    let channels = std::slice::from_ref(channel);
+    [read_user(user, channels), read_feeds(user, channels), read_channel(channel)].concat()
+}
+
 impl<M: SimStateMachine> World<M> {
     /// Queues the requests that create the channels and register a device for most users.
     pub(super) fn plan_setup(&mut self) {
@@ -124,6 +147,15 @@ impl<M: SimStateMachine> World<M> {
         self.requests.setup = self.select_actions("request-setup", requests).into();
         let first = self.requests.setup.front().map(|request| Job::retried(request.clone(), None));
         self.requests.failed.extend(first);
+    }
+
+    /// Starts to follow the feeds of all users, and the first user's feeds of all channels. The final reads continue
+    /// each feed, so that it must report all changes of the run.
+    pub(super) fn plan_feed_reads(&mut self) {
+        let channels = |uid: &str| if uid == USERS[0] { &self.requests.pools.channels[..] } else { &[] };
+        let reads = USERS.iter().flat_map(|uid| read_feeds(&(*uid).into(), channels(uid))).collect();
+        let reads = self.select_actions("request-feeds", reads);
+        self.requests.queued.extend(reads.into_iter().map(|request| Job::once(request, None)));
     }
 
     /// Queues the reads of all users, channels, feeds and files.
