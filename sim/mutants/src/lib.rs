@@ -22,6 +22,8 @@ pub struct Mutant {
     pub bug: String,
     /// The simulation that must violate an invariant, if any.
     pub simulation: Option<Workload>,
+    /// A scenario file that several mutants share, relative to `tests/scenarios`. The simulation runs it first.
+    pub scenario: Option<PathBuf>,
     /// Tests that must pass without the mutant and fail with it. Each entry is a test binary followed by name filters.
     #[serde(default)]
     pub fails: Vec<String>,

@@ -114,8 +114,8 @@ fn explain(work_dir: &Path, mutants: &BTreeMap<String, Mutant>, generated_only: 
         workloads.push(workload.with_context(|| format!("{name} needs the simulation `single-node` or `cluster`"))?);
     }
     let build = Build::new(work_dir, mutants, ["build", "-p", "wukong-sim", "--bin", "sim"].into_iter())?;
-    for (number, (name, workload)) in mutants.keys().zip(workloads).enumerate() {
-        let search = build.search_args((!generated_only).then_some(name), workload)?;
+    for (number, ((name, mutant), workload)) in mutants.iter().zip(workloads).enumerate() {
+        let search = build.search_args(mutant, (!generated_only).then_some(name), workload)?;
         let status = command(&build.sim, Some(number)).args(search).arg("--shrink").status()?;
         ensure!(!status.success(), "{name} survived: no run violates an invariant");
         ensure!(status.code() == Some(1), "the search for a failure of {name} ended with {status}");
@@ -164,7 +164,10 @@ impl Build {
     /// Runs all checks of a mutant. Returns a description of the first one. `prefix` starts the names of the mutant's
     /// scenario files. With `None`, no file is used.
     fn check(&self, number: usize, mutant: &Mutant, prefix: Option<&str>) -> Result<String> {
-        let details = mutant.simulation.map(|workload| self.simulate(number, prefix, workload)).transpose()?;
+        let details = mutant
+            .simulation
+            .map(|workload| self.simulate(number, &self.search_args(mutant, prefix, workload)?))
+            .transpose()?;
         for test in &mutant.fails {
             let passes = self.baseline(test.clone(), || self.run_test(test, None, &[]))?;
             ensure!(passes, "`{test}` also fails without the mutant");
@@ -177,7 +180,7 @@ impl Build {
     }
 
     /// Returns the arguments of a `sim search` that runs the mutant's scenario files, and then generated scenarios.
-    fn search_args(&self, prefix: Option<&str>, workload: Workload) -> Result<Vec<OsString>> {
+    fn search_args(&self, mutant: &Mutant, prefix: Option<&str>, workload: Workload) -> Result<Vec<OsString>> {
         // Runs with three nodes take longer, so they get fewer seeds.
         let (workload, folder, seeds) = match workload {
             Workload::SingleNode => ("single-node", "mutants", "300"),
@@ -185,9 +188,10 @@ impl Build {
             Workload::Raft => ("raft", "raft/mutants", "800"),
             Workload::Deployment => bail!("`sim search` runs no deployments"),
         };
-        let mut files = Vec::new();
+        let scenarios = self.tree.join("tests/scenarios");
+        let mut files = Vec::from_iter(prefix.and(mutant.scenario.as_ref()).map(|path| scenarios.join(path)));
         // A workload without handwritten scenarios has no folder.
-        for entry in std::fs::read_dir(self.tree.join("tests/scenarios").join(folder)).into_iter().flatten() {
+        for entry in std::fs::read_dir(scenarios.join(folder)).into_iter().flatten() {
             let entry = entry?;
             let is_match = prefix.is_some_and(|prefix| entry.file_name().to_string_lossy().starts_with(prefix));
             files.extend(is_match.then(|| entry.path()));
@@ -198,11 +202,10 @@ impl Build {
     }
 
     /// Searches for a run that violates an invariant.
-    fn simulate(&self, number: usize, prefix: Option<&str>, workload: Workload) -> Result<String> {
-        let args = self.search_args(prefix, workload)?;
+    fn simulate(&self, number: usize, args: &[OsString]) -> Result<String> {
         let search = |mutant| {
             let mut command = command(&self.sim, mutant);
-            command.args(&args);
+            command.args(args);
             command
         };
         let (passed, output) = run(&search(Some(number)))?;

@@ -9,6 +9,8 @@ fn every_anchor_occurs_once() {
     assert!(!mutants.is_empty());
     for (name, mutant) in &mutants {
         assert!(mutant.simulation.is_some() || !mutant.fails.is_empty(), "{name} needs `simulation` or `fails`");
+        let has_file = |path: &PathBuf| root.join("tests/scenarios").join(path).is_file();
+        assert!(mutant.scenario.iter().all(has_file), "the scenario of {name} does not exist");
         assert!(mutant.edit.iter().any(|edit| edit.code.contains("ACTIVE")), "{name} never tests `ACTIVE`");
     }
     if let Err(errors) = wukong_mutants::insert(&root, &mutants) {

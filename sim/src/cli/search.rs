@@ -18,7 +18,7 @@ use wukong_core::Shard;
 
 /// Number of seeds with which each scenario file is run. Any change to the core shifts the timing that a handwritten
 /// scenario depends on, so one seed is not enough.
-const SEEDS_PER_FILE: u64 = 24;
+const SEEDS_PER_FILE: u64 = 60;
 /// Minimum number of inputs in a generated run of the core simulator.
 const GENERATED_INPUTS: u64 = 10_000;
 
