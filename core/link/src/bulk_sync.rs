@@ -170,7 +170,7 @@ pub enum RowOp {
     DeleteHead,
     /// Reads the head row.
     ReadHead,
-    /// Rebuilds an undecodable head row from this copy, if the stored log is quiesced and has the same messages.
+    /// Rebuilds an undecodable head row from the stored log and this copy. An empty row stands for no copy.
     RebuildHead(RowCopy),
 }
 

@@ -9,6 +9,7 @@
 //!   logs like any replicated log.
 //! - The target's Raft group is not in memory, and cannot load the copied rows before they are durable.
 
+mod rebuild;
 mod repair;
 mod safety;
 mod source;
@@ -25,7 +26,7 @@ use crate::map::BTreeMap;
 use crate::raft::config::Replica;
 use crate::store::retention::Deletions;
 use crate::store::rows::ChannelHead;
-use crate::store::{Family, Query, QueryResult};
+use crate::store::{Family, Query, QueryResult, Record};
 use crate::time::Instant;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -90,6 +91,17 @@ const fn needs_deletions(part: &LogPart) -> bool {
 pub(crate) fn deleted_run_end(deletions: Option<QueryResult>, first: u64, distributed: u64) -> Option<u64> {
     let deleted = QueryResult::decode_row::<Deletions>(deletions).ok()??.seqs;
     Some(deleted.first_outside(first).checked_sub(1)?.min(distributed)).filter(|last| *last >= first)
+}
+
+/// Updates `head` with its new last message, which has a row. `hw` is the last committed seq.
+fn summarize_message(head: &mut ChannelHead, record: &Record, hw: u64) {
+    if !record.audience().is_empty() {
+        head.audience_to = head.audience_to.max(record.seq);
+    }
+    head.record_silence(record.seq, record.is_silent, hw);
+    if record.expire > 0 {
+        head.expiring_to = head.expiring_to.max(record.seq);
+    }
 }
 
 const fn get(family: Family, key: Bytes) -> Query {

@@ -3,25 +3,29 @@
 //! Only a corrupt row is replaced. The copy must have the generation of the log and the epoch that the log has at that
 //! seq, so it is the same entry. The entry must be committed or the channel locked, so that it is not truncated.
 //!
-//! A head row is rebuilt only for a log without a dirty row, whose entries are all committed. The new row covers all of
-//! them and the log's own epoch markers, so the replica forgets nothing, and one copy is enough.
+//! If the head row is corrupt, the identity rows name its log. That log can still provide copies, and `rebuild.rs`
+//! computes its head row.
 
 use super::get;
-use crate::channel::log::LogId;
+use super::rebuild::{HeadBuilder, StoredLog};
+use crate::channel::log::{LogId, SeqRange};
 use crate::channel::replica::write_message_rows;
 use crate::channel::{Channels, limits};
 use crate::ctx::Ctx;
 use crate::error::StoreFault;
 use crate::ids::{ChannelKey, ChannelNo, Epoch, Position, SlotId};
 use crate::link::bulk_sync::{RowCopy, RowOp, RowResult};
+use crate::raft::Log;
 use crate::router::Router;
 use crate::slot::Slots;
-use crate::store::retention::{Deletions, SeqSet};
-use crate::store::rows::{ChannelHead, EpochMarkerRow, GenerationRow, LogIdentity, RowFormat};
-use crate::store::{Family, Query, QueryResult, Record, keys};
+use crate::store::retention::Deletions;
+use crate::store::rows::{ChannelHead, EpochMarkerRow, GenerationRow, LogCheckpoint, LogIdentity, RowFormat};
+use crate::store::{Family, Page, Query, QueryResult, Record, keys};
+use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::{Bytes, BytesMut};
+use core::ops::ControlFlow;
 
 /// One [`RowOp`] in progress. It must end with [`Channels::finish_row_job`].
 #[derive(Clone, Debug)]
@@ -33,10 +37,22 @@ pub(crate) struct RowJob {
     is_locked: bool,
     /// The last seq that the running channel had committed and stored at the start, or 0.
     committed: u64,
-    /// The head row and whether the channel is dirty. `None` during the first load.
-    head: Option<(ChannelHead, bool)>,
-    /// Whether the job is searching the identity rows for the log of an undecodable head row.
-    is_searching: bool,
+    /// Whether the channel has a dirty row. Unknown during the first load.
+    is_dirty: bool,
+    stage: RowStage,
+}
+
+/// The load that a [`RowJob`] waits for.
+#[derive(Clone, Debug)]
+enum RowStage {
+    /// The head row and the dirty row.
+    Head,
+    /// A page of identity rows, because the head row is corrupt.
+    Identities,
+    /// The rows of [`RowJob::load_log`], for the log with this head row.
+    Log(ChannelHead),
+    /// A page for the new head row.
+    Rebuild(Box<HeadBuilder>),
 }
 
 /// The next action of a [`RowJob`].
@@ -47,29 +63,22 @@ pub(crate) enum RowAction {
     Respond(RowResult),
 }
 
-/// Returns the epoch of the entry `seq` according to a complete page of epoch markers.
-fn epoch_of(seq: u64, markers: QueryResult) -> Option<Epoch> {
+/// Decodes a page that has all epoch markers of a log.
+fn decode_epochs(markers: QueryResult) -> Option<Log> {
     let (rows, _) = markers.into_page().ok().filter(|(_, more)| !more)?;
-    rows.iter().try_fold(Epoch(0), |epoch, (key, row)| {
-        Some(if EpochMarkerRow::decode(row).ok()?.at < seq { Epoch(keys::parse_log_seq(key)?) } else { epoch })
-    })
+    let decode =
+        |(key, row): &(Bytes, Bytes)| Some((Epoch(keys::parse_log_seq(key)?), EpochMarkerRow::decode(row).ok()?.at));
+    Some(Log::recover(Position::default(), rows.iter().map(decode).collect::<Option<_>>()?, 0))
 }
 
-/// Returns the end of a quiesced log, if its last row and its epoch markers prove that it ends at the last distributed
-/// message of `copy`, the head row of another replica.
-fn matching_end(copy: &ChannelHead, last_row: QueryResult, markers: QueryResult, deleted: &SeqSet) -> Option<Position> {
-    let (rows, _) = last_row.into_page().ok()?;
-    let (markers, _) = markers.into_page().ok().filter(|(_, more)| !more)?;
-    let (epoch, marker_at) = match markers.last() {
-        Some((key, row)) => (Epoch(keys::parse_log_seq(key)?), EpochMarkerRow::decode(row).ok()?.at),
-        None => (Epoch(0), 0),
-    };
-    let last_seq = rows.first().map_or(Some(0), |(key, _)| keys::parse_log_seq(key))?.max(marker_at);
-    // Pruned messages have no rows, so the log may extend over the deleted seqs that follow.
-    let index = deleted.first_outside(last_seq.checked_add(1)?) - 1;
-    let has_all_markers = index == last_seq || epoch == copy.end.epoch;
-    let is_same_end = index == copy.distributed;
-    (is_same_end && has_all_markers).then_some(Position { epoch, index })
+/// Encodes `head` for another replica, with its last epoch markers if they are known.
+fn encode_copy(head: &ChannelHead, epochs: Option<Log>) -> Bytes {
+    let markers = epochs.as_ref().map_or(&[][..], Log::markers);
+    // A running channel may have added markers since its head row was read.
+    let Some(last) = markers.iter().position(|(epoch, _)| *epoch == head.end.epoch) else { return head.to_bytes() };
+    let mut row = Vec::new();
+    head.encode_with_checkpoint(&markers[(last + 1).saturating_sub(LogCheckpoint::MARKERS_MAX)..=last], 0, &mut row);
+    row.into()
 }
 
 /// Deletes a log and the rows that are keyed by its channel number, except for its identity row.
@@ -107,79 +116,100 @@ impl RowJob {
         results: Vec<QueryResult>,
     ) -> Option<RowAction> {
         let mut results = results.into_iter();
-        if self.is_searching {
-            return self.on_identities(ctx, slots, channels, results.next()?);
-        }
-        let Some((head, _)) = &self.head else { return self.on_head(slots, results.next()?, results.next()?) };
+        let head = match core::mem::replace(&mut self.stage, RowStage::Head) {
+            RowStage::Head => return self.on_head(slots, results.next()?, results.next()?),
+            RowStage::Identities => return self.on_identities(ctx, slots, channels, results.next()?),
+            RowStage::Rebuild(builder) => return self.continue_rebuild(ctx, channels, builder, results.next()?),
+            RowStage::Log(head) => head,
+        };
         // A deletion that was applied during the load counts too, because its rows may already be gone.
-        let [generation_row, deletions] = self.deletion_keys(head).map(|key| {
+        let [generation_row, deletions] = self.deletion_keys(&head).map(|key| {
             let loaded = results.next().and_then(|result| result.into_row().ok());
             let applied = slots.finish_read(self.slot, &key, loaded.clone());
             loaded.map(|_| applied)
         });
         let row = results.next()?;
-        let markers = results.next()?;
+        let epochs = decode_epochs(results.next()?);
+        // Tables that lack the generation row may also lack the deletions.
+        let generation_row = generation_row.flatten().and_then(|row| GenerationRow::decode(&row).ok());
+        let deleted = deletions
+            .filter(|_| generation_row.is_some_and(|row| row.generation == head.generation))
+            .and_then(|row| row.as_ref().map(Deletions::decode).transpose().ok())
+            .map(|row| row.map(|row| row.seqs).unwrap_or_default());
+        let respond = |row| Some(RowAction::Respond(RowResult::Copy(RowCopy { generation: head.generation, row })));
         match &self.op {
+            RowOp::Write(..) if row != QueryResult::Unreadable(StoreFault::Corrupt) && !row.has_wrong_checksum() => {
+                Some(RowAction::Respond(RowResult::Intact))
+            }
             RowOp::Write(seq, copy) => {
-                // Tables that lack the generation row may also lack the deletions.
-                GenerationRow::decode(&generation_row??).ok()?;
-                if !(row == QueryResult::Unreadable(StoreFault::Corrupt) || row.has_wrong_checksum()) {
-                    return Some(RowAction::Respond(RowResult::Intact));
-                }
-                let deletions = deletions?.as_ref().map(Deletions::decode).transpose().ok()?;
-                let is_deleted = deletions.is_some_and(|row| row.seqs.contains(*seq));
-                let action = self.write(ctx, (*seq, epoch_of(*seq, markers)?), copy.as_ref(), is_deleted)?;
+                let entry = Position { epoch: epochs?.epoch_of(*seq), index: *seq };
+                let action = self.write(ctx, &head, entry, copy.as_ref(), deleted?.contains(*seq))?;
                 // The copy may have a payload that this replica has already removed.
                 channels.gc.restart_redaction(ctx, (self.slot, head.generation));
                 channels.gc.schedule_pruning(ctx, (self.slot, head.generation));
                 Some(action)
             }
-            RowOp::RebuildHead(_) => {
-                let deletions = deletions?.as_ref().map(Deletions::decode).transpose().ok()?;
-                let end = matching_end(head, row, markers, &deletions.map(|row| row.seqs).unwrap_or_default())?;
-                let mut head = ChannelHead { epoch: end.epoch, end, hw: end.index, ..head.clone() };
-                // The other replica may have later messages.
-                head.record_silence(end.index + 1, false, end.index);
-                ctx.batch().put_with(Family::Raft, &keys::head(self.slot, &self.channel), |out| head.encode(out));
-                channels.gc.schedule_pruning(ctx, (self.slot, head.generation));
-                Some(RowAction::Sync)
+            RowOp::RebuildHead(copy) => {
+                let last_seq = |(rows, _): Page| rows.first().map_or(Some(0), |(key, _)| keys::parse_log_seq(key));
+                let log = StoredLog {
+                    id: LogId { slot: self.slot, channel_no: head.channel_no },
+                    is_dirty: self.is_dirty,
+                    epochs: epochs?,
+                    last_row: row.into_page().ok().and_then(last_seq),
+                    deleted: deleted?,
+                };
+                let checkpoint = ChannelHead::decode_with_checkpoint(&copy.row).ok().and_then(|(_, c)| c);
+                let (builder, query) = HeadBuilder::start(ctx, log, head, checkpoint);
+                self.stage = RowStage::Rebuild(Box::new(builder));
+                Some(RowAction::Load(vec![query]))
             }
-            _ => {
-                let copy = RowCopy { generation: head.generation, row: row.into_row().ok()?? };
-                Some(RowAction::Respond(RowResult::Copy(copy)))
-            }
+            RowOp::ReadHead => respond(encode_copy(&head, epochs)),
+            _ => respond(row.into_row().ok()??),
         }
     }
 
     /// Handles the first load.
     fn on_head(&mut self, slots: &mut Slots, head: QueryResult, dirty: QueryResult) -> Option<RowAction> {
-        let slot = self.slot;
-        let row = head.into_row().ok()?;
-        let head = row.as_ref().map(ChannelHead::decode).transpose();
-        let seq = match self.op {
-            RowOp::Read(seq) | RowOp::Write(seq, _) => seq,
-            RowOp::ReadHead => {
-                let copy = RowCopy { generation: head.ok()??.generation, row: row? };
-                return Some(RowAction::Respond(RowResult::Copy(copy)));
-            }
-            _ if head.is_ok() => return Some(RowAction::Respond(RowResult::Intact)),
-            _ if !self.is_locked => return None,
-            RowOp::CheckHead => return Some(RowAction::Respond(RowResult::Done)),
-            RowOp::RebuildHead(_) if dirty != QueryResult::Point(None) => return None,
-            RowOp::DeleteHead | RowOp::RebuildHead(_) => {
-                self.is_searching = true;
-                return Some(self.load_identities(keys::table_end(slot, keys::table::LOG_IDENTITY)));
-            }
-        };
-        let head = head.ok()??;
-        let is_dirty = dirty.into_row().ok()?.is_some();
-        let message = get(Family::Log, Bytes::copy_from_slice(&keys::log(slot, head.channel_no, seq)));
-        Some(self.load_log(slots, head, is_dirty, message))
+        let is_head_readable = head.is_readable();
+        self.is_dirty = dirty != QueryResult::Point(None);
+        match (&self.op, QueryResult::decode_row::<ChannelHead>(Some(head))) {
+            (RowOp::Write(..) | RowOp::RebuildHead(_), _) if !dirty.is_readable() => None,
+            (RowOp::Read(_) | RowOp::Write(..) | RowOp::ReadHead, Ok(head)) => Some(self.load_log(slots, head?)),
+            (RowOp::Read(_), Err(_)) => Some(self.load_identities(None)),
+            (RowOp::Write(..) | RowOp::ReadHead, Err(_)) => None,
+            (_, Ok(_)) => Some(RowAction::Respond(RowResult::Intact)),
+            _ if !self.is_locked || !is_head_readable => None,
+            (RowOp::CheckHead, _) => Some(RowAction::Respond(RowResult::Done)),
+            (RowOp::DeleteHead | RowOp::RebuildHead(_), _) => Some(self.load_identities(None)),
+        }
     }
 
-    /// Loads the [`Self::deletion_keys`], `message` and the epoch markers of the log of `head`.
-    fn load_log(&mut self, slots: &mut Slots, head: ChannelHead, is_dirty: bool, message: Query) -> RowAction {
+    /// Passes `page` to `builder`, and writes the head row once it is complete.
+    fn continue_rebuild(
+        &mut self,
+        ctx: &mut Ctx,
+        channels: &mut Channels,
+        mut builder: Box<HeadBuilder>,
+        page: QueryResult,
+    ) -> Option<RowAction> {
+        match builder.on_loaded(ctx, page)? {
+            ControlFlow::Continue(query) => {
+                self.stage = RowStage::Rebuild(builder);
+                Some(RowAction::Load(vec![query]))
+            }
+            ControlFlow::Break(head) => {
+                ctx.batch().put_with(Family::Raft, &keys::head(self.slot, &self.channel), |out| head.encode(out));
+                channels.gc.schedule_pruning(ctx, (self.slot, head.generation));
+                Some(RowAction::Sync)
+            }
+        }
+    }
+
+    /// Loads the [`Self::deletion_keys`], one message and the epoch markers of the log of `head`. The message is the
+    /// last one unless the operation names a seq.
+    fn load_log(&mut self, slots: &mut Slots, head: ChannelHead) -> RowAction {
         let slot = self.slot;
+        let log = LogId { slot, channel_no: head.channel_no };
         let mut queries = Vec::from(self.deletion_keys(&head).map(|key| {
             slots.start_read(slot, &key);
             get(Family::Meta, key)
@@ -188,14 +218,19 @@ impl RowJob {
             [0, u64::MAX].map(|epoch| Bytes::copy_from_slice(&keys::epoch_marker(slot, head.channel_no, Epoch(epoch))));
         let rows_max = limits::LOAD_KEYS_MAX as u32;
         let bytes_max = limits::SYNC_INDEX_PAGE_BYTES;
-        queries.push(message);
+        queries.push(match self.op {
+            RowOp::Read(seq) | RowOp::Write(seq, _) => log.get(seq),
+            _ => log.scan(SeqRange::descending(0, u64::MAX), 1, limits::SYNC_CHUNK_BYTES),
+        });
         queries.push(Query::page(Family::EpochMarkers, (from, to), rows_max, bytes_max));
-        self.head = Some((head, is_dirty));
+        self.stage = RowStage::Log(head);
         RowAction::Load(queries)
     }
 
-    /// Loads the identity rows below the key `to`, newest first.
-    fn load_identities(&self, to: Bytes) -> RowAction {
+    /// Loads the identity rows below the key `to`, newest first. `None` means no bound.
+    fn load_identities(&mut self, to: Option<Bytes>) -> RowAction {
+        self.stage = RowStage::Identities;
+        let to = to.unwrap_or_else(|| keys::table_end(self.slot, keys::table::LOG_IDENTITY));
         let from = keys::singleton(self.slot, keys::table::LOG_IDENTITY);
         let rows_max = limits::LOAD_KEYS_MAX as u32;
         let bytes_max = limits::SYNC_CHUNK_BYTES as u32;
@@ -218,15 +253,18 @@ impl RowJob {
             Some((ChannelNo(keys::parse_numbered(key)?), identity.generation))
         });
         let Some((channel_no, generation)) = found else {
-            return rows.pop().filter(|_| more).map(|(key, _)| self.load_identities(key));
+            return rows.pop().filter(|_| more).map(|(key, _)| self.load_identities(Some(key)));
         };
-        if let RowOp::RebuildHead(copy) = &self.op {
-            let head = ChannelHead::decode(&copy.row).ok().filter(|head| head.generation == generation)?;
-            let [from, to] = [0, u64::MAX].map(|seq| Bytes::copy_from_slice(&keys::log(slot, channel_no, seq)));
-            let bytes_max = limits::SYNC_CHUNK_BYTES as u32;
-            let last_row = Query::Range { family: Family::Log, from, to, rows_max: 1, bytes_max, reverse: true };
-            self.is_searching = false;
-            return Some(self.load_log(slots, ChannelHead { channel_no, ..head }, false, last_row));
+        if self.op != RowOp::DeleteHead {
+            cover!(ctx, "message read despite a corrupt head row", self.is_read());
+            let copy = match &self.op {
+                // Without a copy, all messages of a dirty log would be delivered again.
+                RowOp::RebuildHead(copy) if self.is_dirty || !copy.row.is_empty() => {
+                    ChannelHead::decode(&copy.row).ok().filter(|head| head.generation == generation)?
+                }
+                _ => ChannelHead::default(),
+            };
+            return Some(self.load_log(slots, ChannelHead { channel_no, generation, ..copy }));
         }
         // The message id rows remain until the new copy overwrites them.
         delete_log(ctx, slot, channel_no);
@@ -244,17 +282,17 @@ impl RowJob {
     fn write(
         &self,
         ctx: &mut Ctx,
-        (seq, epoch): (u64, Epoch),
+        head: &ChannelHead,
+        Position { epoch, index: seq }: Position,
         copy: Option<&RowCopy>,
         is_deleted: bool,
     ) -> Option<RowAction> {
-        let (head, is_dirty) = self.head.as_ref()?;
         let log = LogId { slot: self.slot, channel_no: head.channel_no };
         let key = keys::log(log.slot, log.channel_no, seq);
         if !self.is_locked && seq > head.hw.max(self.committed) {
             return None;
         }
-        if (is_deleted && seq <= head.distributed) || (self.is_locked && !is_dirty && seq > head.end.index) {
+        if (is_deleted && seq <= head.distributed) || (self.is_locked && !self.is_dirty && seq > head.end.index) {
             ctx.batch().delete(Family::Log, &key);
         } else if is_deleted {
             ctx.batch().put_with(Family::Log, &key, |out| Record::tombstone(seq, epoch).encode(out));
@@ -286,7 +324,7 @@ impl Channels {
         }
         let queries =
             vec![get(Family::Raft, keys::head(slot, &channel)), get(Family::Raft, keys::dirty(slot, &channel))];
-        (RowJob { slot, channel, op, is_locked, committed, head: None, is_searching: false }, queries)
+        (RowJob { slot, channel, op, is_locked, committed, is_dirty: false, stage: RowStage::Head }, queries)
     }
 
     /// Unlocks the channel of `job`, whose write must be durable.

@@ -4,7 +4,7 @@
 //! log valid and quiesced, and its head row says where the copy continues. The head row counts all copied messages as
 //! distributed, so the copy causes no push and no hook event.
 
-use super::{get, head_status, needs_deletions};
+use super::{get, head_status, needs_deletions, summarize_message};
 use crate::channel::log::LogId;
 use crate::channel::replica::write_message_rows;
 use crate::channel::{Channels, limits};
@@ -178,13 +178,7 @@ impl Channels {
                 // The message may reuse the dedup key of a deleted message that is being pruned.
                 self.gc.preserve_dedup_key(scratch);
             }
-            if !record.audience().is_empty() {
-                head.audience_to = head.audience_to.max(*seq);
-            }
-            head.record_silence(*seq, record.is_silent, *seq);
-            if record.expire > 0 {
-                head.expiring_to = head.expiring_to.max(*seq);
-            }
+            summarize_message(head, record, *seq);
         }
     }
 
@@ -210,7 +204,7 @@ impl Channels {
 }
 
 /// Writes the last seq of each sender of `records`, which are in ascending order.
-fn write_senders(ctx: &mut Ctx, log: LogId, records: &[Record]) {
+pub(super) fn write_senders(ctx: &mut Ctx, log: LogId, records: &[Record]) {
     let mut last_seqs: BTreeMap<&Text, u64> = BTreeMap::new();
     for record in records.iter().filter(|record| !record.is_tombstone()) {
         last_seqs.insert(&record.from_uid, record.seq);

@@ -4,7 +4,7 @@
 //!
 //! - A corrupt message is overwritten with the copy of any other member (`channel/copy/repair.rs`).
 //! - An undecodable head row is deleted with its log while a store is under repair. A pass then copies the channel.
-//! - If that is not safe, or if a voter is retired, the head row is rebuilt from the copy of any other member.
+//! - If that is not safe, or during a move, the head row is rebuilt from its log (`channel/copy/rebuild.rs`).
 //!
 //! # Why a head row may be deleted
 //!
@@ -27,6 +27,7 @@ use crate::time::Instant;
 use alloc::string::String;
 use alloc::vec::Vec;
 use alloc::{format, vec};
+use bytes::Bytes;
 use core::time::Duration;
 
 /// The quiesced head rows of one channel. `None` if that replica has no log.
@@ -51,7 +52,9 @@ enum RepairStep {
     DeleteHead(ChannelKey),
     /// A source reads its whole head row.
     ReadHead(ChannelKey),
-    /// The target rebuilds its head row from this copy.
+    /// The target confirms that it has applied the deletions of its log, before it gets this copy.
+    CheckApplied(ChannelKey, RowCopy),
+    /// The target rebuilds its head row with this copy.
     RebuildHead(ChannelKey, RowCopy),
 }
 
@@ -69,6 +72,8 @@ pub(super) struct RowRepair {
     step: RepairStep,
     /// The last seq that the scan reads in the current channel.
     last_seq: u64,
+    /// The leader's applied index when the scan last found a corrupt row.
+    applied_min: u64,
     /// The recipient and the ID of the request in flight, if any.
     pub request: Option<(Replica, u64)>,
     /// The timeout of the request in flight, or else the time of the next request. `NEVER` if no round is needed.
@@ -112,11 +117,6 @@ fn is_store_under_repair(env: &SyncEnv) -> bool {
     env.ctx.config.topology.as_ref().is_some_and(|topology| topology.store_under_repair().is_some())
 }
 
-fn has_retired_voter(env: &SyncEnv, slot: SlotId) -> bool {
-    let Some(topology) = &env.ctx.config.topology else { return false };
-    topology.placement(slot).is_some_and(|placement| placement.moving_from.iter().any(|v| !topology.admits(*v)))
-}
-
 /// Returns whether a move of `slot` or the repair of a store is in progress.
 fn is_changing(env: &SyncEnv, slot: SlotId) -> bool {
     let placement = env.ctx.config.topology.as_ref().and_then(|topology| topology.placement(slot));
@@ -150,6 +150,7 @@ impl RowRepair {
             sources: Vec::new(),
             step: FIRST_STEP,
             last_seq: 0,
+            applied_min: 0,
             request: None,
             due_at: Instant::NEVER,
             delay: limits::ROW_REPAIR_DELAY_MIN,
@@ -186,6 +187,9 @@ impl RowRepair {
             }
             RepairStep::DeleteHead(channel) => (target, SyncRequest::Row(channel, RowOp::DeleteHead)),
             RepairStep::ReadHead(channel) => (source?, SyncRequest::Row(channel, RowOp::ReadHead)),
+            RepairStep::CheckApplied(channel, _) => {
+                (target, SyncRequest::GetHeads { channels: vec![channel], applied_min: self.applied_min })
+            }
             RepairStep::RebuildHead(channel, copy) => (target, SyncRequest::Row(channel, RowOp::RebuildHead(copy))),
         })
     }
@@ -226,7 +230,7 @@ impl RowRepair {
             },
             (RepairStep::CheckHead(channel), result) => match result? {
                 RowResult::Done if is_store_under_repair(env) => Some(RepairStep::CompareHeads(channel, Vec::new())),
-                RowResult::Done if has_retired_voter(env, self.slot) => Some(RepairStep::ReadHead(channel)),
+                RowResult::Done => Some(self.start_rebuild(env, channel)),
                 // The scan has failed on a whole page of head rows, so it cannot continue.
                 RowResult::Intact => None,
                 _ => skip_channel(channel),
@@ -253,18 +257,30 @@ impl RowRepair {
                 skip_channel(channel)
             }
             (RepairStep::ReadHead(channel), Some(RowResult::Copy(copy))) => {
-                Some(RepairStep::RebuildHead(channel, copy))
+                Some(RepairStep::CheckApplied(channel, copy))
             }
-            (RepairStep::ReadHead(channel) | RepairStep::RebuildHead(channel, _), _) => {
-                self.sources.pop();
-                if self.sources.is_empty() { skip_channel(channel) } else { Some(RepairStep::ReadHead(channel)) }
-            }
+            (RepairStep::CheckApplied(channel, copy), _) => match response {
+                SyncResponse::Heads { .. } => Some(RepairStep::RebuildHead(channel, copy)),
+                _ => skip_channel(channel),
+            },
+            (RepairStep::ReadHead(channel) | RepairStep::RebuildHead(channel, _), _) => match self.sources.pop() {
+                Some(_) => Some(self.next_copy(channel)),
+                None => skip_channel(channel),
+            },
         }
+    }
+
+    /// Reads the head row of the next source. After the last one, the target tries without a copy.
+    fn next_copy(&self, channel: ChannelKey) -> RepairStep {
+        if self.sources.is_empty() {
+            return RepairStep::CheckApplied(channel, RowCopy { generation: 0, row: Bytes::new() });
+        }
+        RepairStep::ReadHead(channel)
     }
 
     fn start_rebuild(&mut self, env: &SyncEnv, channel: ChannelKey) -> RepairStep {
         self.sources = self.other_members(env);
-        RepairStep::ReadHead(channel)
+        self.next_copy(channel)
     }
 
     fn on_scanned(&mut self, env: &SyncEnv, response: SyncResponse) -> Option<RepairStep> {
@@ -274,6 +290,7 @@ impl RowRepair {
         }
         let VerifyCursor::Logs { from: Some(channel), seqs } = next? else { return None };
         self.sources = self.other_members(env);
+        self.applied_min = env.slots.applied_index(self.slot);
         let Some((seq, last_seq)) = seqs else { return Some(RepairStep::CheckHead(channel)) };
         self.last_seq = last_seq;
         Some(RepairStep::Read(channel, seq))

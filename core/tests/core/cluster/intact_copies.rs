@@ -20,10 +20,10 @@ use wukong_core::store::topology::{Blocker, NodeState, Warning};
 use wukong_core::store::{Family, Query, keys};
 use wukong_testkit::node_ids;
 
-const MESSAGES: usize = 6;
-const CHANNELS: usize = 3;
+pub const MESSAGES: usize = 6;
+pub const CHANNELS: usize = 3;
 
-fn start_with_messages(nodes: usize) -> Cluster {
+pub fn start_with_messages(nodes: usize) -> Cluster {
     let mut c = start(nodes, 3, |config| {
         (config.page_sizes.sync_channels, config.slot_log_suffix, config.slot_log_max) = (2, 2, 2)
     });
@@ -35,23 +35,23 @@ fn start_with_messages(nodes: usize) -> Cluster {
 }
 
 /// Returns the key of message `seq` of the last channel on node `n`.
-fn message_key(c: &mut Cluster, n: usize, seq: u64) -> (Family, Vec<u8>) {
+pub fn message_key(c: &mut Cluster, n: usize, seq: u64) -> (Family, Vec<u8>) {
     let head = c.node(n).disk.0[&head_key("u2")].clone();
     (Family::Log, keys::log(SLOT, ChannelHead::decode(&head.into()).unwrap().channel_no, seq).to_vec())
 }
 
-fn head_key(uid: &str) -> (Family, Vec<u8>) {
+pub fn head_key(uid: &str) -> (Family, Vec<u8>) {
     (Family::Raft, keys::head(SLOT, &chat_with(uid)).to_vec())
 }
 
 /// Makes every read fail that touches that message, even after it is written again.
-fn corrupt_message(c: &mut Cluster, n: usize, seq: u64) {
+pub fn corrupt_message(c: &mut Cluster, n: usize, seq: u64) {
     let key = message_key(c, n, seq);
     c.node(n).corrupt_rows.push(key);
 }
 
 /// Gives a row a wrong checksum until it is written again.
-fn corrupt_value(c: &mut Cluster, n: usize, key: (Family, Vec<u8>)) {
+pub fn corrupt_value(c: &mut Cluster, n: usize, key: (Family, Vec<u8>)) {
     c.node(n).disk.0.insert(key, b"corrupt".to_vec()).unwrap();
 }
 
@@ -77,7 +77,7 @@ fn wait_until_blocked(c: &mut Cluster) {
 
 /// Repairs node `n` until its new store has joined.
 #[track_caller]
-fn repair(c: &mut Cluster, n: usize) {
+pub fn repair(c: &mut Cluster, n: usize) {
     c.change(&ClusterChange::SetPaused(false));
     c.change(&ClusterChange::Repair { node: replica(n).node, store: None });
     c.wait_for(60, |c| c.newest_cluster_report().topology.nodes[n].state == NodeState::AwaitingStore);
@@ -87,7 +87,7 @@ fn repair(c: &mut Cluster, n: usize) {
 }
 
 /// Gives node `n` a new store without a verification.
-fn replace(c: &mut Cluster, n: usize) {
+pub fn replace(c: &mut Cluster, n: usize) {
     c.crash(n);
     c.advance(10 * SECOND);
     let store = Some(c.stores[n]);
@@ -233,11 +233,15 @@ fn repair_finishes_if_each_voter_has_the_only_copy_of_a_message() {
     assert_eq!(rows(&mut c, 2), original);
 }
 
-/// Restarts node `n` with an undecodable head row in the chat with `uid`.
-fn corrupt_head(c: &mut Cluster, n: usize, uid: &str) {
+/// Restarts node `n` with an undecodable head row in the chat with `uid`. Its unreadable rows stay unreadable.
+pub fn corrupt_head(c: &mut Cluster, n: usize, uid: &str) {
     corrupt_value(c, n, head_key(uid));
+    let rows = c.node(n).corrupt_rows.clone();
+    let block = c.node(n).corrupt_block.clone();
     c.crash(n);
     c.start(n);
+    c.node(n).corrupt_rows = rows;
+    c.node(n).corrupt_block = block;
 }
 
 #[test]
@@ -288,26 +292,6 @@ fn corrupt_head_row_is_rebuilt_while_another_voter_is_replaced() {
 }
 
 #[test]
-fn corrupt_head_row_stays_if_the_only_intact_one_is_behind() {
-    let mut c = start_with_messages(3);
-    c.crash(0);
-    c.advance(10 * SECOND);
-    call_all(&mut c, 1, vec![message("alice", "u0", MESSAGES, 1)]);
-    c.advance(90 * SECOND);
-    (1..3).for_each(|n| corrupt_head(&mut c, n, "u0"));
-    c.start(0);
-    c.advance(15 * SECOND);
-    c.change(&ClusterChange::Repair { node: replica(2).node, store: None });
-    c.advance(20 * SECOND);
-    (1..3).for_each(|n| assert_eq!(c.node(n).disk.0[&head_key("u0")], b"corrupt"));
-    let report = c.newest_cluster_report();
-    let pending = report.topology.status(&report.conditions).pending;
-    let blocker = Some(Blocker::AlsoCorrupt(SLOT, replica(1).node));
-    assert!(pending.iter().any(|(_, other)| *other == blocker), "{pending:?}");
-    c.wait_for(120, needs_operator);
-}
-
-#[test]
 fn status_warns_of_a_corrupt_majority_before_any_repair() {
     let mut c = start(3, 3, |_| {});
     let has_warning = [1, 2].map(|n| {
@@ -338,7 +322,7 @@ fn corrupt_minority_of_five_voters_is_repaired_without_a_row_repair() {
     c.finish_moves(SLOT, &[0, 1, 2, 3, 4]);
 }
 
-fn needs_operator(c: &mut Cluster) -> bool {
+pub fn needs_operator(c: &mut Cluster) -> bool {
     let report = c.newest_cluster_report();
     let pending = report.topology.status(&report.conditions).pending;
     pending.iter().any(|(_, blocker)| *blocker == Some(Blocker::Unrepairable(SLOT)))
@@ -394,7 +378,7 @@ fn row_repair_restarts_only_if_the_link_to_a_member_changes() {
 }
 
 /// Makes the scans of node `n` fail from message 3 of the last channel to beyond the end of its log.
-fn corrupt_block(c: &mut Cluster, n: usize) {
+pub fn corrupt_block(c: &mut Cluster, n: usize) {
     let block = [3, u64::MAX].map(|seq| message_key(c, n, seq).1);
     c.node(n).corrupt_block = Some(block);
 }
@@ -424,16 +408,21 @@ fn skipped_seqs_in_a_corrupt_block_are_not_read_one_by_one() {
     }
 }
 
-#[test]
-fn deleted_message_needs_no_readable_copy() {
-    let mut initial = start_with_messages(3);
-    let mut deletion = Deletion::new(chat_with("u2"), Selection::Range { from: 2, to: 3 });
+/// Deletes the seqs `from..=to` of the last channel.
+pub fn delete_messages(c: &mut Cluster, from: u64, to: u64) {
+    let mut deletion = Deletion::new(chat_with("u2"), Selection::Range { from, to });
     while !deletion.is_done() {
-        match call_all(&mut initial, 0, vec![deletion.into()]).remove(0) {
+        match call_all(c, 0, vec![deletion.into()]).remove(0) {
             ApiResponse::Deletion(next) => deletion = *next,
             other => panic!("{other:?}"),
         }
     }
+}
+
+#[test]
+fn deleted_message_needs_no_readable_copy() {
+    let mut initial = start_with_messages(3);
+    delete_messages(&mut initial, 2, 3);
     initial.advance(QUIESCE_WAIT);
     (0..3).for_each(|n| corrupt_message(&mut initial, n, 3));
     repair(&mut initial, 2);

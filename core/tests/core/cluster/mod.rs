@@ -17,6 +17,7 @@ mod drain;
 mod erasure;
 mod failover;
 mod full_disks;
+mod head_rebuild;
 mod hidden_channels;
 mod hook_drain;
 mod impaired;
