@@ -175,6 +175,14 @@ impl RaftGroup {
         self.follower_state.fetch_seq = seq;
     }
 
+    /// Makes a leader forget which entries `peer` has acknowledged, because that replica's log is about to be deleted.
+    pub fn forget_acks(&mut self, peer: Replica) {
+        if let Some(progress) = self.leader_state.as_mut().and_then(|lead| lead.progress_mut(peer)) {
+            progress.durable = Position::default();
+            progress.max_acked = Position::default();
+        }
+    }
+
     fn boot(&mut self) {
         if self.config.mode == Mode::Elected {
             self.reset_election_timer();

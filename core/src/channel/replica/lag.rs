@@ -4,6 +4,7 @@
 //! check runs when the channel's timer fires, so it adds no work to a message.
 
 use crate::channel::{Channel, Channels, limits};
+use crate::ids::ChannelKey;
 use crate::raft::config::Replica;
 use crate::raft::group::RaftGroup;
 use crate::time::Instant;
@@ -28,6 +29,14 @@ impl Channel {
 }
 
 impl Channels {
+    /// Makes the leader of channel `key` forget the acknowledgments of `member`, whose log is about to be deleted.
+    pub(crate) fn forget_acks(&mut self, key: &ChannelKey, member: Replica) {
+        let Some(index) = self.by_key.get(key) else { return };
+        if let Some(group) = &mut self.slab[*index as usize].replica.group {
+            group.forget_acks(member);
+        }
+    }
+
     /// Reports the followers of the channel at `index` that miss entries that were committed at least
     /// `limits::FOLLOWER_LAG_TIMEOUT` ago.
     pub(in crate::channel) fn check_follower_lag(&mut self, now: Instant, index: u32) {

@@ -407,6 +407,9 @@ impl BulkSync {
         if !repair.is_running() {
             self.repair_attempts.record(env.ctx, slot);
         }
+        if let (RepairStep::DeleteHead(channel), Some(target)) = (&repair.step, repair.targets.last()) {
+            env.channels.forget_acks(channel, *target);
+        }
         // No earlier result counts for a target that loses a log, even if its response is late.
         if was_deleting || matches!(repair.step, RepairStep::DeleteHead(_)) {
             self.verifications.entry(slot).and_modify(super::Verification::restart);

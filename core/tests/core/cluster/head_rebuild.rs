@@ -6,7 +6,7 @@ use super::intact_copies::{
     needs_operator, repair, replace, start_with_messages,
 };
 use super::leases::call_all;
-use super::moves::SLOT;
+use super::moves::{SLOT, start};
 use super::{Cluster, replica};
 use crate::support::SECOND;
 use std::ops::RangeInclusive;
@@ -186,6 +186,20 @@ fn majority_is_rebuilt_for_a_move() {
     c.change(&ClusterChange::SetPaused(false));
     c.wait_for(120, |c| head(c, 1).is_some());
     c.finish_moves(SLOT, &[0, 1, 3]);
+}
+
+#[test]
+fn deleted_log_raises_no_alarm() {
+    // The low rate lets the next message reach node 1 before the new copy does.
+    let mut c = start(3, 3, |config| config.sync_rate = 4 << 10);
+    send(&mut c, 0, 1..=2);
+    c.advance(QUIESCE_WAIT);
+    corrupt_head(&mut c, 1, PEER);
+    c.change(&ClusterChange::Repair { node: replica(2).node, store: None });
+    c.wait_for(60, |c| !c.node(1).disk.0.contains_key(&head_key(PEER)));
+    send(&mut c, 0, 3..=3);
+    c.wait_for(10, |c| c.log_rows(1).len() == 3);
+    assert_eq!(c.node(0).counter("raft_alarms"), 0);
 }
 
 #[test]
