@@ -19,8 +19,9 @@ use wukong_check::scenario::fault::{CorruptData, FaultFields, FaultKind};
 use wukong_core::Input;
 use wukong_core::api::ApiResponse;
 use wukong_core::error::{Refusal, StoreFault};
-use wukong_core::ids::{ChannelKey, Position, SlotId, slot_of};
+use wukong_core::ids::{ChannelKey, SlotId, slot_of};
 use wukong_core::store::keys::{self, table};
+use wukong_core::store::rows::{ChannelHead, RowFormat};
 use wukong_core::store::{Family, Record, Write, WriteBatch};
 
 /// Maximum number of rows that one fault corrupts.
@@ -43,45 +44,42 @@ impl<M: SimStateMachine> World<M> {
         self.schedule(f.duration.0, Event::Scrub(n));
     }
 
-    /// Returns the end of the log of `channel` on node `n`, if it is quiesced and its head row is durable.
-    fn quiesced_end(&self, n: usize, channel: &ChannelKey) -> Option<Position> {
-        let disk = &self.nodes[n].storage.disk;
-        let slot = slot_of(&channel.id, self.scenario.node.slots);
-        let head = channel_head_by_key(disk, self.scenario.node.slots, channel)?;
-        let is_durable = disk.row(Family::Raft, &keys::head(slot, channel))?.batch_no <= disk.synced();
-        let is_dirty = disk.row(Family::Raft, &keys::dirty(slot, channel)).is_some();
-        (is_durable && !is_dirty && head.distributed == head.end.index).then_some(head.end)
-    }
-
     /// Returns whether node `n` has a readable head row of `channel`.
     fn has_intact_head(&self, n: usize, channel: &ChannelKey) -> bool {
         let key = keys::head(slot_of(&channel.id, self.scenario.node.slots), channel);
         !self.nodes[n].storage.disk.is_corrupt(Family::Raft, &key)
     }
 
-    /// Returns whether the head row of `channel` on node `n` could be rebuilt: all voters have the same quiesced log,
-    /// another one has an intact head row, and `n` can read the end of its log. That read touches two rows.
-    fn can_rebuild_head(&self, n: usize, channel: &ChannelKey) -> bool {
+    /// Returns whether the head row of `channel` on node `n` is durable, and could be rebuilt. `is_log_corrupt` says
+    /// whether the log has corrupt messages.
+    ///
+    /// Another voter's head row must describe the corrupt messages and the deleted ones. A dirty log always needs such
+    /// a row, and must be readable.
+    fn can_rebuild_head(&self, n: usize, channel: &ChannelKey, is_log_corrupt: bool) -> bool {
+        let slots = self.scenario.node.slots;
+        let slot = slot_of(&channel.id, slots);
         let disk = &self.nodes[n].storage.disk;
-        let slot = slot_of(&channel.id, self.scenario.node.slots);
-        let Some(head) = channel_head_by_key(disk, self.scenario.node.slots, channel) else { return false };
-        let [from, to] = [0, u64::MAX].map(|seq| keys::log(slot, head.channel_no, seq));
-        let mut last_rows = disk.rows(Family::Log, &from, &to).rev().take(2);
-        let has_source = |set: &NodeSet| {
-            set.iter().all(|other| self.quiesced_end(other, channel) == Some(head.end))
-                && set.iter().any(|other| other != n && self.has_intact_head(other, channel))
+        let Some(head) = channel_head_by_key(disk, slots, channel) else { return false };
+        let is_durable =
+            disk.row(Family::Raft, &keys::head(slot, channel)).is_some_and(|r| r.batch_no <= disk.synced());
+        let is_dirty = disk.row(Family::Raft, &keys::dirty(slot, channel)).is_some();
+        let needs_description = is_log_corrupt || self.deleted_seqs(channel).last() > 0;
+        let is_source = |other: usize| {
+            let copy = channel_head_by_key(&self.nodes[other].storage.disk, slots, channel);
+            other != n
+                && self.has_intact_head(other, channel)
+                && copy.is_some_and(|copy| !needs_description || copy.distributed >= head.end.index)
         };
-        last_rows.all(|(key, _)| !disk.is_corrupt(Family::Log, key)) && self.lasting_voters(slot).iter().all(has_source)
+        let has_source = self.lasting_voters(slot).iter().all(|set| set.iter().any(is_source));
+        is_durable && if is_dirty { has_source && !is_log_corrupt } else { has_source || !needs_description }
     }
 
-    /// Corrupts `share` per mille of the head rows of node `n` that could be rebuilt. Does nothing while a client may
-    /// send a message, after which the other voters would no longer match the log.
+    /// Corrupts `share` per mille of the head rows of node `n` that could be rebuilt.
     fn corrupt_heads(&mut self, n: usize, share: u32, corruption: Corruption) {
-        if !self.is_workload_paused() || self.devices.iter().any(|d| !d.pending.is_empty() || d.pending_resends > 0) {
-            return;
-        }
         for channel in channels_on_disk(&self.nodes[n].storage.disk, self.scenario.node.slots) {
-            if self.can_rebuild_head(n, &channel) && self.rng.fault.chance(share) {
+            let is_corrupt = |message: &ChannelMessage| message.0 == channel && self.intact_row(n, message).is_none();
+            let is_log_corrupt = self.corrupted.iter().any(is_corrupt);
+            if self.can_rebuild_head(n, &channel, is_log_corrupt) && self.rng.fault.chance(share) {
                 self.log_notable(Kind::Fault, Some(n), format_args!("has a corrupt head row of {channel:?}"));
                 self.coverage.hit("head row corrupted");
                 let key = keys::head(slot_of(&channel.id, self.scenario.node.slots), &channel);
@@ -127,7 +125,7 @@ impl<M: SimStateMachine> World<M> {
             }
             match (write, family, key[2]) {
                 (Write::Put { value, .. }, Family::Log, _) => self.check_replacement(n, key, value),
-                (Write::Put { .. }, Family::Raft, table::HEAD) => self.coverage.hit("corrupt head row replaced"),
+                (Write::Put { value, .. }, Family::Raft, table::HEAD) => self.check_new_head(n, key, value),
                 (_, Family::Raft, table::HEAD) => {
                     self.coverage.hit("corrupt head row deleted");
                     self.nodes[n].log_locations.clear();
@@ -138,6 +136,16 @@ impl<M: SimStateMachine> World<M> {
             }
         }
         deletes_log
+    }
+
+    /// Checks that node `n` replaces the corrupt head row `key` with one that covers all its committed entries.
+    fn check_new_head(&mut self, n: usize, key: &[u8], value: &[u8]) {
+        self.coverage.hit("corrupt head row replaced");
+        let old = self.nodes[n].storage.disk.row(Family::Raft, key).and_then(|r| ChannelHead::decode(&r.value).ok());
+        let new = ChannelHead::decode(&Bytes::copy_from_slice(value)).ok();
+        if !old.as_ref().zip(new.as_ref()).is_some_and(|(old, new)| new.hw >= old.hw) {
+            self.report_violation("BIT-ROT", format!("n{n} replaces the corrupt {old:?} with {new:?}"));
+        }
     }
 
     /// Checks that node `n` replaces the corrupt log row `key` with the same message, or with a tombstone.
@@ -172,7 +180,7 @@ impl<M: SimStateMachine> World<M> {
     pub(super) fn corrupt_messages(&mut self, n: usize, share: u32, corruption: Corruption) {
         let sent = self.replicas.commits().map(|(c, message)| (self.history.channels[c as usize].key.clone(), message));
         let mut messages: Vec<ChannelMessage> = sent.chain(self.retention.acked_messages()).collect();
-        messages.retain(|(channel, _)| self.membership.members.iter().all(|n| self.has_intact_head(n, channel)));
+        messages.retain(|(channel, _)| self.has_intact_head(n, channel) || self.can_rebuild_head(n, channel, true));
         messages.retain(|_| self.rng.fault.chance(share));
         for message in messages.into_iter().take(ROWS_MAX) {
             let has_copy = |set: &NodeSet| set.iter().any(|o| o != n && self.intact_row(o, &message).is_some());

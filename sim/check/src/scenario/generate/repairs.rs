@@ -19,7 +19,7 @@ pub(super) fn corrupt_voters(g: &mut Generator) {
     // A scan that skips a channel of the highest type must continue with the next ID.
     let channel_type = g.pick(&[2, 255]);
     g.s.groups.iter_mut().for_each(|groups| groups.channel_type = channel_type);
-    let draw = g.pick(&[corrupt_messages, corrupt_messages, corrupt_heads, corrupt_heads, lost_voter]);
+    let draw = g.pick(&[corrupt_messages, corrupt_messages, corrupt_heads, corrupt_heads, lagging_heads, lost_voter]);
     draw(g);
 }
 
@@ -75,35 +75,62 @@ fn corrupt_messages(g: &mut Generator) {
     g.s.run.length = Nanos((returns_at + 3_000) * MS);
 }
 
-/// All voters restart with corrupt head rows and messages of quiesced channels.
+/// All voters restart with corrupt head rows and messages of idle channels. One may have missed their last messages.
 fn corrupt_heads(g: &mut Generator) {
+    if g.rng.chance(400) {
+        g.add(K::Crash, Target::Node(2), WARM_UP - 1_000, 1_500 + QUIESCED_AT - WARM_UP);
+    }
     for node in [2, 1, 0].map(Target::Node) {
         add_bit_rot(g, node, QUIESCED_AT, CorruptData::Messages, 300);
-        restart_with_corrupt_heads(g, node);
+        restart_with_corrupt_heads(g, node, QUIESCED_AT + 1);
     }
-    pause_workload(g);
+    g.add_idle(WARM_UP, 1_000_000);
+    g.s.run.length = Nanos((QUIESCED_AT + 2_000) * MS);
+    g.s.run.events = 0;
 }
 
-/// A voter is lost while another one has corrupt head rows, so that these channels have no quorum.
+/// The channels continue without a voter that has corrupt head rows. It then has the last copy of older messages.
+fn lagging_heads(g: &mut Generator) {
+    let at = fall_behind(g, Target::Node(2));
+    for node in [0, 1] {
+        add_bit_rot(g, Target::Node(node), at, CorruptData::Messages, 600);
+    }
+}
+
+/// A voter is lost after another one has fallen behind with corrupt head rows, so that these channels have no quorum.
 fn lost_voter(g: &mut Generator) {
-    restart_with_corrupt_heads(g, Target::Node(1));
-    let at = Nanos((QUIESCED_AT + 1_500) * MS);
+    let at = Nanos(fall_behind(g, Target::Node(1)) * MS);
+    // At the start, the only log is a restored one, which ends in skipped seqs.
+    if g.s.retention.skipped == 0 {
+        g.s.retention.skipped = 300;
+        g.s.retention.expired = 30;
+    }
+    add_bit_rot(g, Target::Node(1), 1, CorruptData::Heads, 1_000);
     let fields = ChangeFields { at, node: 2, failure: Failure::Lost, wait: false, ..ChangeFields::default() };
     g.s.changes.push(Change { kind: ChangeKind::Replace, fields });
     g.s.node.initial = g.s.initial_nodes();
     g.s.node.nodes += 1;
-    pause_workload(g);
+}
+
+/// Corrupts the head rows of active or quiesced channels on `node`. Returns a time by which it has missed messages.
+fn fall_behind(g: &mut Generator, node: Target) -> u64 {
+    let at = g.pick(&[WARM_UP, QUIESCED_AT]);
+    if at > WARM_UP {
+        g.add_idle(WARM_UP, at - WARM_UP);
+    }
+    // Messages are then deleted on both sides of the end of a lagging log.
+    if g.s.retention.channels == 0 {
+        workloads::retention(g);
+    }
+    restart_with_corrupt_heads(g, node, at);
+    g.add_idle(at + 1_500, 1_000_000);
+    g.s.run.length = Nanos((at + 3_000) * MS);
+    g.s.run.events = 0;
+    at + 2_500
 }
 
 /// Corrupts head rows and restarts the node, which would otherwise rewrite those rows from memory.
-fn restart_with_corrupt_heads(g: &mut Generator, node: Target) {
-    add_bit_rot(g, node, QUIESCED_AT + 1, CorruptData::Heads, 400);
-    g.add(K::Crash, node, QUIESCED_AT + 2, 100);
-}
-
-/// Stops the workload, because a channel that advanced without a voter would no longer match that voter's log.
-fn pause_workload(g: &mut Generator) {
-    g.add_idle(WARM_UP, 1_000_000);
-    g.s.run.length = Nanos((QUIESCED_AT + 2_000) * MS);
-    g.s.run.events = 0;
+fn restart_with_corrupt_heads(g: &mut Generator, node: Target, at: u64) {
+    add_bit_rot(g, node, at, CorruptData::Heads, 400);
+    g.add(K::Crash, node, at + 1, 100);
 }
