@@ -302,9 +302,13 @@ impl<M: SimStateMachine> World<M> {
         let mut bytes = c.client_buffer.split().freeze();
         c.client_written += bytes.len() as u64;
         if c.json && is_websocket {
-            // Do not split a WebSocket message, because its boundary is significant for JSON-RPC.
-            if !bytes.is_empty() {
-                self.send_to_server(conn, ToServer::Bytes(bytes));
+            // A WebSocket message has whole documents and a size limit, so a long backlog is split at its markers.
+            while !bytes.is_empty() {
+                let c = &self.conns[conn as usize];
+                let start = c.client_written - bytes.len() as u64;
+                let next = c.markers.partition_point(|(end, _)| *end < start + READ_BYTES_MAX as u64);
+                let length = c.markers.get(next).map_or(bytes.len(), |(end, _)| (end - start) as usize);
+                self.send_to_server(conn, ToServer::Bytes(bytes.split_to(length)));
             }
             return;
         }
