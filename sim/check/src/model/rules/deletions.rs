@@ -75,10 +75,10 @@ impl Rule for Deletion {
             _ => return Ok(()),
         }
         let mut seqs = selected(m, self, (self.progress.from, self.progress.to))?;
+        let deleted_at = |seq: &u64| m.h.requests.deleted.get(&self.channel)?.get(seq).copied();
         match (reply.0, &self.selection) {
             // A rule keeps the messages that are still being delivered, and a step can end after any page.
             (_, Selection::Rule(_)) | (None, _) => {
-                let deleted_at = |seq: &u64| m.h.requests.deleted.get(&self.channel)?.get(seq).copied();
                 let mut times = BTreeSet::from_iter(seqs.iter().filter_map(deleted_at).chain([0]));
                 times.retain(|at| *at <= m.context.window.1);
                 let skipped = if reply.0.is_some() { 0 } else { m.choose(times.len()) };
@@ -88,11 +88,12 @@ impl Rule for Deletion {
             (Some(next), selection) => {
                 let is_last_step = next.progress.stage != DeletionStage::Scan;
                 let is_explicit = matches!(selection, Selection::Explicit { .. });
-                seqs.retain(|seq| is_last_step || is_explicit || *seq < next.progress.from);
-                // The count omits the messages of an attempt whose response was lost.
+                // The response omits the messages of an earlier attempt, which may have got further.
+                let may_be_retry = m.oracle.faults.is_disrupted(m.call().started, m.call().ended);
+                let is_retried = |seq: &u64| may_be_retry && deleted_at(seq).is_some_and(|at| at <= m.call().ended);
+                seqs.retain(|seq| is_last_step || is_explicit || *seq < next.progress.from || is_retried(seq));
                 let count = next.count - self.count;
-                let is_retry =
-                    count < seqs.len() as u64 && m.oracle.faults.is_disrupted(m.call().started, m.call().ended);
+                let is_retry = count < seqs.len() as u64 && may_be_retry;
                 ensure(is_retry || count == seqs.len() as u64, format_args!("the deletion of {seqs:?}"))?;
             }
         }
