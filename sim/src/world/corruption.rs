@@ -143,7 +143,7 @@ impl<M: SimStateMachine> World<M> {
         self.coverage.hit("corrupt head row replaced");
         let old = self.nodes[n].storage.disk.row(Family::Raft, key).and_then(|r| ChannelHead::decode(&r.value).ok());
         let new = ChannelHead::decode(&Bytes::copy_from_slice(value)).ok();
-        if !old.as_ref().zip(new.as_ref()).is_some_and(|(old, new)| new.hw >= old.hw) {
+        if old.as_ref().zip(new.as_ref()).is_none_or(|(old, new)| new.hw < old.hw) {
             self.report_violation("BIT-ROT", format!("n{n} replaces the corrupt {old:?} with {new:?}"));
         }
     }
