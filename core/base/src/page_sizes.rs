@@ -27,12 +27,6 @@ macro_rules! page_sizes {
         pub struct PageSizes { $($(#[$doc])* pub $name: u32,)* }
 
         impl PageSizes {
-            /// Returns a value in which every size is `size`.
-            #[must_use]
-            pub fn all(size: u32) -> Self {
-                Self::from_fn(|_, _, _| size)
-            }
-
             /// Calls `choose` with the name, the unit and the default of each size, and returns the results.
             pub fn from_fn(mut choose: impl FnMut(&'static str, Unit, u32) -> u32) -> Self {
                 Self { $($name: choose(stringify!($name), page_sizes!(@unit $($unit)?), $default as u32),)* }

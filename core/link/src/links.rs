@@ -351,14 +351,8 @@ impl Links {
         let shards = self.shards;
         let is_misrouted =
             |item: &Item| matches!(item, Item::Group { group: Group::Slot(s), .. } if shard_of(*s, shards) != shard);
-        if items[from..].iter().any(is_misrouted) {
-            let mut at = 0;
-            items.retain(|item| {
-                at += 1;
-                at <= from || !is_misrouted(item)
-            });
-            self.counters.frames_misrouted += 1;
-        }
+        let dropped = items.extract_if(from.., |item| is_misrouted(item)).count();
+        self.counters.frames_misrouted += u64::from(dropped > 0);
     }
 }
 

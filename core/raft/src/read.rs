@@ -38,15 +38,9 @@ impl ForwardedReads {
         self.0.first().map_or(Instant::NEVER, |(_, at)| *at)
     }
 
-    /// Returns `true` if no read is waiting for the leader's response.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     /// Returns the number of reads that are waiting for the leader's response.
     #[must_use]
-    pub fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.0.len()
     }
 }

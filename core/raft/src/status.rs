@@ -124,12 +124,6 @@ impl RaftGroup {
         self.follower_state.leader_last_index
     }
 
-    /// Returns the entry at `index`, or `None` if it is not in memory.
-    #[must_use]
-    pub fn entry(&self, index: u64) -> Option<&Entry> {
-        self.tail.get(index)
-    }
-
     /// Returns `true` if this is the leader and its epoch marker (Raft's no-op entry) is committed. All earlier entries
     /// are then committed too.
     #[must_use]

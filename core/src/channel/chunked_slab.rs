@@ -23,10 +23,6 @@ impl<T> ChunkedSlab<T> {
         self.len
     }
 
-    pub const fn is_empty(&self) -> bool {
-        self.len == 0
-    }
-
     /// Returns the exclusive upper bound of all indexes.
     pub const fn capacity(&self) -> usize {
         self.len + self.free.len()

@@ -142,14 +142,8 @@ impl Channels {
 
     /// Returns the number of channels in memory.
     #[must_use]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.slab.len()
-    }
-
-    /// Returns whether no channel is in memory.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.slab.is_empty()
     }
 
     /// Returns labeled counts of the work that is in flight or queued. All counts are zero when the shard is idle.

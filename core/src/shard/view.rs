@@ -15,16 +15,6 @@ pub struct ShardView<'a> {
 }
 
 impl<'a> ShardView<'a> {
-    /// Returns whether the shard has finished its startup and serves API calls. Returns `false` while the node is
-    /// isolated, has withdrawn because it is impaired, drains, or is not an active member of its cluster.
-    #[must_use]
-    pub fn is_ready(&self) -> bool {
-        self.is_connected()
-            && !self.health().withdrawn
-            && self.member_state() == MemberState::Active
-            && !self.shard.conns.is_draining_before_shutdown()
-    }
-
     /// Returns whether the shard has finished its startup, and the node is not joining, retired or isolated.
     pub(super) fn is_connected(&self) -> bool {
         let is_member = matches!(self.member_state(), MemberState::Active | MemberState::Leaving);

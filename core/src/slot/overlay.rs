@@ -171,18 +171,6 @@ impl Overlay {
         self.idle.clear();
         self.memberships = MembershipCache::default();
     }
-
-    /// Returns the number of rows in the overlay, including pinned rows that are not loaded yet.
-    #[must_use]
-    pub fn len(&self) -> usize {
-        self.rows.len()
-    }
-
-    /// Returns `true` if the overlay has no rows.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.rows.is_empty()
-    }
 }
 
 #[cfg(test)]
@@ -213,7 +201,7 @@ mod tests {
         overlay.unpin(&KEY);
         assert_eq!(overlay.peek(&KEY), Some(Some(NEW)));
         overlay.on_persisted(&KEY);
-        assert!(overlay.is_empty());
+        assert!(overlay.rows.is_empty());
     }
 
     #[test]
@@ -237,6 +225,6 @@ mod tests {
         }
         assert_eq!(overlay.peek(&Bytes::from_static(b"a")), None);
         assert_eq!(overlay.peek(&Bytes::from_static(b"b")), Some(None));
-        assert_eq!(overlay.len(), 1);
+        assert_eq!(overlay.rows.len(), 1);
     }
 }

@@ -171,19 +171,6 @@ impl WriteBatch {
         self.push(DELETE_RANGE, family, from, to);
     }
 
-    /// Moves all writes of `other` to the end of this batch. `other` becomes empty and keeps its capacity.
-    pub fn append(&mut self, other: &mut Self) {
-        self.buf.extend_from_slice(&other.buf);
-        self.count += other.count;
-        other.clear();
-    }
-
-    /// Removes all writes and keeps the buffer's capacity.
-    pub fn clear(&mut self) {
-        self.buf.clear();
-        self.count = 0;
-    }
-
     /// Returns an iterator over the writes in insertion order.
     #[must_use]
     pub fn iter(&self) -> WriteIter<'_> {

@@ -14,5 +14,5 @@ mod operator;
 
 pub use clients::{Clients, connect_frame, encode_to_bytes, plain_send, send_frame, versioned_connect_frame};
 pub use cluster::{Cluster, TICK, bootstrap_topology, initial_state, replica};
-pub use node::{Node, Observer, SECOND, START_WALL_MS};
+pub use node::{Node, Observer, SECOND, START_WALL_MS, is_ready};
 pub use operator::{call_all, node_ids, wait_until};

@@ -12,6 +12,8 @@ use wukong_core::observation::Observation;
 use wukong_core::rng::Seed;
 use wukong_core::shard_msg::ShardMsg;
 use wukong_core::shard_msg::store_check::{CheckFrame, CheckMsg};
+use wukong_core::state_machine::{DrainState, StateMachine};
+use wukong_core::status::MemberState;
 use wukong_core::store::topology::Topology;
 use wukong_core::store::{Family, HeldSnapshots, Load, MemoryStore, Query, WriteBatch, execute_load};
 use wukong_core::time::{Instant, Now, WallTime};
@@ -36,6 +38,16 @@ pub trait Observer: Default {
     fn run_shard<T>(&mut self, work: impl FnOnce() -> T) -> T {
         work()
     }
+}
+
+/// Returns whether `shard` has started, and its node is an active member that is not isolated, withdrawn or draining.
+#[must_use]
+pub fn is_ready(shard: &Shard) -> bool {
+    let state = StateMachine::state(shard);
+    state.ready
+        && !state.health.withdrawn
+        && state.member == MemberState::Active
+        && state.drain == DrainState::NotStarted
 }
 
 /// All shards of one node, with their disk, clock and clients.
@@ -181,7 +193,7 @@ impl<O: Observer> Node<O> {
 
     /// Returns whether all shards have booted and are ready.
     pub fn is_ready(&self) -> bool {
-        self.shards.iter().all(|s| s.as_ref().is_some_and(|s| s.view().is_ready()))
+        self.shards.iter().all(|s| s.as_ref().is_some_and(is_ready))
     }
 
     /// Boots a new incarnation on the same disk. Held writes are lost.

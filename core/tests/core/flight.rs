@@ -133,7 +133,7 @@ impl RecordedRun {
 fn record_sample_run() -> RecordedRun {
     let mut run = RecordedRun::new(2);
     run.run_until_idle();
-    assert!(run.shards.iter().all(|s| s.shard.view().is_ready()));
+    assert!(run.shards.iter().all(|s| wukong_testkit::is_ready(&s.shard)));
     for (shard, uid) in ["alice", "bob"].into_iter().enumerate() {
         let conn = ConnId(10 + shard as u64);
         let peer = "10.0.0.9:4000".parse().unwrap();

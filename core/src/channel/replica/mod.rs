@@ -234,13 +234,6 @@ impl Channels {
         self.find(key)?.replica.group().map(|group| (group.hw(), group.distributed()))
     }
 
-    /// Returns the generation of the channel's log, or `None` if the channel is not in memory or has no Raft group.
-    #[must_use]
-    pub fn generation(&self, key: &ChannelKey) -> Option<u64> {
-        let replica = &self.find(key)?.replica;
-        replica.group().map(|_| replica.head.row().generation)
-    }
-
     /// Returns whether the channel is in memory and this replica is its leader.
     #[must_use]
     pub fn is_leader(&self, key: &ChannelKey) -> bool {

@@ -172,7 +172,7 @@ fn other_shards_report_stalled_shard() {
     c.advance(9 * SECOND);
     assert_eq!(impairments(&mut c, 1), [Impairment::ShardStalled]);
     assert!(leaders(&c).len() == 6 && !leaders(&c).contains(&1), "{:?}", leaders(&c));
-    assert!(stalled.is_some_and(|shard| shard.view().is_ready()), "the stalled shard itself cannot notice the stall");
+    assert!(stalled.as_ref().is_some_and(wukong_testkit::is_ready), "the stalled shard itself cannot notice the stall");
 }
 
 #[test]

@@ -91,7 +91,7 @@ fn oversized_ids_in_api_requests_are_rejected() {
         ApiRequest::ListChannels(ListChannels { slot: SlotId(0), after }),
     ];
     let (follower, link_count) = ((leader + 1) % 3, c.link_count);
-    wait_until(&mut c, |c| c.node(follower).shards.iter().flatten().all(|shard| shard.view().is_ready()).then_some(()));
+    wait_until(&mut c, |c| c.node(follower).shards.iter().flatten().all(wukong_testkit::is_ready).then_some(()));
     for (n, request) in requests.into_iter().enumerate() {
         c.node(follower).feed_and_run(0, Input::Call { call: CallId(1), request });
         c.advance(SECOND / 4);

@@ -24,7 +24,7 @@ fn write_round(world: &mut World, version: u8) -> Vec<Result<(), StoreFault>> {
             if version % 2 == 1 {
                 batch.delete_range(Family::Meta, format!("{shard}/").as_bytes(), format!("{shard}0").as_bytes());
             }
-            (0..ROWS).for_each(|row| batch.append(&mut put(&format!("{shard}/{row}"), &[value])));
+            (0..ROWS).for_each(|row| batch.put(Family::Meta, format!("{shard}/{row}").as_bytes(), &[value]));
             // Only the last persist starts the round.
             let class = if value > 0 && shard == SHARDS - 1 { PersistClass::Sync } else { PersistClass::Lazy };
             ops.push((shard, world.start_persist(shard.into(), batch, class)));

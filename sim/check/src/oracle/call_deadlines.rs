@@ -135,11 +135,11 @@ mod tests {
             spans.iter().for_each(|(from, to)| h.record_throttled(from * SEC, to * SEC));
             check(&h, &[]).is_ok()
         };
-        assert!(excused(PageSizes::all(2), 12, &[(2, 8)]));
+        assert!(excused(PageSizes::from_fn(|_, _, _| 2), 12, &[(2, 8)]));
         assert!(!excused(PageSizes::default(), 12, &[(2, 12)]), "the default limit excuses no timeout");
-        assert!(!excused(PageSizes::all(2), 12, &[(2, 6), (7, 11)]), "the queue drained in between");
-        assert!(!excused(PageSizes::all(2), 10, &[(2, 12)]), "timed out before the deadline");
-        assert!(!excused(PageSizes::all(2), 14, &[(2, 14)]), "responded after the deadline");
+        assert!(!excused(PageSizes::from_fn(|_, _, _| 2), 12, &[(2, 6), (7, 11)]), "the queue drained in between");
+        assert!(!excused(PageSizes::from_fn(|_, _, _| 2), 10, &[(2, 12)]), "timed out before the deadline");
+        assert!(!excused(PageSizes::from_fn(|_, _, _| 2), 14, &[(2, 14)]), "responded after the deadline");
     }
 
     #[test]
@@ -149,7 +149,7 @@ mod tests {
                 Some(accepted_at + 10),
                 &[(0, Event::Ready), (1, Event::RecoveryStarted), (60, Event::RecoveryStarted)],
             );
-            (h.nodes, h.page_sizes) = (nodes, PageSizes::all(2));
+            (h.nodes, h.page_sizes) = (nodes, PageSizes::from_fn(|_, _, _| 2));
             (h.calls[0].accepted, h.calls[0].response) =
                 (Some(accepted_at * SEC), Some(ApiResponse::Refused(Refusal::Timeout)));
             h.record_throttled(accepted_at * SEC, (accepted_at + 10) * SEC);

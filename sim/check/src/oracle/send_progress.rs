@@ -142,8 +142,10 @@ mod tests {
     #[test]
     fn saturated_load_limit_excuses_only_missed_deadline() {
         let excused = |acked_at: u64, throttled_until: u64| {
-            let mut h =
-                History { page_sizes: wukong_api::page_sizes::PageSizes::all(2), ..fault_free_history(acked_at) };
+            let mut h = History {
+                page_sizes: wukong_api::page_sizes::PageSizes::from_fn(|_, _, _| 2),
+                ..fault_free_history(acked_at)
+            };
             h.record_throttled(SEC, throttled_until * SEC);
             check(&h, &[]).is_ok()
         };
