@@ -2,6 +2,8 @@
 //! to copy for each read.
 
 use super::limits;
+use crate::ctx::Ctx;
+use crate::instrument::Site;
 use crate::store::retention::Deletions;
 use crate::store::rows::{CorruptRow, RowFormat};
 use alloc::collections::VecDeque;
@@ -19,11 +21,16 @@ pub(super) struct DeletionsCache {
 }
 
 impl DeletionsCache {
-    /// Decodes `row`, unless it is cached.
-    pub fn decode(&mut self, row: &Bytes) -> Result<Arc<Deletions>, CorruptRow> {
-        if row.len() < limits::DELETIONS_CACHE_ROW_BYTES_MIN {
-            return Deletions::decode(row).map(Arc::new);
+    /// Decodes `row`, unless it is cached. Only a large row is added to the cache.
+    pub fn decode(&mut self, ctx: &mut Ctx, row: &Bytes) -> Result<Arc<Deletions>, CorruptRow> {
+        if row.len() >= limits::DELETIONS_CACHE_ROW_BYTES_MIN || ctx.instruments.inject(Site::DeletionsCached, None) {
+            self.get_or_insert(row)
+        } else {
+            Deletions::decode(row).map(Arc::new)
         }
+    }
+
+    fn get_or_insert(&mut self, row: &Bytes) -> Result<Arc<Deletions>, CorruptRow> {
         let position = self.rows.iter().position(|(cached, _)| cached == row);
         let (row, decoded) = match position.and_then(|position| self.rows.remove(position)) {
             Some(entry) => entry,
@@ -98,10 +105,10 @@ mod tests {
     fn large_row_is_decoded_once_while_it_is_in_use() {
         let row = |first: u64| deletions((first..200_000).step_by(2)).to_bytes();
         let (mut cache, busy) = (DeletionsCache::default(), row(1));
-        let shared = cache.decode(&busy).unwrap();
+        let shared = cache.get_or_insert(&busy).unwrap();
         for first in 2..14 {
-            assert_eq!(cache.decode(&row(first)).unwrap().seqs.first_inside(1), first);
-            assert!(Arc::ptr_eq(&shared, &cache.decode(&busy).unwrap()));
+            assert_eq!(cache.get_or_insert(&row(first)).unwrap().seqs.first_inside(1), first);
+            assert!(Arc::ptr_eq(&shared, &cache.get_or_insert(&busy).unwrap()));
         }
         assert_eq!(cache.rows.len(), limits::DELETIONS_CACHE_BYTES / busy.len());
     }

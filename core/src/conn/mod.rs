@@ -43,6 +43,7 @@ use crate::error::{CloseReason, LoginError};
 use crate::histograms::since_send;
 use crate::ids::{ConnId, ConnRef, ShardAddr};
 use crate::input::Transport;
+use crate::instrument::Site;
 use crate::map::{BTreeSet, Map, hasher};
 use crate::observation::Observation;
 use crate::output::{Frames, Output};
@@ -400,7 +401,7 @@ impl Conns {
         if self.shutting_down {
             return Err(CloseReason::Stopping);
         }
-        let full = self.map.len() >= limits::CONNS_MAX;
+        let full = self.map.len() >= limits::CONNS_MAX || ctx.instruments.inject(Site::ConnTableFull, None);
         if full || self.unauthenticated.len() >= limits::UNAUTHENTICATED_MAX {
             ctx.counters.conn.connections_too_many += 1;
             let oldest = if full { self.oldest_unauthenticated() } else { self.unauthenticated.oldest() };

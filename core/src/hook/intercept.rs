@@ -14,6 +14,7 @@ use crate::api::hooks::{HookCall, HookPayload, HookResult, InterceptorState, Sen
 use crate::ctx::{Ctx, TimerState};
 use crate::error::LoginError;
 use crate::ids::{Address, HookId, Receiver};
+use crate::instrument::Site;
 use crate::map::{BTreeMap, BTreeSet};
 use crate::observation::Observation;
 use crate::router::Router;
@@ -227,7 +228,10 @@ impl Interceptors {
         let divisor = if is_busy { limits::INTERCEPT_BUSY_SENDER_DIVISOR } else { limits::INTERCEPT_SENDER_DIVISOR };
         let is_over_quota =
             |sender: &SenderQueue| is_full(divisor * (sender.in_flight + sender.waiting.len()), divisor * sender.bytes);
-        if is_full(self.message_count, self.bytes) || self.senders.get(&uid).is_some_and(is_over_quota) {
+        if is_full(self.message_count, self.bytes)
+            || self.senders.get(&uid).is_some_and(is_over_quota)
+            || ctx.instruments.inject(Site::InterceptQueueFull, None)
+        {
             ctx.counters.overload.queue_refusals += 1;
             return respond(ctx, &job, Err(ReasonCode::RATE_LIMIT), true);
         }

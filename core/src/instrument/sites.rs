@@ -95,6 +95,22 @@ sites! {
     RescanCanceled = HARMLESS 1,
     /// A shard has no message IDs until its next reservation is durable.
     MessageIdsUsedUp = DISRUPTIVE 4,
+    /// The queue of the interceptors is full.
+    InterceptQueueFull = DISRUPTIVE 1,
+    /// The queue of deliveries to a remote owner is full, or also a channel's share of its reserve.
+    OwnerQueueFull = DISRUPTIVE 1,
+    /// The queue of a stream is full, or its oldest event has waited too long.
+    StreamQueueFull = DISRUPTIVE 2,
+    /// A user authority has too many logins in progress.
+    LoginQueueFull = DISRUPTIVE 1,
+    /// A shard has its maximum number of connections.
+    ConnTableFull = DISRUPTIVE 2,
+    /// The table of SEND gaps is full. Its filter also returns the SENDs before a gap, which costs another attempt.
+    SendGapsFull = DISRUPTIVE 1,
+    /// A read caches a small row of deletions as if it were large.
+    DeletionsCached = HARMLESS 1,
+    /// A round of hook tasks is spread over its whole length, as at a high message rate.
+    HookRoundSpread = HARMLESS 1,
 }
 
 impl Site {

@@ -12,6 +12,7 @@ use super::limits;
 use crate::ctx::Ctx;
 use crate::error::CloseReason;
 use crate::ids::{ChannelKey, ConnId, ConnRef, Epoch, ShardAddr, SlotId};
+use crate::instrument::Site;
 use crate::map::{BTreeMap, BTreeSet};
 use crate::pools::{Handler, Queue};
 use crate::router::Router;
@@ -260,9 +261,10 @@ impl OwnerQueue {
         is_needed
     }
 
-    fn try_admit(&mut self, ctx: &Ctx, batch: &OwnerBatch) -> bool {
+    fn try_admit(&mut self, ctx: &mut Ctx, batch: &OwnerBatch) -> bool {
         let capacity = ctx.queue_capacity(Queue::OwnerBytes);
-        self.bytes < capacity || self.bytes < capacity + limits::OWNER_RESERVE_BYTES && self.reserve.try_acquire(batch)
+        let mut is_below = |limit| self.bytes < limit && !ctx.instruments.inject(Site::OwnerQueueFull, None);
+        is_below(capacity) || is_below(capacity + limits::OWNER_RESERVE_BYTES) && self.reserve.try_acquire(batch)
     }
 
     /// Sends deliveries until they amount to `page_sizes.drain` events, and returns the number of events. A large

@@ -11,6 +11,7 @@
 use super::Router;
 use super::limits;
 use crate::ids::{ConnRef, ShardAddr};
+use crate::instrument::Site;
 use crate::map::{BTreeMap, hasher};
 use crate::shard_msg::{Forward, SendEvent, SendOutcome, ShardResponse};
 use crate::time::Instant;
@@ -38,8 +39,9 @@ impl GapBucket {
         (bit / 64, 1 << (bit % 64))
     }
 
-    fn record(&mut self, key: AttemptKey, position: u64) {
-        if self.first_gap.len() < limits::SEND_GAPS_MAX {
+    /// Records a gap. It goes into the filter if the table has `gaps_max` entries.
+    fn record(&mut self, key: AttemptKey, position: u64, gaps_max: usize) {
+        if self.first_gap.len() < gaps_max {
             let first = self.first_gap.entry(key).or_insert(position);
             *first = position.min(*first);
         } else {
@@ -74,10 +76,6 @@ impl SendGaps {
             self.buckets[1] = core::mem::take(&mut self.buckets[0]);
             self.rotate_at = now + limits::SEND_GAP_TTL;
         }
-    }
-
-    fn record(&mut self, owner: ShardAddr, forward: Forward) {
-        self.buckets[0].record((owner, forward.window, forward.attempt), forward.position);
     }
 }
 
@@ -125,7 +123,9 @@ impl Router {
             self.held_send_bytes -= forward.held_bytes as usize;
             if !matches!(outcome, SendOutcome::Accepted { .. }) {
                 self.gaps.rotate(self.ctx.now.mono);
-                self.gaps.record(conn.shard, forward);
+                let gaps_max =
+                    if self.ctx.instruments.inject(Site::SendGapsFull, None) { 0 } else { limits::SEND_GAPS_MAX };
+                self.gaps.buckets[0].record((conn.shard, forward.window, forward.attempt), forward.position, gaps_max);
             }
             let Forward { window, attempt, position, .. } = forward;
             return self.respond(conn.shard, ShardResponse::Forwarded { window, attempt, position, outcome });
@@ -150,7 +150,7 @@ mod tests {
     fn full_bucket_keeps_every_gap_and_blocks_few_other_attempts() {
         let key = |window: u64| (ShardAddr::NONE, window, 0);
         let (mut bucket, gaps) = (GapBucket::default(), 2 * limits::SEND_GAPS_MAX as u64);
-        (0..gaps).for_each(|window| bucket.record(key(window), 0));
+        (0..gaps).for_each(|window| bucket.record(key(window), 0, limits::SEND_GAPS_MAX));
         assert_eq!(bucket.first_gap.len(), limits::SEND_GAPS_MAX);
         assert!((0..gaps).all(|window| bucket.may_have_gap_before(key(window), 1)));
         let blocked = (gaps..gaps + 10_000).filter(|window| bucket.may_have_gap_before(key(*window), 1)).count();

@@ -20,6 +20,7 @@ use crate::api::hooks::TokenCheck;
 use crate::error::LoginError;
 use crate::ids::channel::person_key;
 use crate::ids::{ConnId, ConnRef, ShardAddr, SlotId, kind, slot_of};
+use crate::instrument::Site;
 use crate::pools::{Handler, Queue};
 use crate::router::Router;
 use crate::shard_msg::{ConnectEvent, ConnectVerdict, ShardRequest, WorkClass};
@@ -83,7 +84,9 @@ impl Users {
             return;
         }
         ctx.record_queue(Queue::Logins, self.awaiting_quorum.len(), None);
-        if self.awaiting_quorum.len() >= limits::logins_max(event.token.len()) {
+        if self.awaiting_quorum.len() >= limits::logins_max(event.token.len())
+            || ctx.instruments.inject(Site::LoginQueueFull, slot)
+        {
             ctx.count_error(Handler::LoginQuorumWait);
             return send_verdict(ctx, conn, ConnectVerdict::Unavailable);
         }

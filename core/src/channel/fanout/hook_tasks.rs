@@ -26,6 +26,7 @@ use crate::channel::read::CachedRowIds;
 use crate::channel::{Channel, ChannelTimer, Channels};
 use crate::ctx::{Ctx, TimerState};
 use crate::ids::{Feed, FeedKind, SlotId};
+use crate::instrument::Site;
 use crate::map::BTreeMap;
 use crate::raft::group::RaftGroup;
 use crate::router::Router;
@@ -189,7 +190,7 @@ pub(super) struct HookTaskBatcher {
 
 impl HookTaskBatcher {
     /// Starts a round, choosing its length and slice schedule from the number of channels and the recent message rate.
-    fn start_round(&mut self, ctx: &Ctx) {
+    fn start_round(&mut self, ctx: &mut Ctx) {
         let (previous_start, previous_appended) =
             core::mem::replace(&mut self.round_start, (ctx.now.mono, ctx.counters.channel.appended_entries));
         let base_delay = ctx
@@ -205,7 +206,7 @@ impl HookTaskBatcher {
         let round = scaled_batch_delay(base_delay, channels, rate);
         self.next_round_at = ctx.now.mono + round;
         self.next_slice_at = ctx.now.mono;
-        self.schedule = if round > base_delay {
+        self.schedule = if round > base_delay || ctx.instruments.inject(Site::HookRoundSpread, None) {
             SliceSchedule::spread(round, channels, rate)
         } else {
             SliceSchedule::fast(base_delay, channels, ctx.config.page_sizes.hook_channels as usize)

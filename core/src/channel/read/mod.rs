@@ -221,7 +221,7 @@ impl Channels {
             ReadStage::Deletions(mut head, last_seq) => {
                 let mut results = results.into_iter();
                 let Some(QueryResult::Point(row)) = results.next() else { return refuse(ctx, &job, CORRUPT) };
-                let row = row.map(|row| self.reads.deletions_cache.decode(&row)).transpose();
+                let row = row.map(|row| self.reads.deletions_cache.decode(ctx, &row)).transpose();
                 let (Ok(row), Ok(updated_to)) = (row, QueryResult::decode_row::<Counter>(results.next())) else {
                     return refuse(ctx, &job, CORRUPT);
                 };

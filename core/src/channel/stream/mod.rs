@@ -23,6 +23,7 @@ use crate::channel::limits;
 use crate::ctx::{Ctx, TimerState};
 use crate::error::{Refusal, StoreFault};
 use crate::ids::{ChannelKey, SlotId, channel, slot_of};
+use crate::instrument::Site;
 use crate::map::BTreeMap;
 use crate::router::Router;
 use crate::shard_msg::{Content, Delivery, EventJob, ShardResponse};
@@ -130,7 +131,8 @@ impl Channels {
         let Some(stream) = self.streams.streams.get_mut(key) else { return };
         stream.last_active = ctx.now.mono;
         for (arrived, job) in jobs {
-            if stream.waiting.len() >= limits::STREAM_QUEUE_MAX {
+            if stream.waiting.len() >= limits::STREAM_QUEUE_MAX || ctx.instruments.inject(Site::StreamQueueFull, key.0)
+            {
                 refuse(ctx, &job, Refusal::Busy);
             } else {
                 stream.waiting.push_back((arrived, job));
@@ -181,7 +183,8 @@ impl Channels {
         }
         // The queue is not sorted by arrival, because only some events need a lookup.
         let oldest = stream.waiting.iter().fold(arrived, |oldest, (arrived, _)| oldest.min(*arrived));
-        if oldest + limits::STREAM_QUEUE_TIMEOUT < ctx.now.mono {
+        if oldest + limits::STREAM_QUEUE_TIMEOUT < ctx.now.mono || ctx.instruments.inject(Site::StreamQueueFull, key.0)
+        {
             // The later events may depend on this one, for example because it makes their lane private.
             refuse(ctx, &job, Refusal::Busy);
             let later = self.streams.streams.get_mut(key).into_iter().flat_map(|stream| stream.waiting.drain(..));
