@@ -43,6 +43,7 @@ impl<M: SimStateMachine> World<M> {
             s.faults.retain(|fault| fault.fields.on == ProtocolPhase::None && !fault.kind.is_operator_action());
             s.changes = Vec::new();
             s.node.initial = 0;
+            s.node.hostile = false;
             s.node.upgrade_until = Default::default();
             s.requests = Default::default();
             s.node.drain_time.0 = 0;
@@ -139,6 +140,9 @@ impl<M: SimStateMachine> World<M> {
         self.history.history_joined = self.scenario.node.history_joined;
         self.restore_disks();
         self.bootstrap();
+        if self.scenario.node.hostile {
+            self.schedule(2 * SEC, Event::StartAttack);
+        }
         for line in self.scenario.devices.clone() {
             let user = self.history.intern_user(&line.fields.uid);
             let id = if line.fields.id.is_empty() { &line.name } else { &line.fields.id };
@@ -212,6 +216,7 @@ impl<M: SimStateMachine> World<M> {
             connect_failures: 0,
             reconnects: 0,
             is_impostor: false,
+            attack: None,
             sends_pings: true,
             ack_share: 1000,
             rng: Rng::fork(seed, "device", n as u64),

@@ -209,6 +209,13 @@ pub enum Event {
     OperatorAction,
     /// The retention workload, which tests message deletion, runs its next action.
     RetentionAction,
+    /// A hostile client starts an attack.
+    StartAttack,
+    /// A hostile client opens its next connection.
+    ContinueAttack {
+        /// Index of the device.
+        device: u32,
+    },
     /// The JWT workload makes its next calls.
     JwtAction,
     /// The request workload runs an action.
@@ -602,6 +609,8 @@ impl<M: SimStateMachine> World<M> {
             Event::RetentionAction => self.on_retention_action(),
             Event::RequestAction { burst, position } => self.on_request_action(burst, position),
             Event::RequestTick => self.on_request_tick(),
+            Event::StartAttack => self.start_attack(),
+            Event::ContinueAttack { device } => self.continue_attack(device),
             Event::JwtAction => self.on_jwt_action(),
             Event::RegisterAction { index, action } => self.on_register_action(index, action),
             Event::CheckQuorums { slot } => self.check_quorums(slot),

@@ -14,7 +14,7 @@ use super::{Event, World};
 use crate::state_machine::SimStateMachine;
 use bytes::{Bytes, BytesMut};
 use std::collections::VecDeque;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use wukong_check::clock::{MS, SEC};
 use wukong_check::history::{ConnInfo, ConnIx, Event as HistoryEvent, IntentIx};
 use wukong_client::crypto::Keys;
@@ -352,10 +352,7 @@ impl<M: SimStateMachine> World<M> {
             ToServer::Open => {
                 c.server_open = true;
                 let device = c.device;
-                // Impostors, which try to log in without a valid token, use separate IP addresses. All other devices
-                // share one address.
-                let host = if self.devices[device as usize].is_impostor { 2 + device as u8 % 250 } else { 1 };
-                let peer = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 0, 0, host)), 10_000 + (conn % 50_000) as u16);
+                let peer = SocketAddr::new(self.address_of(device), 10_000 + (conn % 50_000) as u16);
                 self.deliver_input(n, shard, Input::ConnOpened { conn: conn_id, transport, peer });
             }
             ToServer::Bytes(bytes) if c.server_open && !c.closing => {
@@ -365,6 +362,17 @@ impl<M: SimStateMachine> World<M> {
             // Drop data that arrives after the server has started to close the connection, and a FIN that arrives after
             // the close.
             ToServer::Bytes(_) | ToServer::Fin => {}
+        }
+    }
+
+    /// Returns the IP address of a device. Impostors have their own, and so have all devices if addresses are limited.
+    fn address_of(&self, device: u32) -> IpAddr {
+        if !self.devices[device as usize].is_impostor && !self.scenario.node.hostile {
+            Ipv4Addr::new(10, 0, 0, 1).into()
+        } else if device.is_multiple_of(2) {
+            Ipv4Addr::from_bits((10 << 24) + 2 + device).into()
+        } else {
+            Ipv6Addr::new(0x2001, 0xdb8, device as u16, 0, 0, 0, 0, 1).into()
         }
     }
 
@@ -577,7 +585,9 @@ impl<M: SimStateMachine> World<M> {
             let duration = self.now - self.conns[conn as usize].last_input_at;
             self.record_event(HistoryEvent::ConnIdle { conn, duration, closed: true });
         }
-        self.record_event(HistoryEvent::CloseOut { conn, reason });
+        if !self.is_hostile(conn) {
+            self.record_event(HistoryEvent::CloseOut { conn, reason });
+        }
         if self.runtime.is_some() {
             return;
         }

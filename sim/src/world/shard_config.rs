@@ -1,6 +1,7 @@
 //! Derives the configuration and the random seed of each shard from the scenario.
 
 use super::World;
+use super::client::hostile;
 use super::membership::peer_addr;
 use super::process::{ANTI_ENTROPY_INTERVAL, CLUSTER_ID};
 use crate::state_machine::SimStateMachine;
@@ -63,6 +64,11 @@ impl<M: SimStateMachine> World<M> {
             shard_msg_encode_every: if node.nodes == 1 { node.wire } else { 0 },
             ..ShardConfig::default()
         };
+        if node.hostile {
+            config.address_limits = hostile::ADDRESS_LIMITS;
+            config.anonymous_limits = hostile::ANONYMOUS_LIMITS;
+            config.access.content = AccessRules::new(true).content;
+        }
         if node.nodes > 1 {
             self.add_cluster_config(n, &mut config);
         }

@@ -75,6 +75,9 @@ impl<M: SimStateMachine> World<M> {
         if !self.conns[conn as usize].logged_in && !matches!(frame, Frame::ConnAck(_) | Frame::Disconnect(_)) {
             self.record_event(HistoryEvent::ProtocolViolation { conn, reason: "a frame before CONNACK" });
         }
+        if self.is_hostile(conn) {
+            return self.tap_hostile_frame(conn, frame);
+        }
         if self.try_take_chat_frame(conn, frame) {
             return;
         }

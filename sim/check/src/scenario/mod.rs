@@ -126,6 +126,9 @@ lines! {
         rate_limit: Size = Size::Large,
         /// With `rate_limit=large`, whether users are untrusted, so that their logins and all their frames count.
         untrusted: bool = false,
+        /// Whether hostile clients attack, against small limits per address and the allow list for commands. Needs
+        /// `token_auth` and `strict`, and excludes commands, visitors, hooks and `requests`.
+        hostile: bool = false,
         /// Maximum total size of the output buffers of one shard: 8 KiB (`0`), 64 KiB (`small`) or the default
         /// (`large`).
         shard_output_buffer: Size = Size::Large,

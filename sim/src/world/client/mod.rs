@@ -10,6 +10,7 @@
 pub mod actor;
 pub mod backend;
 pub mod channel_setup;
+pub mod hostile;
 pub mod json;
 mod read_back;
 pub mod reads;
@@ -74,6 +75,8 @@ pub struct Device {
     pub reconnects: u64,
     /// `true` if the device tries to log in as `user` without having a valid token.
     pub is_impostor: bool,
+    /// The attack that the device carries out, if it is hostile.
+    pub attack: Option<Box<hostile::Attack>>,
     /// `true` if the device sends a PING every 60 seconds during the active phase.
     pub sends_pings: bool,
     /// Fraction of RECVs that the device acknowledges immediately, in per mille.

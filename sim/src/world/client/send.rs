@@ -280,7 +280,7 @@ impl<M: SimStateMachine> World<M> {
                 Some(group) => *group,
                 None => self.history.intern_person_channel(user, peer),
             };
-            let command = if device % 3 == 2 { Flags::SYNC_ONCE.0 } else { 0 };
+            let command = if device % 3 == 2 && !self.scenario.node.hostile { Flags::SYNC_ONCE.0 } else { 0 };
             let flags = Flags(Flags::RED_DOT.0 | command);
             let intent = self.add_intent(device, Draft { channel: Some(channel), bytes: 8, flags, ..Draft::default() });
             self.send(device, conn, intent, false);

@@ -40,7 +40,8 @@ const JSON_NOTICES: [&str; 2] = [r#"{"id":7,"result":{}}"#, r#"{"method":"recvac
 type Defect = fn(&mut Connect);
 
 /// The defects of a CONNECT, each with the required reaction.
-const DEFECTS: [(Refusal, Defect); 7] = [
+const DEFECTS: [(Refusal, Defect); 8] = [
+    (Refusal::ConnAck(ReasonCode::AUTH_FAIL), |connect| connect.uid = Text::from("a____cmd")),
     (Refusal::ConnAck(ReasonCode::AUTH_FAIL), |connect| connect.uid = Text::from("a@b")),
     (Refusal::ConnAck(ReasonCode::AUTH_FAIL), |connect| connect.token = text(TOKEN_MAX + 1)),
     (Refusal::ConnAck(ReasonCode::AUTH_FAIL), |connect| connect.device_id = text(DEVICE_ID_MAX + 1)),
