@@ -67,6 +67,11 @@ impl Disk {
         self.snapshots.borrow_mut().execute(self, load)
     }
 
+    /// Returns the number of snapshots that the shards hold.
+    pub(crate) fn held_snapshot_count(&self) -> usize {
+        self.snapshots.borrow().count()
+    }
+
     /// Applies a batch of shard 0 without syncing it and returns its batch number.
     pub fn write(&mut self, batch: &WriteBatch) -> u64 {
         self.write_for_shard(0, batch)

@@ -495,6 +495,7 @@ const REQUIRED: &[&str] = &[
     "timeline checked",
     "invalid handshake refused",
     "ignored frame sent",
+    "hostile SEND rejected",
     "population.chat",
     "population.hot-channel",
     "population.storm",

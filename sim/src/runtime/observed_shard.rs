@@ -175,7 +175,7 @@ impl StateMachine for ObservedShard {
         self.report_input(&input);
         // Use the wall clock of `World`, which the scenario controls.
         let now = Now { wall: WallTime(self.bridge.with_world(|w| w.wall_ms(self.node))), ..now };
-        self.shard.handle(now, input);
+        StateMachine::handle(&mut self.shard, now, input);
     }
 
     fn poll_output(&mut self) -> Option<Output> {
@@ -183,7 +183,7 @@ impl StateMachine for ObservedShard {
             if self.check_dead() {
                 return None;
             }
-            let Some(mut output) = self.shard.poll_output() else {
+            let Some(mut output) = StateMachine::poll_output(&mut self.shard) else {
                 self.bridge.with_world(|w| w.update_mirror(self.node, self.shard_id.0, &self.shard));
                 return None;
             };

@@ -33,13 +33,19 @@ impl<M: SimStateMachine> World<M> {
     pub(super) fn reload_limits(&mut self, n: usize, is_low: bool) {
         for shard in 0..self.running_shard_count(n) {
             let config = self.shard_config(n, shard);
-            let user = if is_low { LOW_LIMITS } else { config.user_limits };
-            let limits = ShardLimits {
+            let mut limits = ShardLimits {
                 address: config.address_limits,
-                user,
+                user: config.user_limits,
                 output_buffer_max: config.output_buffer_max,
                 sync_rate: config.sync_rate,
             };
+            if is_low {
+                limits.user = LOW_LIMITS;
+                // The shard rebuilds its state for these limits too, which clients must not notice.
+                limits.address.connect_burst -= 1;
+                limits.output_buffer_max -= 1;
+                limits.sync_rate += 1;
+            }
             self.deliver_input(n, shard, Input::Limits(limits));
         }
     }

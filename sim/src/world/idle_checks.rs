@@ -86,6 +86,7 @@ impl<M: SimStateMachine> World<M> {
             .map(|(shard, name, count)| format!("{count} {name} at n{} shard {}", shard / shards, shard % shards))
             .chain(self.describe_undeleted_lists())
             .chain(self.find_registry_mismatch())
+            .chain(self.find_held_snapshot())
             .collect();
         if leftovers.is_empty() {
             return self.check_stream_buffers(is_long_recovery);
@@ -100,6 +101,12 @@ impl<M: SimStateMachine> World<M> {
         let message = format!("the workload has stopped, but the server is not idle: {}", leftovers.join(", "));
         self.report_violation("IDLE", message);
         self.phase = Phase::Finished;
+    }
+
+    /// Describes a running node that still holds a snapshot, which would keep deleted rows on its disk.
+    fn find_held_snapshot(&self) -> Option<String> {
+        let holds_snapshot = |n: &usize| self.is_up(*n) && self.nodes[*n].storage.disk.held_snapshot_count() > 0;
+        (0..self.nodes.len()).find(holds_snapshot).map(|n| format!("a snapshot at n{n}"))
     }
 
     /// Checks that the presence registries (the slots' records of who is online) contain each open, logged-in

@@ -370,12 +370,15 @@ impl<M: SimStateMachine> World<M> {
             Observation::RaftAlarm { slot, alarm } => {
                 self.report_violation("ALARM", format!("n{n} slot {}: {alarm:?}", slot.0));
             }
+            Observation::ShardLinkFailed { fault: ShardLinkFault::Unreadable, .. }
+            | Observation::PeerFrameInvalid { .. }
+                if self.nodes[n].process.stray_frames.unreported > 0 =>
+            {
+                self.nodes[n].process.stray_frames.unreported -= 1;
+            }
             Observation::ShardLinkFailed { node, fault } if *fault != ShardLinkFault::Stall => {
                 let message = format!("the shard link from n{n} to n{} failed: {fault:?}", node_index(*node));
                 self.report_violation("SHARD-MSG", message);
-            }
-            Observation::PeerFrameInvalid { .. } if self.nodes[n].process.stray_frames.unreported > 0 => {
-                self.nodes[n].process.stray_frames.unreported -= 1;
             }
             Observation::PeerFrameInvalid { node, error } => {
                 let message = format!("n{n} received an invalid frame from n{}: {error:?}", node_index(*node));

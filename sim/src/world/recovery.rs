@@ -124,7 +124,7 @@ impl<M: SimStateMachine> World<M> {
         self.end_reload_faults();
         self.restore_logins();
         for n in 0..self.nodes.len() {
-            let was_low = self.now < self.nodes[n].storage.low_space_until;
+            let was_low = self.now <= self.nodes[n].storage.low_space_until;
             self.nodes[n].storage.clear_faults();
             if was_low {
                 self.notify_disk_space(n);

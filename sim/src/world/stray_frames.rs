@@ -14,7 +14,7 @@ use wukong_proto::peer::{FRAME_HEADER_BYTES, FrameHead, decode_frame, frame_clas
 /// The state of the fault in one process.
 #[derive(Debug, Default)]
 pub(super) struct StrayFrames {
-    /// The number of Raft frames that are still to be copied.
+    /// The number of frames that are still to be copied.
     pub due: u32,
     /// The number of malformed frames that the process has received, and has not yet reported.
     pub unreported: u32,
@@ -35,11 +35,12 @@ const DEFECTS: [(&str, Defect); 5] = [
     (MALFORMED, |head| head.from_shard = 200),
 ];
 
-/// Returns a copy of `frame` with `defect`, or `None` if it is not a Raft frame.
-fn with_defect(frame: &Bytes, defect: Defect) -> Option<Bytes> {
-    let class = frame_class(frame).and_then(LinkClass::from_u8)?;
-    if class.carries_shard_msgs() || CheckFrame::matches(frame) {
-        return None;
+/// Returns a copy of `frame` with `defect`, or `None` if it has no such copy. A frame of shard messages can only be
+/// malformed, by a missing head.
+fn with_defect(frame: &Bytes, (counter, defect): (&str, Defect)) -> Option<Bytes> {
+    let class = frame_class(frame).and_then(LinkClass::from_u8).filter(|_| !CheckFrame::matches(frame))?;
+    if class.carries_shard_msgs() {
+        return (counter == MALFORMED).then(|| frame.slice(..FRAME_HEADER_BYTES));
     }
     let mut head = decode_frame(frame).ok()?.head;
     defect(&mut head);
@@ -50,14 +51,14 @@ fn with_defect(frame: &Bytes, defect: Defect) -> Option<Bytes> {
 }
 
 impl<M: SimStateMachine> World<M> {
-    /// Passes a stray copy of `input` to the shard, if it is a Raft frame and the fault is active.
+    /// Passes a stray copy of `input` to the shard, if it is a frame of another node and the fault is active.
     pub(super) fn handle_stray_frame(&mut self, n: usize, shard: u8, input: &Input) {
         let (1.., Input::PeerFrame { node, incarnation, frame }) = (self.nodes[n].process.stray_frames.due, input)
         else {
             return;
         };
         let (counter, defect) = *self.rng.fault.pick(&DEFECTS);
-        let Some(frame) = with_defect(frame, defect) else { return };
+        let Some(frame) = with_defect(frame, (counter, defect)) else { return };
         let state = &mut self.nodes[n].process.stray_frames;
         state.due -= 1;
         state.unreported += u32::from(counter == MALFORMED);

@@ -97,7 +97,7 @@ pub enum FaultKind {
     RemoveFeed,
     /// The disruptive sites among those of `run inject=` may fire.
     Inject,
-    /// Each of the next `after` Raft frames to `node` follows a copy that is addressed wrongly or is malformed.
+    /// Each of the next `after` frames to `node` follows a copy that is addressed wrongly or is malformed.
     StrayFrames,
 }
 

@@ -208,8 +208,7 @@ impl<M: SimStateMachine> World<M> {
 
     fn check_hostile_send(&mut self, conn: ConnIx, ack: &SendAck) -> Result<()> {
         let Some((.., expected)) = SENDS.get(ack.client_seq as usize) else { bail!("it has not sent that") };
-        let c = &self.conns[conn as usize];
-        let device = c.device;
+        let device = self.conns[conn as usize].device;
         let is_visitor = kind::is_visitor(&self.history.users[self.history.conns[conn as usize].user as usize]);
         // A visitor may not send to a group.
         let expected = if is_visitor && *expected == PASSED { Code::NOT_ALLOW_SEND } else { *expected };

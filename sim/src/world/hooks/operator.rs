@@ -208,6 +208,8 @@ impl<M: SimStateMachine> World<M> {
         let unhandled =
             self.history.hooks.dead_letters.get_mut(&id).filter(|record| record.retried.is_none() && !record.dropped);
         let Some(record) = unhandled else { return };
+        // An operator gets the ID as text.
+        let id = id.to_string().parse().expect("the ID of a listed dead letter must be accepted");
         match Rng::fork(self.scenario.seed, "letter", self.history.calls.len() as u64).below(4) {
             0 => self.send_hook_request(ReadDeadLetter { id }),
             1 => {

@@ -51,6 +51,7 @@ impl<M: SimStateMachine> World<M> {
             let channel_types = ChannelTypes::Only(vec![CHANNEL_TYPE]);
             config.feeds.push(FeedConfig { channel_types, ..FeedConfig::new(RECEIVER, FeedKind::Stored) });
         }
+        config.plugin_version = self.registers.feed_changes;
         self.add_request_hooks(&mut config);
         config
     }
@@ -60,6 +61,7 @@ impl<M: SimStateMachine> World<M> {
         if std::mem::replace(&mut self.registers.is_feed_removed, is_removed) == is_removed {
             return;
         }
+        self.registers.feed_changes += 1;
         self.registers.entries.iter_mut().for_each(|entry| entry.deliveries.optional_to = entry.register.started);
         for n in 0..self.nodes.len() {
             for shard in 0..self.running_shard_count(n) {

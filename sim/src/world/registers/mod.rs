@@ -98,6 +98,8 @@ pub struct RegisterWorkload {
     has_only_transfers: bool,
     /// Whether a `remove-feed` fault is active.
     is_feed_removed: bool,
+    /// The number of times that the feed was removed or added.
+    feed_changes: u64,
 }
 
 impl RegisterWorkload {
@@ -111,7 +113,15 @@ impl RegisterWorkload {
             && kinds().all(|kind| matches!(kind, FaultKind::Transfer | FaultKind::Hook | FaultKind::RemoveFeed));
         let entries = Vec::new();
         let calls = BTreeMap::new();
-        Self { rng, entries, calls, last_call_id: FIRST_CALL_ID, has_only_transfers, is_feed_removed: false }
+        Self {
+            rng,
+            entries,
+            calls,
+            last_call_id: FIRST_CALL_ID,
+            has_only_transfers,
+            is_feed_removed: false,
+            feed_changes: 0,
+        }
     }
 
     /// Returns the newest acknowledged message of each register that has one.

@@ -3,7 +3,7 @@
 use super::{Generator, WARM_UP};
 use crate::clock::{MS, SEC};
 use crate::scenario::change::{Change, ChangeFields, ChangeKind as C, Failure};
-use crate::scenario::fault::FaultKind as K;
+use crate::scenario::fault::{FaultKind as K, Target};
 use crate::scenario::line::Nanos;
 use crate::scenario::phase::{ProtocolPhase as P, Role};
 use crate::scenario::zones::Zones;
@@ -50,6 +50,34 @@ pub(super) fn changes(g: &mut Generator) {
     }
     g.s.changes[0].fields.at = Nanos(g.rng.between(WARM_UP, 2 * WARM_UP) * MS);
     g.s.node.nodes = g.s.node.nodes.min(9);
+}
+
+/// A voter is lost while the other two are full and one of them lacks messages, so that its replacement must wait.
+pub(super) fn full_voters(g: &mut Generator) {
+    const FREED_AT: u64 = 30_000;
+    if g.s.node.nodes != 3 {
+        return;
+    }
+    let node = &mut g.s.node;
+    node.initial = 3;
+    node.nodes = 4;
+    node.shards = 1;
+    node.slots = 2;
+    node.reserve = 1;
+    for (node, at) in [(2, WARM_UP), (1, WARM_UP + 3_000)] {
+        g.add(K::LowSpace, Target::Node(node), at, FREED_AT - at);
+    }
+    // The leader accepts these messages before it learns of the second full disk, on which they use up the reserve.
+    g.add(K::SlowNet, Target::Node(0), WARM_UP + 2_900, 400).amount = 50;
+    for at in [WARM_UP + 2_990, WARM_UP + 2_995] {
+        let f = g.add(K::Flood, Target::Node(0), at, 0);
+        f.after = 20;
+        f.amount = 16;
+    }
+    let at = Nanos((WARM_UP + 3_500) * MS);
+    let fields = ChangeFields { at, failure: Failure::Lost, ..ChangeFields::default() };
+    g.s.changes.push(Change { kind: C::Replace, fields });
+    g.extend_to(FREED_AT);
 }
 
 impl Plan<'_> {

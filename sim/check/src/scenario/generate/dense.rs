@@ -3,9 +3,10 @@
 use super::{Draw, Generator, faults, hooks, injection, settings, workloads};
 use crate::clock::{MS, US};
 use crate::scenario::fault::{FaultKind as K, Target, Trigger};
+use crate::scenario::hooks::Interceptor;
 use crate::scenario::line::Nanos;
 use crate::scenario::phase::{ProtocolPhase as P, Role};
-use crate::scenario::{Backend, Groups, Population, RecoveryLength, Size};
+use crate::scenario::{Backend, Groups, Population, RecoveryLength, Size, Timing};
 
 /// The draws of a dense scenario.
 pub(super) const DRAWS: &[Draw] = &[
@@ -14,6 +15,7 @@ pub(super) const DRAWS: &[Draw] = &[
     ("bursts", 1000, 1000, bursts),
     ("small queues", 300, 300, small_queues),
     ("little memory", 200, 200, little_memory),
+    ("large audience", 60, 40, large_audience),
     ("backend", 500, 500, backend),
     ("early close", 200, 200, workloads::early_close),
     ("faults", 700, 850, random_faults),
@@ -22,8 +24,11 @@ pub(super) const DRAWS: &[Draw] = &[
     ("unread expiry", 60, 40, unread_expiry),
     ("strict", 300, 300, |g| g.s.node.strict = true),
     ("hooks", 250, 250, hooks::hooks),
+    ("slow interceptor", 30, 20, slow_interceptor),
     ("requests", 500, 500, workloads::requests),
+    ("hostile clients", 60, 50, hostile_clients),
     ("injection", 400, 400, injection),
+    ("new chats", 0, 40, new_chats_during_transfers),
 ];
 
 /// The time for which the users are active, in milliseconds.
@@ -90,6 +95,17 @@ fn little_memory(g: &mut Generator) {
     g.s.groups.iter_mut().for_each(|groups| groups.count = 24);
 }
 
+/// One slot has so many online members of a group that the senders are charged for the fan-out.
+fn large_audience(g: &mut Generator) {
+    g.s.node.slots = 1;
+    g.s.node.untrusted = true;
+    g.s.groups = vec![Groups { share: 1_000, ..Groups::default() }];
+    for p in &mut g.s.populations {
+        p.think.0 = p.think.0 * 3 * 20 / u64::from(p.users);
+        p.users = 20;
+    }
+}
+
 /// A node stalls in the middle of a fan-out.
 fn hang(g: &mut Generator) {
     let node = Target::Node(g.random_node());
@@ -115,6 +131,53 @@ fn backend(g: &mut Generator) {
     b.command = 6;
     b.stream = g.pick(&[0, 15]);
     g.s.backends.push(b);
+}
+
+/// Leadership transfers start while new channels are being loaded, and the slot rejects the creation of some.
+fn new_chats_during_transfers(g: &mut Generator) {
+    if g.s.node.hostile {
+        return;
+    }
+    g.s.node.slots = 1;
+    g.s.node.credits = 0;
+    g.s.node.queue_divisor = 1;
+    g.s.node.admission = Size::Large;
+    g.s.node.token_auth = false;
+    g.s.time = Timing { load: (30 * MS, 150 * MS), ..Timing::default() };
+    g.s.faults.clear();
+    // The first site rejects proposals.
+    g.s.run.inject = 1;
+    let think = Nanos(1_000 * MS);
+    g.s.populations = vec![Population { users: 30, devices: 1, peers: 30, think, ..Population::default() }];
+    g.s.groups.clear();
+    g.s.backends.clear();
+    for (node, at) in [(1, 3_000), (2, 4_500), (0, 6_000)] {
+        g.add(K::Inject, Target::All, at, 300);
+        g.add(K::Transfer, Target::Node(node), at, 0);
+    }
+}
+
+/// One client sends more messages than an interceptor can check before their deadlines.
+fn slow_interceptor(g: &mut Generator) {
+    g.s = std::mem::take(&mut g.s).without_hooks();
+    g.s.hooks.latency = (2_000 * MS, 2_500 * MS);
+    g.s.interceptors.push(Interceptor { timeout: Nanos(3_000 * MS), ..Interceptor::default() });
+    let f = g.add(K::Flood, Target::Node(0), start_time(g) + 1_000, 0);
+    f.after = 400;
+    f.amount = 16;
+}
+
+/// Hostile clients attack a server that does not trust its users.
+fn hostile_clients(g: &mut Generator) {
+    g.s = std::mem::take(&mut g.s).without_hooks();
+    g.s.requests = <_>::default();
+    g.s.populations.iter_mut().for_each(|p| p.command = 0);
+    g.s.backends.clear();
+    let node = &mut g.s.node;
+    node.hostile = true;
+    node.token_auth = true;
+    node.strict = true;
+    node.untrusted = true;
 }
 
 /// Most faults start when a queue is long. The others start on another protocol phase, or at a random time.

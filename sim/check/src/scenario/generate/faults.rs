@@ -12,7 +12,7 @@ use wukong_api::limits::PENDING_ACKS_MAX;
 const MIXED: &[Draw] = &[
     ("large snapshot", 0, 15, large_snapshot),
     ("episodes", 0, 620, episodes::episodes),
-    ("upgrade", 40, 150, upgrade),
+    ("upgrade", 80, 150, upgrade),
     ("rollback", 0, 140, rollback),
     ("bit rot", 0, 1000, stored_data::bit_rot),
     ("interrupted moves", 0, 1000, episodes::interrupted_moves),
@@ -29,7 +29,7 @@ const MIXED: &[Draw] = &[
     ("flood", 50, 30, |g| flood(g, false)),
     ("large flood", 50, 30, |g| flood(g, true)),
     ("long stall", 25, 25, long_stall),
-    ("long pause", 100, 50, long_pause),
+    ("long pause", 100, 80, long_pause),
     ("wrong date", 280, 140, wrong_date),
     ("cold start", 330, 150, cold_start),
     ("late shard", 280, 120, late_shard),
@@ -70,10 +70,16 @@ pub(super) fn faults(g: &mut Generator) {
 
 /// Adds faults that an oracle can check only without other faults and changes, unless the run already has a fault.
 pub(super) fn add_exclusive(g: &mut Generator, draw: fn(&mut Generator)) {
-    if g.s.faults.is_empty() {
+    if g.s.faults.is_empty() && !g.is_exclusive {
         g.is_exclusive = true;
         add_to_fast_cluster(g, draw);
     }
+}
+
+/// Like [`add_exclusive`], but removes the faults of earlier draws.
+pub(super) fn replace_all(g: &mut Generator, draw: fn(&mut Generator)) {
+    g.s.faults.clear();
+    add_exclusive(g, draw);
 }
 
 fn add_to_fast_cluster(g: &mut Generator, draw: fn(&mut Generator)) {
@@ -351,6 +357,14 @@ fn large_snapshot(g: &mut Generator) {
 fn upgrade(g: &mut Generator) {
     g.s.node.upgrade_until = Nanos(20 * SEC);
     g.extend_to(25_000);
+}
+
+/// An upgrade is the only disruption, so that the operator's restarts and requests follow each other closely.
+pub(super) fn only_upgrade(g: &mut Generator) {
+    g.s.node.shards = 2;
+    g.s.node.slots = 2;
+    g.s.run.recovery = RecoveryLength::Short;
+    upgrade(g);
 }
 
 /// A node starts on an older copy of its disk, alone or with faults that make this harder to detect.

@@ -4,7 +4,7 @@ use super::Generator;
 use crate::clock::{MS, SEC, US};
 use crate::rng::Rng;
 use crate::scenario::Scenario;
-use crate::scenario::fault::{Fault, FaultFields, FaultKind};
+use crate::scenario::fault::{Fault, FaultFields, FaultKind, Target};
 use crate::scenario::hooks::{Feed, HookFaultMode as M, Hooks, Interceptor};
 use crate::scenario::line::Nanos;
 use wukong_api::ids::{FeedKind, Receiver};
@@ -29,6 +29,16 @@ pub(super) fn hooks(Generator { s, rng, .. }: &mut Generator) {
     if s.retention.channels > 0 {
         adapt_to_retention(s);
     }
+}
+
+/// The receiver of offline messages is down for longer than the server keeps those that are not stored.
+pub(super) fn long_outage(g: &mut Generator) {
+    g.s.feeds.retain(|feed| feed.to != 0 || feed.kind != FeedKind::Offline);
+    g.s.feeds.push(Feed { kind: FeedKind::Offline, max_backoff: Nanos(10 * SEC), ..Feed::default() });
+    g.s.populations.iter_mut().for_each(|p| p.no_persist = 300);
+    g.s.groups.iter_mut().for_each(|groups| groups.offline = groups.offline.max(1));
+    g.add(FaultKind::Hook, Target::Node(0), 1_000, 75_000).to = 0;
+    g.extend_to(80_000);
 }
 
 /// Adds hook receivers that get the messages and stream ends of the retention backend. Their poison items become

@@ -51,9 +51,11 @@ const DRAWS: &[Draw] = &[
     ("new chats", 20, 20, workloads::rejected_first_messages),
     ("idle connections", 10, 10, workloads::idle_connections),
     ("long streams", 50, 15, workloads::long_streams),
+    ("unread retries", 20, 0, workloads::unread_retries),
     ("retention", 300, 280, workloads::retention),
     ("restored", 150, 200, stored_data::restored),
     ("drain", 0, 700, |g| g.s.node.drain_time = Nanos(g.pick(&[200, 1_000, 3_000]) * MS)),
+    ("full link", 0, 10, |g| faults::replace_all(g, links::full_link)),
     ("rolling restart", 0, 25, |g| faults::add_exclusive(g, faults::rolling_restart)),
     ("transfers", 0, 20, |g| faults::add_exclusive(g, faults::transfers)),
     ("failovers", 0, 35, |g| faults::add_exclusive(g, faults::failovers)),
@@ -62,13 +64,16 @@ const DRAWS: &[Draw] = &[
     ("zone split", 0, 20, |g| faults::add_exclusive(g, zones::zone_split)),
     ("row repair", 0, 100, |g| faults::add_exclusive(g, repairs::corrupt_voters)),
     ("corrupt state", 0, 60, |g| faults::add_exclusive(g, repairs::corrupt_state)),
-    ("full link", 0, 10, |g| faults::add_exclusive(g, links::full_link)),
+    ("full voters", 0, 30, |g| faults::add_exclusive(g, changes::full_voters)),
+    ("only an upgrade", 0, 40, |g| faults::add_exclusive(g, faults::only_upgrade)),
     ("changes", 0, 300, changes::changes),
     ("faults", 880, 940, faults::faults),
     ("registers", 330, 500, workloads::registers),
     ("strict", 300, 300, |g| g.s.node.strict = true),
     ("untrusted users", 100, 40, settings::untrusted_users),
+    ("competing floods", 20, 0, workloads::competing_floods),
     ("hooks", 380, 380, hooks::hooks),
+    ("hook outage", 20, 0, hooks::long_outage),
     ("requests", 900, 900, workloads::requests),
     ("load", 1000, 1000, settings::limit_load),
     ("injection", 500, 500, injection),
@@ -93,7 +98,7 @@ pub fn generate(nodes: u8, seed: u64, events: u64) -> Scenario {
 /// Generates an ordinary scenario in which the members and their replicas never change, as `sim-runtime` requires.
 #[must_use]
 pub fn generate_fixed(nodes: u8, seed: u64, events: u64) -> Scenario {
-    let needs_changes = |name: &str| matches!(name, "changes" | "row repair" | "corrupt state");
+    let needs_changes = |name: &str| matches!(name, "changes" | "full voters" | "row repair" | "corrupt state");
     let draws = DRAWS.iter().filter(|(name, ..)| !needs_changes(name) && !name.starts_with("zone "));
     generate_from(draws, nodes, seed, seed, events)
 }

@@ -137,6 +137,32 @@ pub(super) fn unread_sendacks(g: &mut Generator) {
     g.set_users(p, 12_000);
 }
 
+/// Clients acknowledge no RECV, and then stop reading for longer than the retry interval.
+pub(super) fn unread_retries(g: &mut Generator) {
+    settings::reset_limits(g);
+    g.s.node.output_buffer = Size::Zero;
+    // Other faults would close the connections first.
+    g.is_exclusive = true;
+    g.add(FaultKind::Freeze, Target::Node(0), 10_000, 70_000).share = 500;
+    let p = Population { ack: 0, payload: 1_500, abort: 0, disconnect: 0, garbage: 0, ..active_users(4, 3_000) };
+    g.set_users(p, 80_000);
+}
+
+/// Two untrusted users flood their chat while the disk stalls, so that each gets only a share of its queue.
+pub(super) fn competing_floods(g: &mut Generator) {
+    settings::reset_limits(g);
+    g.s.node.untrusted = true;
+    g.s.node.person_whitelist = false;
+    g.set_users(Population { peers: 1, ..active_users(2, 200) }, g.length().clamp(8_000, 20_000));
+    g.s.faults.clear();
+    g.add(FaultKind::DiskStall, Target::All, 3_000, 3_000);
+    for at in [3_010, 3_020] {
+        let f = g.add(FaultKind::Flood, Target::Node(0), at, 0);
+        f.after = 600;
+        f.amount = 16;
+    }
+}
+
 /// Users start new chats throughout the run, and an activation takes longer than a SEND may wait for its permit.
 pub(super) fn rejected_first_messages(g: &mut Generator) {
     settings::reset_limits(g);
