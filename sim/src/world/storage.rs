@@ -5,9 +5,10 @@
 
 use super::bad_stores::StoreState;
 use super::net::global_shard_id;
-use super::{Event, World};
+use super::{Event, Phase, World};
 use crate::disk::{Disk, SyncedView};
 use crate::state_machine::SimStateMachine;
+use wukong_check::clock::MS;
 use wukong_check::history::Event as HistoryEvent;
 use wukong_check::history::cluster::FaultSite;
 use wukong_check::scenario::fault::{CrashSurvival, FaultKind, RowKind, Trigger};
@@ -17,6 +18,8 @@ use wukong_core::ids::OpId;
 use wukong_core::store::{Load, QueryResult, Write, WriteBatch, execute_load};
 use wukong_core::{Completion, PersistClass};
 
+/// The time by which a slow load may exceed the latency of the others, in nanoseconds.
+const SLOW_LOAD_DELAY_MAX: u64 = 60 * MS;
 /// Time after which the core retries a failed load, in nanoseconds.
 const LOAD_RETRY_INTERVAL: u64 = wukong_core::limits::READ_RETRY_INTERVAL.as_nanos() as u64;
 
@@ -274,7 +277,9 @@ impl<M: SimStateMachine> World<M> {
         let (from, to) = self.scenario.time.load;
         let stall = self.nodes[n].storage.read_stall_until.saturating_sub(self.now);
         self.nodes[n].storage.has_stalled_read |= stall > 0;
-        let delay = stall + self.rng.disk.between(from, to);
+        let slow_share = self.scenario.time.slow_loads;
+        let is_slow = slow_share > 0 && self.phase == Phase::Active && self.rng.disk.chance(slow_share);
+        let delay = stall + self.rng.disk.between(from, if is_slow { to + SLOW_LOAD_DELAY_MAX } else { to });
         let incarnation = self.incarnation(n);
         if self.rng.disk.chance(500) {
             self.schedule(delay, Event::LoadDone { node: n, shard, incarnation, op, load });

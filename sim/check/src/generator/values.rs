@@ -70,7 +70,7 @@ impl Source<'_> {
         match self.field {
             "subscribers" if self.request == "Send" => self.mostly(0, 120, &[1, 2, 3]),
             "exclude_types" | "last_seqs" | "client_msg_nos" => self.mostly(0, 200, &[1, 2]),
-            "uids" if self.request == "ChangeGroup" => self.pick(&[0, 0, 1, 1, 1, 1, 2, 3]),
+            "uids" if self.request == "ChangeGroup" => self.pick(&[0, 0, 1, 1, 1, 2, 2, 3]),
             "Set" => self.pick(&[0, 2, 4, 6]),
             _ => self.pick(&[0, 1, 1, 1, 2, 2, 3]),
         }
@@ -151,6 +151,8 @@ impl Source<'_> {
                 self.mostly(user, 200, &[any_user, any_user, "", SYSTEM_UID]).into()
             }
             (_, "uid" | "owner" | "Sender" | "User") => self.mostly(user, 150, &[any_user]).into(),
+            // The change then races the other requests of its burst.
+            ("ChangeList", "Add" | "Remove") => self.pick(&[user, any_user]).into(),
             (_, "uids" | "Add" | "Remove" | "Set" | "subscribers" | "mentioned" | "announcers") => any_user.into(),
             ("CheckFile" | "RemoveFile", "id") => self.any_file(|_, _| true).unwrap_or_else(|| "chat-file".into()),
             ("AppendEvent", "channel_id") => sent.channel_id.to_string(),

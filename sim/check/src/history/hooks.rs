@@ -167,8 +167,11 @@ impl HookHistory {
         let t = &sc.time;
         let default = Timing::default();
         let fast = t.sync.1 <= default.sync.1 && t.load.1 <= default.load.1 && t.turn.1 <= default.turn.1;
-        let normal_speed =
-            fast && t.shard_msg.1 <= 2 * MS && sc.node.page_size.0.is_none() && !sc.has_scarce_resources();
+        let normal_speed = fast
+            && t.slow_loads == 0
+            && t.shard_msg.1 <= 2 * MS
+            && sc.node.page_size.0.is_none()
+            && !sc.has_scarce_resources();
         // A slow sync can complete after the end of the fault during which it started.
         let slow =
             sc.faults.iter().filter(|f| f.kind == FaultKind::SlowDisk).map(|f| f.fields.amount.unsigned_abs() * MS);

@@ -11,6 +11,7 @@
 //!
 //! Unless stated otherwise, times are nanoseconds since the start of the run.
 
+mod cases;
 pub mod cluster;
 pub(crate) mod conn_lifetimes;
 mod event;
@@ -25,6 +26,7 @@ pub mod scope;
 pub mod sessions;
 mod violation;
 
+pub use cases::Cases;
 pub use event::Event;
 pub use node_set::NodeSet;
 pub use violation::{Subject, Violation, ViolationFlags};

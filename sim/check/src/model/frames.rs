@@ -26,6 +26,9 @@ use wukong_proto::{Event, Frame, Recv, Text};
 /// The time without faults within which a hint follows its cause.
 const HINT_DELAY_MAX: u64 = 3 * SEC;
 
+/// The time without faults within which all shards stop sending a deleted message.
+const INVALIDATION_DELAY_MAX: u64 = 3 * SEC;
+
 /// The description of a wrong frame.
 pub(super) type Problem = &'static str;
 
@@ -112,6 +115,10 @@ impl Connection {
         }
         if !oracle.is_valid_content(key, stored, &recv.payload, at) {
             return Err("a recalled or wrong payload");
+        }
+        let deleted_by = (oracle.faults.completed_before(at, INVALIDATION_DELAY_MAX), at);
+        if oracle.always(deleted_by, |m| m.get::<Deleted>(key).contains(&recv.message_seq)) {
+            return Err("a deleted message");
         }
         let received = self.received.entry(key.clone()).or_default();
         let is_repeated = received.contains_key(&recv.message_seq);

@@ -25,8 +25,7 @@ mod versions;
 
 use crate::history::fault_windows::FaultWindows;
 use crate::history::requests::{RequestHistory, StoredMessage};
-use crate::history::{History, Violation};
-use crate::oracle::Cases;
+use crate::history::{Cases, History, Violation};
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;

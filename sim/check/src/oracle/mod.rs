@@ -65,8 +65,9 @@ mod unique_ids;
 mod write_failure;
 mod zone_loss;
 
+pub use crate::history::Cases;
 pub use hooks::interceptors::InterceptorCalls;
-pub use registry::{ALL, Cases, Oracle};
+pub use registry::{ALL, Oracle};
 
 use crate::history::conn_lifetimes::{ConnLifetimes, conn_lifetimes};
 use crate::history::model::Maybe;

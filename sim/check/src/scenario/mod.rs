@@ -261,6 +261,8 @@ lines! {
         link: line::Nanos = line::Nanos(300 * US),
         /// Range of the latency of a storage read, in nanoseconds.
         load: (u64, u64) = (20 * US, 2 * MS),
+        /// Fraction of the storage reads that take up to 60 ms longer, per mille. Writes overtake such a read.
+        slow_loads: u32 = 0,
         /// Range of the latency of a disk sync, in nanoseconds.
         sync: (u64, u64) = (100 * US, 3 * MS),
         /// Range of the delay before a shard processes the inputs that have arrived, in nanoseconds.

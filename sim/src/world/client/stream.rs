@@ -31,6 +31,8 @@ pub struct OpenStream {
     send_call: Option<usize>,
     /// Index of the call that sent the latest event, if any.
     last_event_call: Option<usize>,
+    /// Index of the call that sent the event before the latest one, if any.
+    previous_event_call: Option<usize>,
     /// `true` if another sender has a message with the same `client_msg_no`, so that events must name their sender.
     is_twin: bool,
     /// Index of the call that sent the latest event that marks the lane [`PRIVATE_LANE`] as private, if any.
@@ -39,7 +41,7 @@ pub struct OpenStream {
 
 impl<M: SimStateMachine> World<M> {
     /// Takes one random step for backend `index`. The step starts a stream, or picks an open stream and appends an
-    /// event, resends the latest event or reads the events.
+    /// event, resends a recent event or reads the events.
     pub(super) fn continue_stream(&mut self, index: usize) {
         let open_count = self.backends[index].open_streams.len();
         if open_count == 0 || (open_count < OPEN_STREAMS_MAX && self.backends[index].rng.chance(150)) {
@@ -51,7 +53,8 @@ impl<M: SimStateMachine> World<M> {
         if let Some(last_call) = last_call
             && self.backends[index].rng.chance(if last_call.response.is_some() { 100 } else { 500 })
         {
-            let request = last_call.request.clone();
+            let previous = stream.previous_event_call.filter(|_| self.backends[index].rng.chance(400));
+            let request = previous.map_or(last_call, |call| &self.history.calls[call]).request.clone();
             self.coverage.events_resent += 1;
             self.call(request, false, Vec::new());
             return;
@@ -87,6 +90,7 @@ impl<M: SimStateMachine> World<M> {
             && stream.send_call.is_none_or(|c| self.history.calls[c].ended.is_some() || self.history.calls[c].lost);
         let backend = &mut self.backends[index];
         let open = &mut backend.open_streams[stream_index];
+        open.previous_event_call = open.last_event_call;
         open.last_event_call = call.or(open.last_event_call);
         open.private_call = call.filter(|_| marks_private_lane).or(open.private_call);
         if (event_type == "stream.finish" || has_failed) && backend.rng.chance(500) {
@@ -182,7 +186,8 @@ impl<M: SimStateMachine> World<M> {
             last_event_call = self.call(ApiRequest::AppendEvent(event.into()), false, Vec::new());
         }
         let send_call = self.call_with_intent(request, intent);
-        let stream = OpenStream { base, send_call, last_event_call, is_twin, private_call: None };
+        let stream =
+            OpenStream { base, send_call, last_event_call, previous_event_call: None, is_twin, private_call: None };
         self.backends[index].open_streams.push(stream);
     }
 

@@ -131,7 +131,7 @@ impl<M: SimStateMachine> World<M> {
         for key in &self.requests.pools.channels {
             let members = Vec::from_iter(USERS[1..5].iter().filter(|_| rng.chance(700)).map(|uid| Text::from(*uid)));
             requests.extend(create_channel(key, members.clone()));
-            let admins = members.iter().filter(|_| key.kind == channel_type::GROUP && rng.chance(300));
+            let admins = members.iter().filter(|_| key.kind == channel_type::GROUP && rng.chance(500));
             requests.extend(admins.map(|uid| promote(key, uid)));
         }
         for uid in USERS.map(Text::from).into_iter().filter(|_| rng.chance(500)) {

@@ -29,6 +29,7 @@ pub(super) const DRAWS: &[Draw] = &[
     ("hostile clients", 60, 50, hostile_clients),
     ("injection", 400, 400, injection),
     ("new chats", 0, 40, new_chats_during_transfers),
+    ("slow loads", 500, 300, |g| g.s.time.slow_loads = g.pick(&[50, 200])),
 ];
 
 /// The time for which the users are active, in milliseconds.

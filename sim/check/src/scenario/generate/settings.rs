@@ -57,6 +57,7 @@ pub(super) fn small_pages(g: &mut Generator) {
 
 pub(super) fn latencies(g: &mut Generator) {
     g.s.time = Timing {
+        slow_loads: 0,
         variant: 0,
         net: g.pick(&[(200 * US, 5 * MS), (50 * US, 300 * US), (5 * MS, 200 * MS)]),
         shard_msg: g.pick(&[(US, 50 * US), (US, 2 * MS), (100 * US, 20 * MS)]),
