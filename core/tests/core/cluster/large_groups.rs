@@ -287,9 +287,10 @@ fn resent_push_in_an_open_room_is_hidden_from_a_denied_member_who_joined_later()
     g.call(SetChannel { channel: channel.clone(), flags }.into());
     let add = |list, user| ChangeList { channel: channel.clone(), list, change: ListChange::Add(vec![uid(user)]) };
     let stalled = (g.leader + 1) % 3;
-    let mut users = (MEMBERS..2 * MEMBERS).filter(|user| g.leader_of(slot_of(uid(*user).as_str(), SLOTS)) == stalled);
-    let member = users.next().unwrap();
-    let joiner = users.next().unwrap();
+    let slot = |user: u64| slot_of(uid(user).as_str(), SLOTS);
+    let member = (MEMBERS..2 * MEMBERS).find(|user| g.leader_of(slot(*user)) == stalled).unwrap();
+    // Only the slots that have missed the push get it again.
+    let joiner = (member + 1..3 * MEMBERS).find(|user| slot(*user) == slot(member)).unwrap();
     g.log_in(member);
     g.log_in(joiner);
     g.call(add(ListKind::Members, member).into());
