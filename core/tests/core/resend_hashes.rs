@@ -28,3 +28,23 @@ fn resend_matches_the_hash_from_an_older_backup() {
     n.send(1, "bob", "m1", "other");
     assert_ne!(n.take_acks(1)[0].0, ReasonCode::SUCCESS);
 }
+
+#[test]
+fn resend_is_acked_while_a_conflicting_send_waits_for_its_lookup() {
+    let mut n = Node::new(config(1));
+    n.log_in(0, 1, "alice");
+    n.send(1, "bob", "m1", "hello");
+    let first = n.take_acks(1)[0];
+    n.idle_for_secs(5);
+    let mut n = n.crash_and_restart();
+    n.log_in(0, 1, "alice");
+    n.send(1, "bob", "m2", "loads the channel");
+    n.take_acks(1);
+    n.hold_loads = true;
+    n.send(1, "bob", "m1", "another text");
+    n.send(1, "bob", "m1", "hello");
+    n.hold_loads = false;
+    n.run_until_idle();
+    let acks = n.take_acks(1);
+    assert_eq!((acks[0].0, acks[1]), (ReasonCode::IDEMPOTENCY_CONFLICT, first));
+}

@@ -23,6 +23,7 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use core::ops::ControlFlow;
 use wukong_proto::{ReasonCode, Text};
 
 /// The result of checking a SEND against the dedup cache.
@@ -31,6 +32,8 @@ enum DedupDecision {
     Append(AdmittedSend),
     /// The cache cannot decide, so the dedup row must be read. The second field is the storage key of that row.
     Load(AdmittedSend, Bytes),
+    /// Another payload with the same key waits for its lookup, which will show whether this SEND is a resend.
+    Wait(AdmittedSend),
     /// Nothing more to do: the SEND was rejected, acknowledged as a duplicate, or will get the same response as an
     /// identical SEND in flight.
     Handled,
@@ -99,7 +102,9 @@ impl Channels {
                 continue;
             }
             let admitted = self.prepare_send(index, event);
-            self.deduplicate(ctx, index, admitted, &mut queries);
+            if self.deduplicate(ctx, index, admitted, &mut queries).is_break() {
+                break;
+            }
         }
         self.start_dedup_load(ctx, index, queries);
         handled
@@ -119,8 +124,14 @@ impl Channels {
     /// `queries`.
     ///
     /// A SEND that is known to be new continues to the interceptors. However, if an earlier SEND from the same sender
-    /// is parked, the new SEND is parked behind it.
-    fn deduplicate(&mut self, ctx: &mut Router, index: u32, admitted: AdmittedSend, queries: &mut Vec<Query>) {
+    /// is parked, the new SEND is parked behind it. Breaks if the admission must wait for a lookup.
+    fn deduplicate(
+        &mut self,
+        ctx: &mut Router,
+        index: u32,
+        admitted: AdmittedSend,
+        queries: &mut Vec<Query>,
+    ) -> ControlFlow<()> {
         let call = ctx.start_handler(Handler::ChannelDedup);
         let decision = self.check_dedup(ctx, index, admitted);
         ctx.finish_handler(call);
@@ -135,8 +146,13 @@ impl Channels {
                 queries.push(Query::Get { family: Family::Index, key });
                 self.slab[index as usize].write.admission.park(admitted);
             }
+            DedupDecision::Wait(admitted) => {
+                self.slab[index as usize].write.admission.requeue(admitted.event);
+                return ControlFlow::Break(());
+            }
             DedupDecision::Handled => {}
         }
+        ControlFlow::Continue(())
     }
 
     fn start_dedup_load(&mut self, ctx: &mut Ctx, index: u32, mut queries: Vec<Query>) {
@@ -169,6 +185,9 @@ impl Channels {
                 ctx.counters.channel.dedup_hits += 1;
                 self.slab[index as usize].write.admission.attach_duplicate(key, admitted.event);
                 return DedupDecision::Handled;
+            }
+            Some(KeyState::Pending { .. }) if self.slab[index as usize].write.admission.may_be_in_log(key) => {
+                return DedupDecision::Wait(admitted);
             }
             Some(KeyState::Pending { .. }) => {
                 ctx.count_error(Handler::ChannelDedup);

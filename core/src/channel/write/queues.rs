@@ -222,6 +222,11 @@ impl Admission {
         push_compact(&mut self.parked, ParkedSend { admitted, lookup: DedupLookup::InFlight(self.next_load_id) });
     }
 
+    /// Returns `true` if a SEND with this `key` is parked, and its lookup has not shown that the key is new.
+    pub fn may_be_in_log(&self, key: Fingerprint) -> bool {
+        self.parked.iter().any(|p| p.admitted.key == Some(key) && !matches!(p.lookup, DedupLookup::New))
+    }
+
     /// Counts a new dedup load as in flight and returns its ID.
     pub const fn start_load(&mut self) -> u64 {
         let load_id = self.next_load_id;
