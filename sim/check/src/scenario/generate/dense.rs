@@ -22,6 +22,7 @@ pub(super) const DRAWS: &[Draw] = &[
     ("power cuts", 60, 60, faults::power_cuts),
     ("hang", 0, 60, hang),
     ("unread expiry", 60, 40, unread_expiry),
+    ("lagging readers", 0, 40, lagging_readers),
     ("strict", 300, 300, |g| g.s.node.strict = true),
     ("hooks", 250, 250, hooks::hooks),
     ("slow interceptor", 30, 20, slow_interceptor),
@@ -118,6 +119,16 @@ fn hang(g: &mut Generator) {
 /// Messages expire while their recipients do not read.
 fn unread_expiry(g: &mut Generator) {
     g.s.populations.iter_mut().for_each(|p| p.expire = 400);
+    g.add(K::Freeze, Target::Node(0), start_time(g) + 1_000, 4_000).share = 500;
+}
+
+/// Connections fill their output buffers, so that they miss transient messages.
+fn lagging_readers(g: &mut Generator) {
+    g.s.node.output_buffer = Size::Small;
+    for population in &mut g.s.populations {
+        population.no_persist = 200;
+        population.payload = 2_000;
+    }
     g.add(K::Freeze, Target::Node(0), start_time(g) + 1_000, 4_000).share = 500;
 }
 
