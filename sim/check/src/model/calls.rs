@@ -9,11 +9,13 @@ use crate::history::Violation;
 use crate::history::requests::{CallOutcome, RequestCall, UNKNOWN_OUTCOME_TIMEOUT};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use wukong_api::api::{ApiRequest, ApiResponse};
+use wukong_api::api::{ApiRequest, ApiResponse, ListChange};
 use wukong_api::error::Refusal;
 
 /// The time without faults within which a change reaches other slots (INV-34).
 const DEFERRED_CHANGE_TIMEOUT: u64 = 5 * SEC;
+/// The time without faults within which the conversations of a replaced member list end.
+const REPLACEMENT_SWEEP_TIME: u64 = SEC;
 
 /// A call, or one item of a call whose rule uses `Model::for_each`.
 struct Operation<'a> {
@@ -46,13 +48,20 @@ impl<'a> Operation<'a> {
         let is_unknown = outcome == CallOutcome::Unknown;
         let ended = if is_unknown { faults.deadline(call.ended, UNKNOWN_OUTCOME_TIMEOUT) } else { call.ended };
         let may_defer = faults.may_affect(call.started, ended) || ended - call.started >= SEC;
+        let is_replacement =
+            matches!(&call.request, ApiRequest::ChangeList(r) if matches!(r.change, ListChange::Set(_)));
+        let background_time = if is_replacement { REPLACEMENT_SWEEP_TIME } else { 0 };
         Self {
             index,
             call,
             part,
             outcome,
             window: (call.started, ended),
-            deferred_until: if may_defer { faults.deadline(ended, DEFERRED_CHANGE_TIMEOUT) } else { ended },
+            deferred_until: if may_defer {
+                faults.deadline(ended, DEFERRED_CHANGE_TIMEOUT)
+            } else {
+                ended + background_time
+            },
             has_ended: false,
             evaluated_at: None,
             read: BTreeSet::new(),

@@ -238,12 +238,15 @@ impl Rule for ReadReceipts {
         let message = view.by_seq(self.seq);
         require(self.seq == 0 || message.is_some(), ErrorCode::MessageNotFound)?;
         let page = reply.get()?;
-        let channel = m.get::<Channel>(&key);
         let receipts = m.get::<Receipts>(&key);
         let is_reader = |uid: &Text, read_seq: u64| {
-            let member = channel.members.get(uid).filter(|_| !kind::is_two_party(key.kind));
-            let floor =
-                if kind::names(&key, uid) { Some(0) } else { member.map(|member| channel.floor.max(member.floor)) };
+            // The server looks up the members page by page.
+            let member_floor = |m: &Model<'_>| {
+                let channel = m.get::<Channel>(&key);
+                let member = channel.members.get(uid).filter(|_| !kind::is_two_party(key.kind));
+                member.map(|member| channel.floor.max(member.floor))
+            };
+            let floor = if kind::names(&key, uid) { Some(0) } else { m.derive(member_floor) };
             let seq = message.map_or(read_seq, |message| message.seq);
             let is_other = message.map_or(!actor.is_user(uid), |m| m.from_uid != *uid && m.is_visible_to(uid));
             is_other && read_seq >= seq && floor.is_some_and(|floor| seq > floor)

@@ -1,13 +1,16 @@
 //! Edits, recalls and the update feed (docs/guide/editing.md).
 
 use super::{Reply, Result, Rule, ensure, expect, limit, require};
-use crate::history::requests::{RequestCall, SPAM_REASON, is_spam};
+use crate::clock::MS;
+use crate::history::Event;
+use crate::history::requests::{RequestCall, SPAM_REASON, StoredMessage, is_spam};
 use crate::model::execution::Model;
 use crate::model::state::{Deleted, Update, Updates};
 use std::rc::Rc;
 use wukong_api::api::{ApiResponse, MessageChange, ReadUpdates, UpdateMessage, UpdatePage};
 use wukong_api::error::ErrorCode;
 use wukong_api::ids::ChannelKey;
+use wukong_api::limits::ID_BLOCK_MS;
 use wukong_api::store::access::Action;
 use wukong_proto::Actor;
 
@@ -24,6 +27,16 @@ fn earlier_result(update: &Update, change: &MessageChange) -> Result<Option<u64>
     require(!update.is_recalled, ErrorCode::MessageNotUpdatable)?;
     require(update.version() == *expected_version, ErrorCode::VersionConflict)?;
     Ok(None)
+}
+
+/// Returns the bounds of a message's time as the server uses it for its age. After a restart, the steady clock is ahead
+/// by up to one block of message IDs.
+fn steady_time_ms(m: &Model<'_>, stored: &StoredMessage) -> (u64, u64) {
+    let (earliest, latest) = stored.timestamp_ms;
+    let since = m.h.events.partition_point(|(at, _)| at + 2 * ID_BLOCK_MS * MS < stored.at);
+    let mut events = m.h.events[since..].iter().take_while(|(at, _)| *at <= m.call().ended);
+    let has_restart = events.any(|(_, event)| matches!(event, Event::Boot { .. }));
+    if has_restart { (earliest - ID_BLOCK_MS, latest + ID_BLOCK_MS) } else { (earliest, latest) }
 }
 
 impl Rule for UpdateMessage {
@@ -54,7 +67,7 @@ impl Rule for UpdateMessage {
         if let Some(rule) = author_rule {
             let is_backends = message.by_backend || message.update.is_moderated;
             require(edit.is_none() || !is_backends, ErrorCode::EditNotAllowed)?;
-            let (earliest, latest) = message.stored.timestamp_ms;
+            let (earliest, latest) = steady_time_ms(m, &message.stored);
             let window_end = (earliest.saturating_add(rule.window_ms), latest.saturating_add(rule.window_ms));
             require(rule.window_ms > 0 && !m.has_passed(window_end), ErrorCode::EditWindowExpired)?;
         }
