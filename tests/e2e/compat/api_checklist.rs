@@ -249,7 +249,7 @@ pub const API_DEFECTS: &[CompatEntry] = &[
         "25",
         "Reads can return uncommitted messages.",
         Better("25"),
-        "sim/check/src/oracle/durability.rs sim/check/src/oracle/message_sync.rs",
+        "sim/check/src/oracle/durability.rs sim/check/src/model/rules/messages.rs",
     ),
     entry("26", "One failed node makes the whole `/conversation/sync` request fail.", Better("26"), ANY_NODE_TEST),
     entry(

@@ -244,12 +244,12 @@ pub const SEMANTIC_DEFECTS: &[(u8, &str, Coverage)] = &[
     (
         40,
         "A flush discards conversations that have not been written yet.",
-        CoveredBy("sim/check/src/oracle/conversation_sync.rs"),
+        CoveredBy("sim/check/src/oracle/full_sync.rs"),
     ),
     (
         41,
         "A crash loses the conversations that a channel's first message created.",
-        CoveredBy("sim/check/src/oracle/conversation_sync.rs conversations::conversations_and_cursors_survive_crash"),
+        CoveredBy("sim/check/src/oracle/full_sync.rs conversations::conversations_and_cursors_survive_crash"),
     ),
     (
         42,
@@ -286,7 +286,7 @@ pub const SEMANTIC_DEFECTS: &[(u8, &str, Coverage)] = &[
     (
         50,
         "Reading downward from a seq above the newest message returns too few messages.",
-        CoveredBy("messages::messagesync_clamps_start_to_last_seq sim/check/src/oracle/message_sync.rs"),
+        CoveredBy("messages::messagesync_clamps_start_to_last_seq sim/check/src/model/rules/messages.rs"),
     ),
     (51, "The first message of a range loses its header bits.", CoveredBy("messages::message_fields_match_upstream")),
     (
@@ -375,7 +375,7 @@ pub const SEMANTIC_DEFECTS: &[(u8, &str, Coverage)] = &[
     (
         66,
         "Reads return uncommitted messages.",
-        CoveredBy("sim/check/src/oracle/message_sync.rs sim/check/src/oracle/durability.rs mutant:ReadUnconfirmed"),
+        CoveredBy("sim/check/src/model/rules/messages.rs sim/check/src/oracle/durability.rs mutant:ReadUnconfirmed"),
     ),
     (
         67,
