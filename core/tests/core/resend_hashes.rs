@@ -46,5 +46,6 @@ fn resend_is_acked_while_a_conflicting_send_waits_for_its_lookup() {
     n.hold_loads = false;
     n.run_until_idle();
     let acks = n.take_acks(1);
-    assert_eq!((acks[0].0, acks[1]), (ReasonCode::IDEMPOTENCY_CONFLICT, first));
+    // A SENDACK reports the conflict as `NOT_ALLOW_SEND`.
+    assert_eq!((acks[0].0, acks[1]), (ReasonCode::NOT_ALLOW_SEND, first));
 }
