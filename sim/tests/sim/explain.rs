@@ -16,7 +16,7 @@ fn scenario(lines: &str) -> Scenario {
 
 fn busy_scenario() -> Scenario {
     scenario(
-        "node shards=2 slots=4\nrun length=4s\npopulation users=4 think=100ms\ngroups count=2\n\
+        "node shards=2 slots=4\nrun length=5s\npopulation users=4 think=100ms\ngroups count=2\n\
          backend send=5 members=1 read=2\nfault crash at=3s",
     )
 }
