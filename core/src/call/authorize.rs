@@ -8,7 +8,8 @@ use crate::api::{Authorize, Floor};
 use crate::error::Refusal;
 use crate::ids::{ChannelKey, access, kind};
 use crate::shard_msg::{
-    Access, AccessCheck, CheckRequester, ContactCheckRequest, ReadJob, ReadKind, ReadResponse, Reader, ShardRequest,
+    Access, AccessCheck, CheckRequester, ContactCheckRequest, ContactMetadata, ReadJob, ReadKind, ReadResponse, Reader,
+    ShardRequest,
 };
 use crate::store::access::{AccessError, Action, Contact, authorize};
 use alloc::boxed::Box;
@@ -109,6 +110,15 @@ impl CallEnv<'_> {
     }
 }
 
+/// Returns an error if a contact check has failed. Its other fields would then allow every sender.
+pub(crate) const fn require_found(found: &ContactMetadata) -> Result<(), Refusal> {
+    match found {
+        ContactMetadata { unreadable: true, .. } => Err(CORRUPT),
+        ContactMetadata { retry_later: true, .. } => Err(Refusal::Busy),
+        _ => Ok(()),
+    }
+}
+
 /// Adds the results of `pending` lookups to `jobs`, and then sends the jobs.
 fn send_after_lookups(
     env: &mut CallEnv<'_>,
@@ -121,8 +131,8 @@ fn send_after_lookups(
         return next(env, Ok(()));
     }
     wait::CONTACT.then(move |env, (uid, found)| {
-        if found.unreadable || found.retry_later {
-            return next(env, Err(if found.unreadable { CORRUPT } else { Refusal::Busy }));
+        if let Err(refusal) = require_found(&found) {
+            return next(env, Err(refusal));
         }
         let job = jobs.iter_mut().find(|job| job.viewer.is_user(&uid)).ok_or_else(|| env.unexpected_result())?;
         match (&mut job.access, found.ban_reason()) {

@@ -6,7 +6,7 @@
 //! a proposal to a slot. [`Calls`] stores the waiting calls, and runs the next step when the operation completes. The
 //! calls themselves are in [`crate::chat`] and [`crate::admin`].
 
-mod authorize;
+pub(crate) mod authorize;
 pub mod limits;
 pub(crate) mod list_order;
 pub(crate) mod rows;

@@ -11,9 +11,10 @@ use wukong_core::api::{
     ApiResponse, BlockUsers, ChannelLocator, CursorMove, ListChange, MessageChange, NotifyLevel, QuitDevices,
     SendRequest, SetChannel, SetConversationSettings, SetToken, SettingsPatch, UpdateMessage,
 };
-use wukong_core::error::Refusal;
+use wukong_core::error::{Refusal, StoreFault};
 use wukong_core::ids::{CallId, SlotId, slot_of};
-use wukong_core::store::keys::table;
+use wukong_core::store::Family;
+use wukong_core::store::keys::{self, table};
 use wukong_core::store::lists::ChannelFlags;
 use wukong_core::tables::notifications::TargetCommand;
 use wukong_core::tables::users::logouts::hash;
@@ -294,6 +295,20 @@ fn block_cancels_a_pending_notification() {
     assert_eq!(notify_after(&mut n.clone(), 6), "bob/phone:1");
     n.request(BlockUsers { uid: "bob".into(), uids: vec!["eve".into()] });
     assert_eq!(notify_after(&mut n, 6), "");
+}
+
+#[test]
+fn notification_is_retried_while_the_deny_list_is_unreadable() {
+    let mut n = node();
+    send(&mut n, SendRequest { flags: Flags::RED_DOT, check: true, ..message("eve", ("bob", 1)) });
+    n.request(BlockUsers { uid: "bob".into(), uids: vec!["eve".into()] });
+    n.idle_for_secs(6);
+    let slot = slot_of("bob", n.config.slots);
+    let entry = n.request(ListDueNotifications { slot, after: None, overdue_ms_max: u64::MAX }).remove(0);
+    n.unreadable_prefix = Some((Family::Meta, keys::record(slot, &key(("bob", 1))).to_vec()));
+    assert_eq!(n.call(PrepareNotification { entry }), ApiResponse::Refused(Refusal::Store(StoreFault::Corrupt)));
+    n.unreadable_prefix = None;
+    assert_eq!(notify_after(&mut n, 0), "");
 }
 
 #[test]

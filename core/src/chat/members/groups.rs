@@ -7,9 +7,10 @@ use crate::api::{
     ApiResponse, BlockUsers, ChangeGroup, CreateGroup, GroupOp, MemberPage, ProfileView, ReadList, ReadMembers,
     ReadProfile, SetUserProfile,
 };
+use crate::call::authorize::require_found;
 use crate::call::list_order::{ListHold, deny_list_change, member_change};
 use crate::call::step::Step;
-use crate::call::{CORRUPT, CallEnv, Execute, StepResult, respond, wait};
+use crate::call::{CallEnv, Execute, StepResult, respond, wait};
 use crate::channel::{hint_channel, hint_users};
 use crate::error::{ErrorCode, IdError, Refusal};
 use crate::ids::{ChannelKey, FeedKind, channel, channel_type, kind};
@@ -159,9 +160,8 @@ pub(crate) fn require_no_send_ban(env: &mut CallEnv<'_>, uid: &Text, next: impl 
 
 /// Returns whether the recipient of a contact check accepts direct messages from its sender.
 fn accepts_messages(env: &CallEnv<'_>, found: ContactMetadata) -> Result<bool, Refusal> {
+    require_found(&found)?;
     match found.contact() {
-        _ if found.unreadable => Err(CORRUPT),
-        _ if found.retry_later => Err(Refusal::Busy),
         Contact::SystemAccount | Contact::Allowed => Ok(true),
         Contact::Unlisted => Ok(!env.ctx.config.person_whitelist),
         Contact::NotAllowed | Contact::Denied => Ok(false),
