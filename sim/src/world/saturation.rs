@@ -16,6 +16,7 @@ use wukong_check::scenario::phase::ProtocolPhase;
 use wukong_core::Waiter;
 use wukong_core::channel::limits::{CHANNEL_BASE_BYTES, CHANNELS_MIN};
 use wukong_core::instrument::{Resource, WaitEvent};
+use wukong_core::limits::PAYLOAD_MAX;
 use wukong_core::shard_msg::WorkClass;
 use wukong_core::{ShardConfig, TimerKind};
 
@@ -164,7 +165,8 @@ impl<M: SimStateMachine> World<M> {
         ];
         let queues = if load.turns.is_multiple_of(PEAK_CHECK_TURNS) { sim_shard.machine.queues() } else { &[] };
         // A full queue keeps a reserve for other slots or channels, and its last item may be a whole message.
-        let payload_max = self.scenario.populations.iter().map(|p| p.payload as usize);
+        let populations = self.scenario.populations.iter();
+        let payload_max = populations.map(|p| if p.oversized > 0 { PAYLOAD_MAX } else { p.payload as usize });
         let peaks = queues.iter().map(|queue| {
             let item = if queue.queue.ends_with("_bytes") { payload_max.clone().max().unwrap_or(0) + 1_024 } else { 0 };
             (queue.queue, queue.peak_length(now), 2 * queue.capacity + item * usize::from(self.scenario.node.slots))

@@ -68,15 +68,16 @@ fn is_due(
         && oracle.always(at_end, |m| !m.get::<Deleted>(key).contains(&seq) && !m.get::<Updates>(key).contains_key(&seq))
 }
 
-/// Returns whether the last pending message of an attempt is a mention that may have been removed.
+/// Returns whether the last message of an attempt may have been removed, while it or a later one is a mention.
 fn ends_with_removed_mention(oracle: &Oracle<'_>, Attempt { call, prepared, .. }: &Attempt<'_>) -> bool {
     let NotificationAttempt { entry, seq, .. } = &prepared.attempt;
     oracle.could((call.started, call.ended), |m| {
-        let Some(last) = m.get::<Log>(&entry.channel).get(*seq as usize - 1).cloned() else { return false };
-        let Mentions { all, uids } = Mentions::parse(&last.record.payload);
+        let log = m.get::<Log>(&entry.channel);
+        let Some(pending @ [last, ..]) = log.get(*seq as usize - 1..) else { return false };
+        let mut mentions = pending.iter().map(|stored| Mentions::parse(&stored.record.payload));
         let is_recalled = m.get::<Updates>(&entry.channel).get(seq).is_some_and(|update| update.is_recalled);
         let is_removed = is_recalled || last.record.expire > 0 || m.get::<Deleted>(&entry.channel).contains(seq);
-        is_removed && (all || uids.contains(&entry.uid))
+        is_removed && mentions.any(|Mentions { all, uids }| all || uids.contains(&entry.uid))
     })
 }
 

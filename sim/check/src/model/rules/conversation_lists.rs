@@ -199,6 +199,7 @@ impl Rule for SyncByChannels {
             if view.has_access && !view.messages.is_empty() {
                 return Listed { row, view }.expect_entry(entry, count, 0);
             }
+            let count = if view.has_short_pages { entry.recents.len().clamp(1, count) } else { count };
             expect_messages(&Vec::from_iter(&entry.recents), view.messages.iter().rev().take(count))
         })
     }

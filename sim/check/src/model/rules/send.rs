@@ -5,7 +5,7 @@ use crate::history::requests::{RequestCall, SPAM_REASON, is_spam};
 use crate::model::execution::Model;
 use crate::model::state::{Channel, Log, Member};
 use std::collections::BTreeSet;
-use wukong_api::api::{ApiResponse, SendBatch, SendRequest, SendResult};
+use wukong_api::api::{ApiRequest, ApiResponse, SendBatch, SendRequest, SendResult};
 use wukong_api::error::Refusal;
 use wukong_api::ids::channel::{self, SYSTEM_UID};
 use wukong_api::ids::{ChannelKey, channel_type, kind};
@@ -16,6 +16,14 @@ use wukong_proto::{Actor, ReasonCode, Text};
 /// Returns whether the response to `send` reports the result.
 pub(super) fn waits(send: &SendRequest) -> bool {
     send.wait || send.check
+}
+
+/// Returns whether `request` sends messages without a `client_msg_no`, which the server cannot deduplicate.
+pub(in crate::model) fn adds_message_per_attempt(request: &ApiRequest) -> bool {
+    match request {
+        ApiRequest::Send(send) => send.client_msg_no.is_empty(),
+        request => matches!(request, ApiRequest::SendBatch(_)),
+    }
 }
 
 /// Returns whether the outcome of some message of a batch is unknown.
@@ -125,7 +133,7 @@ impl Rule for SendRequest {
 impl Rule for SendBatch {
     fn apply(&self, m: &Model<'_>, reply: Reply<'_, Self>) -> Result {
         limit(self.subscribers.len(), 1_000)?;
-        m.for_each(&self.subscribers, |uid| {
+        m.for_each(&Vec::from_iter(self.subscribers.iter().enumerate()), |&(index, uid)| {
             let send = SendRequest {
                 from_uid: self.from_uid.clone(),
                 channel_id: uid.clone(),
@@ -138,7 +146,9 @@ impl Rule for SendBatch {
                 require(!uid.is_empty(), ReasonCode::CHANNEL_ID_ERROR)?;
                 submit(m, &send, &destination(&send)?, None)
             };
-            match reply.0.and_then(|failed| failed.iter().find(|(other, _)| other == uid)) {
+            // A uid that is listed twice gets two messages, of which one may fail.
+            let repetition = self.subscribers[..index].iter().filter(|other| *other == uid).count();
+            match reply.0.and_then(|failed| failed.iter().filter(|(other, _)| other == uid).nth(repetition)) {
                 Some((_, ReasonCode::RATE_LIMIT)) => Ok(()),
                 None => submit(),
                 Some((_, reason)) => match submit() {
