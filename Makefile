@@ -190,11 +190,15 @@ SWEEP = --from $(FIRST_SEED) --seeds $(SEEDS) --jobs $(JOBS)
 sim: simulator ## simulate one node, three nodes and Raft: make sim SEEDS=1000 FIRST_SEED=5000
 	$(SIM) sweep $(SWEEP) $(SIM_ARGS)
 	$(SIM) sweep --nodes 3 $(SWEEP) $(SIM_ARGS)
+	$(SIM) sweep --requests --from $(FIRST_SEED) --seeds $$(($(SEEDS) * 2)) --jobs $(JOBS) $(SIM_ARGS)
+	$(SIM) sweep --requests --nodes 3 --from $(FIRST_SEED) --seeds $$((($(SEEDS) + 1) / 2)) --jobs $(JOBS) $(SIM_ARGS)
 	$(SIM) raft sweep --from $(FIRST_SEED) --seeds $$(($(SEEDS) * 4)) --jobs $$(nproc) $(SIM_ARGS)
 
 sim-timed: simulator ## like sim, but for this long in total: make sim-timed SECONDS=3600 FIRST_SEED=5000
 	$(SIM) sweep $(SWEEP) --seconds $$(($(SECONDS) * 15 / 100)) $(SIM_ARGS)
-	$(SIM) sweep --nodes 3 $(SWEEP) --seconds $$(($(SECONDS) * 80 / 100)) $(SIM_ARGS)
+	$(SIM) sweep --nodes 3 $(SWEEP) --seconds $$(($(SECONDS) * 60 / 100)) $(SIM_ARGS)
+	$(SIM) sweep --requests $(SWEEP) --seconds $$(($(SECONDS) * 10 / 100)) $(SIM_ARGS)
+	$(SIM) sweep --requests --nodes 3 $(SWEEP) --seconds $$(($(SECONDS) * 10 / 100)) $(SIM_ARGS)
 	$(SIM) raft sweep $(SWEEP) --seconds $$(($(SECONDS) * 5 / 100)) $(SIM_ARGS)
 
 sim-variants: simulator ## simulate clusters of two and four nodes: make sim-variants SEEDS=40

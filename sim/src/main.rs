@@ -7,13 +7,12 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 use wukong_check::scenario::Scenario;
-use wukong_check::scenario::generate::generate;
 use wukong_check::scenario::line::Value;
 use wukong_sim::cli::determinism::{check_determinism, print_trace};
 use wukong_sim::cli::search::SearchArgs;
 use wukong_sim::cli::seeds::{SweepOptions, parse_number, parse_seed_count, report_error};
 use wukong_sim::cli::sweep::sweep;
-use wukong_sim::cli::{load, raft, replay, run_and_report, shrink};
+use wukong_sim::cli::{GeneratorOptions, load, raft, replay, run_and_report, shrink};
 use wukong_sim::world::RunOptions;
 
 #[global_allocator]
@@ -36,17 +35,13 @@ struct ScenarioSource {
     /// Seed of the generated scenario
     #[arg(long, value_parser = parse_number, default_value = "0")]
     seed: u64,
-    /// Minimum number of inputs in the generated scenario
-    #[arg(long, default_value_t = 10_000)]
-    events: u64,
-    /// Number of nodes in the generated scenario
-    #[arg(long, default_value_t = 1)]
-    nodes: u8,
+    #[command(flatten)]
+    generator: GeneratorOptions,
 }
 
 impl ScenarioSource {
     fn load(&self) -> Result<Scenario> {
-        self.file.as_deref().map_or_else(|| Ok(generate(self.nodes, self.seed, self.events)), load)
+        self.file.as_deref().map_or_else(|| Ok(self.generator.scenario(self.seed)), load)
     }
 }
 
@@ -72,12 +67,8 @@ enum Command {
         /// Number of seeds to run
         #[arg(long, value_parser = parse_seed_count, default_value_t = 1_000)]
         seeds: u64,
-        /// Minimum number of inputs per run
-        #[arg(long, default_value_t = 10_000)]
-        events: u64,
-        /// Number of nodes per run
-        #[arg(long, default_value_t = 1)]
-        nodes: u8,
+        #[command(flatten)]
+        generator: GeneratorOptions,
         #[command(flatten)]
         options: SweepOptions,
     },
@@ -163,7 +154,7 @@ fn execute(command: Command) -> Result<bool> {
             let file = source.file.clone().unwrap_or_else(|| "(sim run --text > FILE)".into());
             run_and_report(&source.load()?, &file, RunOptions { event_log, ..RunOptions::default() }, all)
         }
-        Command::Sweep { seeds, events, nodes, options } => sweep(seeds, events, nodes, options),
+        Command::Sweep { seeds, generator, options } => sweep(seeds, generator, options),
         Command::Replay { file, all, print_from, print_to } => {
             replay(&file, RunOptions { print: print_from.map(|f| (f, print_to)), ..RunOptions::default() }, all)
         }

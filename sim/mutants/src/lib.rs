@@ -40,6 +40,8 @@ pub struct Mutant {
 pub enum Workload {
     /// One node.
     SingleNode,
+    /// One node that gets only API requests.
+    Requests,
     /// Three nodes.
     Cluster,
     /// The Raft layer only.

@@ -109,9 +109,10 @@ fn print_cpu_times(caught: &[(Option<Workload>, Duration)]) {
 fn explain(work_dir: &Path, mutants: &BTreeMap<String, Mutant>, generated_only: bool) -> Result<()> {
     let mut workloads = Vec::new();
     for (name, mutant) in mutants {
-        let workload =
-            mutant.simulation.filter(|workload| matches!(workload, Workload::SingleNode | Workload::Cluster));
-        workloads.push(workload.with_context(|| format!("{name} needs the simulation `single-node` or `cluster`"))?);
+        let workload = mutant.simulation.filter(|workload| !matches!(workload, Workload::Raft | Workload::Deployment));
+        workloads.push(
+            workload.with_context(|| format!("{name} needs the simulation `single-node`, `requests` or `cluster`"))?,
+        );
     }
     let build = Build::new(work_dir, mutants, ["build", "-p", "wukong-sim", "--bin", "sim"].into_iter())?;
     for (number, ((name, mutant), workload)) in mutants.iter().zip(workloads).enumerate() {
@@ -184,6 +185,7 @@ impl Build {
         // Runs with three nodes take longer, so they get fewer seeds.
         let (workload, folder, seeds) = match workload {
             Workload::SingleNode => ("single-node", "mutants", "300"),
+            Workload::Requests => ("requests", "mutants", "600"),
             Workload::Cluster => ("cluster", "cluster/mutants", "200"),
             Workload::Raft => ("raft", "raft/mutants", "800"),
             Workload::Deployment => bail!("`sim search` runs no deployments"),

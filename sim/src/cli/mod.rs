@@ -20,7 +20,41 @@ use crate::world::RunOptions;
 use anyhow::Result;
 use std::path::{Path, PathBuf};
 use wukong_check::scenario::Scenario;
+use wukong_check::scenario::generate::{generate, generate_requests};
 use wukong_core::Shard;
+
+/// The default of [`GeneratorOptions::events`].
+const EVENTS_DEFAULT: u64 = 10_000;
+
+/// The options that, with a seed, determine a generated scenario.
+#[derive(clap::Args, Clone, Copy, Debug)]
+pub struct GeneratorOptions {
+    /// Number of nodes in a generated scenario
+    #[arg(long, default_value_t = 1)]
+    pub nodes: u8,
+    /// Minimum number of inputs in a generated scenario
+    #[arg(long, default_value_t = EVENTS_DEFAULT)]
+    pub events: u64,
+    /// Generate short scenarios that have only API requests
+    #[arg(long, conflicts_with = "events")]
+    pub requests: bool,
+}
+
+impl GeneratorOptions {
+    /// Returns the scenario of `seed`.
+    #[must_use]
+    pub fn scenario(self, seed: u64) -> Scenario {
+        if self.requests { generate_requests(self.nodes, seed) } else { generate(self.nodes, seed, self.events) }
+    }
+}
+
+impl std::fmt::Display for GeneratorOptions {
+    /// Writes the options as command-line arguments.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { nodes, events, requests } = *self;
+        if requests { write!(f, "--nodes {nodes} --requests") } else { write!(f, "--nodes {nodes} --events {events}") }
+    }
+}
 
 /// Returns the sorted paths of the `.scn` files in `tests/scenarios/<folder>`. The list is empty if the folder does not
 /// exist.

@@ -3,7 +3,7 @@
 //! `make mutants` uses this command to check that the oracles detect a mutant, which is a deliberate bug.
 
 use super::seeds::report_error;
-use super::shrink;
+use super::{EVENTS_DEFAULT, shrink};
 use crate::raft;
 use crate::run::{Outcome, finish, run_guarded};
 use crate::world::{Phase, RunOptions, World};
@@ -13,20 +13,20 @@ use std::path::PathBuf;
 use std::time::Duration;
 use wukong_check::history::Violation;
 use wukong_check::scenario::Scenario;
-use wukong_check::scenario::generate::generate;
+use wukong_check::scenario::generate::{generate, generate_requests};
 use wukong_core::Shard;
 
 /// Number of seeds with which each scenario file is run. Any change to the core shifts the timing that a handwritten
 /// scenario depends on, so one seed is not enough.
 const SEEDS_PER_FILE: u64 = 60;
-/// Minimum number of inputs in a generated run of the core simulator.
-const GENERATED_INPUTS: u64 = 10_000;
 
 /// The kind of scenarios to run.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Workload {
     /// One node
     SingleNode,
+    /// One node that gets only API requests
+    Requests,
     /// Three nodes
     Cluster,
     /// The Raft layer only
@@ -96,8 +96,9 @@ impl SearchArgs {
     fn scenario(&self, file: Option<&PathBuf>, seed: u64) -> Result<Scenario> {
         Ok(match (self.workload, file) {
             (_, Some(file)) => super::load(file).map(|s| Scenario { seed: s.seed.wrapping_add(seed), ..s })?,
-            (Workload::SingleNode, None) => generate(1, seed, GENERATED_INPUTS),
-            (_, None) => generate(3, seed, GENERATED_INPUTS),
+            (Workload::SingleNode, None) => generate(1, seed, EVENTS_DEFAULT),
+            (Workload::Requests, None) => generate_requests(1, seed),
+            (_, None) => generate(3, seed, EVENTS_DEFAULT),
         })
     }
 }

@@ -5,15 +5,14 @@
 //!
 //! By default, the sweep stops at the first failure and saves its scenario.
 
-use super::failures_dir;
 use super::seeds::{SweepOptions, run_seeds};
+use super::{GeneratorOptions, failures_dir};
 use crate::report;
 use crate::run::{Outcome, run_catching_panics};
 use crate::sometimes::{Coverage, missing_required};
 use crate::world::RunOptions;
 use std::time::Instant;
 use wukong_check::oracle::{self, Cases, Oracle};
-use wukong_check::scenario::generate::generate;
 use wukong_core::Shard;
 
 /// Counters summed over all runs of a sweep.
@@ -21,6 +20,8 @@ use wukong_core::Shard;
 struct Totals {
     /// Number of nodes in each run.
     nodes: u8,
+    /// Whether the runs have only the request workload, and therefore cannot reach most states.
+    has_only_requests: bool,
     runs: u64,
     /// Number of events popped from the event heap: arrivals, completions and timers.
     events: u64,
@@ -44,9 +45,10 @@ const SEEDS_FACTOR_MAX: u64 = 4;
 const PROGRESS_INTERVAL: u64 = 250;
 
 impl Totals {
-    /// Returns each oracle that has checked a run, with its cases.
+    /// Returns each oracle that has checked a run and has a floor in this sweep, with its cases.
     fn oracles(&self) -> impl Iterator<Item = (&'static Oracle, Cases)> {
-        oracle::ALL.iter().filter_map(|oracle| Some((oracle, *self.checks.get(oracle.name)?)))
+        let oracles = oracle::ALL.iter().filter(|oracle| !self.has_only_requests || oracle.name == "model");
+        oracles.filter_map(|oracle| Some((oracle, *self.checks.get(oracle.name)?)))
     }
 
     /// Returns the names of the oracles whose cases are below a floor.
@@ -63,6 +65,7 @@ impl Totals {
         let oracles = self.oracles_below_floor().into_iter().map(|name| format!("floor of {name}"));
         missing_required(&self.coverage)
             .into_iter()
+            .filter(|_| !self.has_only_requests)
             .chain(oracles)
             .filter(|_| self.runs >= COVERAGE_SEEDS_MIN)
             .collect()
@@ -93,17 +96,15 @@ impl Totals {
     }
 }
 
-/// Runs `seeds` generated scenarios of at least `events` inputs each, and prints a report. Runs additional seeds if
-/// required coverage is still missing.
+/// Runs `seeds` generated scenarios, and prints a report. Runs additional seeds if required coverage is still missing.
 ///
 /// Returns `true` if all runs passed and the required coverage was reached. A small sweep does not need to reach that
 /// coverage (see `COVERAGE_SEEDS_MIN`).
 #[must_use]
-pub fn sweep(seeds: u64, events: u64, nodes: u8, options: SweepOptions) -> bool {
+pub fn sweep(seeds: u64, generator: GeneratorOptions, options: SweepOptions) -> bool {
     let started = Instant::now();
-    let mut totals = Totals { nodes, ..Totals::default() };
-    let generate = |seed| generate(nodes, seed, events);
-    let run = |seed| run_catching_panics::<Shard>(&generate(seed), RunOptions::default());
+    let mut totals = Totals { nodes: generator.nodes, has_only_requests: generator.requests, ..Totals::default() };
+    let run = |seed| run_catching_panics::<Shard>(&generator.scenario(seed), RunOptions::default());
     let mut next = options.from;
     while next == options.from
         || (totals.failures.is_empty()
@@ -146,11 +147,13 @@ pub fn sweep(seeds: u64, events: u64, nodes: u8, options: SweepOptions) -> bool 
         totals.events as f64 / elapsed_secs
     );
     print!("{}", report::format_exemption_table(&totals.coverage));
-    print!("{}", report::format_oracle_table(totals.oracles(), nodes));
-    print!("{}", report::format_membership_table(&totals.coverage));
-    print!("{}", report::format_coverage(&totals.coverage, options.all));
+    print!("{}", report::format_oracle_table(totals.oracles(), generator.nodes));
+    if !generator.requests || options.all {
+        print!("{}", report::format_membership_table(&totals.coverage));
+        print!("{}", report::format_coverage(&totals.coverage, options.all));
+    }
     for (seed, outcome) in totals.failures.iter().take(options.failures_shown_max()) {
-        let scenario = generate(*seed);
+        let scenario = generator.scenario(*seed);
         match report::save_scenario(&failures_dir(), &scenario, outcome) {
             Ok(path) if options.keep_going => {
                 let v = &outcome.violations[0];
@@ -169,7 +172,7 @@ pub fn sweep(seeds: u64, events: u64, nodes: u8, options: SweepOptions) -> bool 
     if options.keep_going && !totals.failures.is_empty() {
         print!("{}", report::format_failure_table(&totals.failures));
         println!(
-            "{} of {} seeds failed; to rerun one: sim run --nodes {nodes} --events {events} --seed N",
+            "{} of {} seeds failed; to rerun one: sim run {generator} --seed N",
             totals.failures.len(),
             totals.runs,
         );

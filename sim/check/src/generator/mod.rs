@@ -68,6 +68,30 @@ const WEIGHTS: &[(&str, u32)] = &[
     ("Disband", 1),
 ];
 
+fn usual_weight(kind: &str) -> u32 {
+    WEIGHTS.iter().find(|(name, _)| *name == kind).map_or(2, |(_, weight)| *weight)
+}
+
+/// Returns a weight for each of [`KINDS`]. A quarter or more of them are not 0.
+fn many_kinds(rng: &mut Rng) -> Vec<u32> {
+    let share = *rng.pick(&[250, 700, 1_000]);
+    let weight = |kind: &&str| match *kind {
+        "Send" => usual_weight(kind) * share / 1_000,
+        _ => usual_weight(kind) * u32::from(rng.chance(share)) * rng.pick(&[1, 1, 1, 3]),
+    };
+    KINDS.iter().map(weight).collect()
+}
+
+/// Returns a weight for each of [`KINDS`], which is 0 except for SENDs and up to `count` others.
+fn few_kinds(rng: &mut Rng, count: u32) -> Vec<u32> {
+    let mut weights = Vec::from_iter(KINDS.iter().map(|kind| if *kind == "Send" { 1 + count / 3 } else { 0 }));
+    let chances = Vec::from_iter(KINDS.iter().map(|kind| if *kind == "Send" { 0 } else { usual_weight(kind) }));
+    for _ in 0..count {
+        weights[rng.weighted(&chances)] += 1;
+    }
+    weights
+}
+
 macro_rules! request_kinds {
     ($($name:ident,)*) => {
         /// The names of all variants of [`ApiRequest`].
@@ -167,18 +191,12 @@ impl Pools {
             Vec::from_iter(candidates.iter().filter(|(_, share)| rng.chance(*share)).map(|(key, _)| key.clone()));
         channels.extend(channels.is_empty().then(|| candidates[0].0.clone()));
         channels.dedup();
-        let share = *rng.pick(&[250, 700, 1_000]);
-        let weight = |kind: &&str| {
-            let weight = WEIGHTS.iter().find(|(name, _)| name == kind).map_or(2, |(_, weight)| *weight);
-            if *kind == "Send" {
-                weight * share / 1_000
-            } else {
-                weight * u32::from(rng.chance(share)) * rng.pick(&[1, 1, 1, 3])
-            }
-        };
+        while s.requests.kinds > 0 && channels.len() > 2 {
+            channels.remove(rng.index(channels.len()));
+        }
         Self {
             channels,
-            weights: KINDS.iter().map(weight).collect(),
+            weights: if s.requests.kinds > 0 { few_kinds(&mut rng, s.requests.kinds) } else { many_kinds(&mut rng) },
             seed: s.seed,
             slots: s.node.slots,
             has_expiry: s.faults.iter().all(|fault| fault.kind != FaultKind::ClockJump),
@@ -260,6 +278,8 @@ impl Pools {
             ApiRequest::Delete(r) => {
                 let Deletion { channel, selection, actor, dry_run, erase, .. } = Deletion::clone(r);
                 let actor = if matches!(selection, Selection::Rule(_)) { Actor::Backend } else { actor };
+                // Only the maintenance loops erase, and they act as the backend.
+                let erase = erase && actor.is_backend();
                 **r = Deletion { actor, dry_run, erase, ..Deletion::new(channel, selection) };
             }
             ApiRequest::ChangeSettings(r) => {

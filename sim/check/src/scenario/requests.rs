@@ -16,6 +16,9 @@ lines! {
         think: Nanos = Nanos(0),
         /// The channel type of the open channel: 6, 7 or 9. No `groups` line may have this type.
         room_type: u8 = LIVE,
+        /// If not 0, the run has only this many kinds of requests besides SENDs, and at most two channels. Consecutive
+        /// bursts then share their user, so that the same few requests race again and again.
+        kinds: u32 = 0,
     }
 }
 

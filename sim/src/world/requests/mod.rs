@@ -36,6 +36,8 @@ const OPEN_CHANGES_MAX: usize = 4;
 const TICK: u64 = 300 * MS;
 /// Upper bound for the number of requests in one burst.
 const BURST_MAX: u64 = 100;
+/// Number of consecutive bursts with the same channel and user, in a run with few kinds of requests.
+const BURSTS_PER_SUBJECT: u64 = 8;
 
 /// A request that is queued or in flight.
 #[derive(Clone, Debug)]
@@ -165,6 +167,9 @@ impl<M: SimStateMachine> World<M> {
         self.requests.pools.now_ms = self.wall_clock_range().0;
         let pools = &self.requests.pools;
         let kind = pools.kind(if has_one_kind { &mut shared } else { &mut rng });
+        if self.scenario.requests.kinds > 0 {
+            shared = Rng::fork(self.scenario.seed, "request subject", burst / BURSTS_PER_SUBJECT);
+        }
         let subject = pools.subject(&mut shared, if is_repetition { position as usize } else { 0 });
         let request = if position == length {
             rng.pick(&scripts::read_subject(&subject)).clone()

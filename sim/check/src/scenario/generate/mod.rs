@@ -15,6 +15,7 @@ mod faults;
 mod hooks;
 mod links;
 mod repairs;
+mod requests;
 mod settings;
 mod stored_data;
 mod users;
@@ -93,6 +94,12 @@ const WARM_UP: u64 = 4_000;
 pub fn generate(nodes: u8, seed: u64, events: u64) -> Scenario {
     let draws = if seed.is_multiple_of(2) { dense::DRAWS } else { DRAWS };
     generate_from(draws, nodes, seed, seed / 2, events)
+}
+
+/// Generates the scenario of `seed` that has only the request workload.
+#[must_use]
+pub fn generate_requests(nodes: u8, seed: u64) -> Scenario {
+    generate_from(requests::DRAWS, nodes, seed, seed, 0)
 }
 
 /// Generates an ordinary scenario in which the members and their replicas never change, as `sim-runtime` requires.

@@ -217,7 +217,7 @@ pub(super) fn registers(g: &mut Generator) {
 pub(super) fn requests(g: &mut Generator) {
     if g.s.feeds.is_empty() && g.s.interceptors.is_empty() {
         let think = Nanos((g.length() / 160).max(20) * MS);
-        g.s.requests = Requests { think, room_type: g.pick(&g.s.unused_open_types()) };
+        g.s.requests = Requests { think, room_type: g.pick(&g.s.unused_open_types()), kinds: 0 };
         g.s.node.history_joined = g.rng.chance(500) && g.s.groups.is_empty();
     }
 }
