@@ -123,14 +123,13 @@ pub fn stored_key(from: &str, id: &str, kind: u8) -> Result<ChannelKey, ReasonCo
     if kind == 0 {
         return Err(ReasonCode::NOT_SUPPORT_CHANNEL_TYPE);
     }
-    let too_long = id.len() > limits::CHANNEL_ID_MAX || (kind == t::PERSON && id.len() > limits::UID_MAX);
-    if too_long || id.ends_with(CMD_SUFFIX) || is_reserved_id(id) {
+    if is_too_long(id, kind) || id.ends_with(CMD_SUFFIX) || is_reserved_id(id) {
         return Err(ReasonCode::CHANNEL_ID_ERROR);
     }
     let id = match kind {
         t::PERSON if is_valid_part(id) => compose(from, id),
         // A user sends only the agent's uid; an agent sends the full `user@agent` id (semantics 4.2.3).
-        t::AGENT if is_valid_part(id) && id.len() <= limits::UID_MAX => Text::concat([from, "@", id]),
+        t::AGENT if is_valid_part(id) => Text::concat([from, "@", id]),
         t::AGENT | t::COMMUNITY_TOPIC => match split(id) {
             Some((a, b)) if is_valid_part(a) && is_valid_part(b) => Text::from(id),
             None if kind == t::COMMUNITY_TOPIC && is_valid_part(id) => Text::from(id),
@@ -140,6 +139,12 @@ pub fn stored_key(from: &str, id: &str, kind: u8) -> Result<ChannelKey, ReasonCo
         _ => return Err(ReasonCode::CHANNEL_ID_ERROR),
     };
     Ok(ChannelKey { id, kind })
+}
+
+/// Returns whether `id`, or a uid in the id of a person or agent channel, exceeds its limit.
+fn is_too_long(id: &str, kind: u8) -> bool {
+    let has_uids = matches!(kind, channel_type::PERSON | channel_type::AGENT);
+    id.len() > limits::CHANNEL_ID_MAX || (has_uids && id.split('@').any(|uid| uid.len() > limits::UID_MAX))
 }
 
 /// Returns the user and the agent if `id` and `kind` name an agent channel by its stored id, `user@agent`.
@@ -182,8 +187,7 @@ pub fn stored_key_for_send(from: &str, id: &str, kind: u8) -> Result<ChannelKey,
 /// participants cannot be determined or `login_uid` is not one of them.
 pub fn stored_key_for_read(login_uid: &str, id: &str, kind: u8) -> Result<ChannelKey, ReasonCode> {
     let base = base_id(id);
-    let has_long_uid = kind == channel_type::PERSON && base.split('@').any(|uid| uid.len() > limits::UID_MAX);
-    if has_long_uid || base.len() > limits::CHANNEL_ID_MAX {
+    if is_too_long(base, kind) {
         return Err(ReasonCode::CHANNEL_ID_ERROR);
     }
     let composed = matches!(kind, channel_type::PERSON | channel_type::AGENT) && split(base).is_some();
@@ -243,11 +247,13 @@ mod tests {
 
     #[test]
     fn stored_form_of_a_chat_has_only_valid_uids() {
-        for login_uid in ["", "ann"] {
-            let key =
-                |length| stored_key_for_read(login_uid, &compose("ann", &"b".repeat(length)), channel_type::PERSON);
-            assert!(key(limits::UID_MAX).is_ok());
-            assert_eq!(key(limits::UID_MAX + 1), Err(ReasonCode::CHANNEL_ID_ERROR));
+        let [longest, too_long] = [0, 1].map(|excess| compose("ann", &"b".repeat(limits::UID_MAX + excess)));
+        for kind in [channel_type::PERSON, channel_type::AGENT] {
+            for login_uid in ["", "ann"] {
+                assert!(stored_key_for_read(login_uid, &longest, kind).is_ok());
+                assert_eq!(stored_key_for_read(login_uid, &too_long, kind), Err(ReasonCode::CHANNEL_ID_ERROR));
+            }
+            assert_eq!(stored_key_for_send("ann", &too_long, kind), Err(ReasonCode::CHANNEL_ID_ERROR));
         }
     }
 
