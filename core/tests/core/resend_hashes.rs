@@ -29,8 +29,8 @@ fn resend_matches_the_hash_from_an_older_backup() {
     assert_ne!(n.take_acks(1)[0].0, ReasonCode::SUCCESS);
 }
 
-#[test]
-fn resend_is_acked_while_a_conflicting_send_waits_for_its_lookup() {
+/// Returns a node that has restarted since Alice sent `m1`, and whose loads do not complete. Also returns that SENDACK.
+fn node_with_held_lookups() -> (Node, (ReasonCode, u64, i64)) {
     let mut n = Node::new(config(1));
     n.log_in(0, 1, "alice");
     n.send(1, "bob", "m1", "hello");
@@ -41,6 +41,27 @@ fn resend_is_acked_while_a_conflicting_send_waits_for_its_lookup() {
     n.send(1, "bob", "m2", "loads the channel");
     n.take_acks(1);
     n.hold_loads = true;
+    (n, first)
+}
+
+#[test]
+fn conflicting_send_does_not_delay_the_lookups_of_later_sends() {
+    let (mut n, _) = node_with_held_lookups();
+    let loads = n.counter("dedup_loads");
+    n.send(1, "bob", "m3", "one text");
+    n.send(1, "bob", "m3", "another text");
+    n.send(1, "bob", "m4", "hello");
+    assert_eq!(n.counter("dedup_loads"), loads + 3);
+    n.hold_loads = false;
+    n.run_until_idle();
+    let mut reasons = Vec::from_iter(n.take_acks(1).iter().map(|ack| ack.0));
+    reasons.sort_by_key(|reason| reason.0);
+    assert_eq!(reasons, [ReasonCode::SUCCESS, ReasonCode::SUCCESS, ReasonCode::NOT_ALLOW_SEND]);
+}
+
+#[test]
+fn resend_is_acked_while_a_conflicting_send_waits_for_its_lookup() {
+    let (mut n, first) = node_with_held_lookups();
     n.send(1, "bob", "m1", "another text");
     n.send(1, "bob", "m1", "hello");
     n.hold_loads = false;

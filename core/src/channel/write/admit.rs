@@ -23,7 +23,6 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use core::ops::ControlFlow;
 use wukong_proto::{ReasonCode, Text};
 
 /// The result of checking a SEND against the dedup cache.
@@ -32,8 +31,9 @@ enum DedupDecision {
     Append(AdmittedSend),
     /// The cache cannot decide, so the dedup row must be read. The second field is the storage key of that row.
     Load(AdmittedSend, Bytes),
-    /// Another payload with the same key waits for its lookup, which will show whether this SEND is a resend.
-    Wait(AdmittedSend),
+    /// Like `Load`, but another payload with the same key is already parked. This SEND is a resend if the dedup row has
+    /// its payload, and otherwise a conflict.
+    LoadConflicting(AdmittedSend, Bytes),
     /// Nothing more to do: the SEND was rejected, acknowledged as a duplicate, or will get the same response as an
     /// identical SEND in flight.
     Handled,
@@ -102,9 +102,7 @@ impl Channels {
                 continue;
             }
             let admitted = self.prepare_send(index, event);
-            if self.deduplicate(ctx, index, admitted, &mut queries).is_break() {
-                break;
-            }
+            self.deduplicate(ctx, index, admitted, &mut queries);
         }
         self.start_dedup_load(ctx, index, queries);
         handled
@@ -124,14 +122,8 @@ impl Channels {
     /// `queries`.
     ///
     /// A SEND that is known to be new continues to the interceptors. However, if an earlier SEND from the same sender
-    /// is parked, the new SEND is parked behind it. Breaks if the admission must wait for a lookup.
-    fn deduplicate(
-        &mut self,
-        ctx: &mut Router,
-        index: u32,
-        admitted: AdmittedSend,
-        queries: &mut Vec<Query>,
-    ) -> ControlFlow<()> {
+    /// is parked, the new SEND is parked behind it.
+    fn deduplicate(&mut self, ctx: &mut Router, index: u32, admitted: AdmittedSend, queries: &mut Vec<Query>) {
         let call = ctx.start_handler(Handler::ChannelDedup);
         let decision = self.check_dedup(ctx, index, admitted);
         ctx.finish_handler(call);
@@ -144,15 +136,15 @@ impl Channels {
             }
             DedupDecision::Load(admitted, key) => {
                 queries.push(Query::Get { family: Family::Index, key });
-                self.slab[index as usize].write.admission.park(admitted);
+                self.slab[index as usize].write.admission.park(admitted, false);
             }
-            DedupDecision::Wait(admitted) => {
-                self.slab[index as usize].write.admission.requeue(admitted.event);
-                return ControlFlow::Break(());
+            DedupDecision::LoadConflicting(admitted, key) => {
+                queries.push(Query::Get { family: Family::Index, key });
+                // The pending key in the dedup cache belongs to the other SEND.
+                self.slab[index as usize].write.admission.park(AdmittedSend { key: None, ..admitted }, true);
             }
             DedupDecision::Handled => {}
         }
-        ControlFlow::Continue(())
     }
 
     fn start_dedup_load(&mut self, ctx: &mut Ctx, index: u32, mut queries: Vec<Query>) {
@@ -187,7 +179,8 @@ impl Channels {
                 return DedupDecision::Handled;
             }
             Some(KeyState::Pending { .. }) if self.slab[index as usize].write.admission.may_be_in_log(key) => {
-                return DedupDecision::Wait(admitted);
+                let row_key = self.slab[index as usize].dedup_row_key(&admitted.event);
+                return DedupDecision::LoadConflicting(admitted, row_key);
             }
             Some(KeyState::Pending { .. }) => {
                 ctx.count_error(Handler::ChannelDedup);
@@ -209,8 +202,7 @@ impl Channels {
         if known_new {
             return DedupDecision::Append(admitted);
         }
-        let row_key =
-            keys::dedup(channel.slot, channel.channel_no(), &admitted.event.from_uid, &admitted.event.client_msg_no);
+        let row_key = channel.dedup_row_key(&admitted.event);
         DedupDecision::Load(admitted, row_key)
     }
 
@@ -262,9 +254,16 @@ impl Channels {
 
     /// Resumes a parked SEND whose lookup has finished.
     fn resume_parked(&mut self, ctx: &mut Router, index: u32, parked: ParkedSend) {
-        let ParkedSend { admitted, lookup } = parked;
+        let ParkedSend { admitted, lookup, is_conflicting } = parked;
         let is_erased = matches!(lookup, DedupLookup::InLog(stored) if self.slab[index as usize].is_erased(stored.seq));
         match (if is_erased { DedupLookup::New } else { lookup }, admitted.key) {
+            (DedupLookup::InLog(stored), _) if is_conflicting => {
+                self.ack_duplicate(ctx, index, admitted.event, admitted.payload_hash, stored);
+            }
+            (DedupLookup::New, _) if is_conflicting => {
+                ctx.count_error(Handler::ChannelDedup);
+                ack_unstored(ctx, &admitted.event, ReasonCode::IDEMPOTENCY_CONFLICT);
+            }
             (DedupLookup::New, _) if admitted.event.deadline > ctx.now.mono => {
                 self.intercept_and_accept(ctx, index, admitted)
             }
@@ -361,6 +360,10 @@ impl Channels {
 }
 
 impl Channel {
+    fn dedup_row_key(&self, event: &SendEvent) -> Bytes {
+        keys::dedup(self.slot, self.channel_no(), &event.from_uid, &event.client_msg_no)
+    }
+
     /// Acknowledges a transient message with seq 0 and queues it for distribution without storing it (semantics 4.7).
     fn accept_transient(&mut self, ctx: &mut Router, mut event: Box<SendEvent>) {
         let record = event.take_record(ctx.now.wall, ctx.steady_ms());

@@ -47,6 +47,8 @@ impl AdmittedSend {
 pub(super) struct ParkedSend {
     pub admitted: AdmittedSend,
     pub lookup: DedupLookup,
+    /// Whether an earlier parked SEND has the same key and another payload, so that this one must not be appended.
+    pub is_conflicting: bool,
 }
 
 /// The state of the dedup lookup for a parked SEND.
@@ -211,15 +213,16 @@ impl Admission {
     pub fn park_if_blocked(&mut self, admitted: AdmittedSend) -> Option<AdmittedSend> {
         let sender = &admitted.event.from_uid;
         if self.parked.iter().rev().any(|p| p.admitted.event.from_uid == *sender) {
-            self.parked.push_back(ParkedSend { admitted, lookup: DedupLookup::New });
+            self.parked.push_back(ParkedSend { admitted, lookup: DedupLookup::New, is_conflicting: false });
             return None;
         }
         Some(admitted)
     }
 
     /// Parks a SEND until the next dedup load (see `start_load`) shows whether it is a duplicate.
-    pub fn park(&mut self, admitted: AdmittedSend) {
-        push_compact(&mut self.parked, ParkedSend { admitted, lookup: DedupLookup::InFlight(self.next_load_id) });
+    pub fn park(&mut self, admitted: AdmittedSend, is_conflicting: bool) {
+        let lookup = DedupLookup::InFlight(self.next_load_id);
+        push_compact(&mut self.parked, ParkedSend { admitted, lookup, is_conflicting });
     }
 
     /// Returns `true` if a SEND with this `key` is parked, and its lookup has not shown that the key is new.
