@@ -58,6 +58,8 @@ pub const LARGE_RESPONSE_WINDOW_MIN: usize = 128 * KIB;
 /// Maximum number of bytes that a shard queues for one peer, per class of work (such as logins or SENDs). Each shard of
 /// the peer gets an equal share. When the share of a target shard is full, no credit is available for that shard.
 pub const SHARD_LINK_WORK_BYTES: usize = 16 * MIB;
+/// Number of bytes by which pushes that have already waited for credit may exceed [`SHARD_LINK_WORK_BYTES`].
+pub const SHARD_LINK_OVERDRAFT_BYTES: usize = 8 * MIB;
 /// Limit in bytes on the queue for a peer. It is checked only for a request to a slot leader and for the response. If
 /// such a request or response would make the queue exceed the limit, it is rejected.
 pub const SHARD_LINK_REQUEST_BYTES: usize = 112 * MIB;

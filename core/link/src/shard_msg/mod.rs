@@ -37,6 +37,7 @@ use wukong_base::time::Instant;
 // A burst must not overflow the send queue, because that would reset the link. The queue must therefore hold the sum
 // of:
 // - the work messages of each class, up to the byte limit of the class;
+// - the overdraft of the pushes;
 // - one more run per class and remote shard, because the last run may exceed that limit;
 // - requests and responses, up to `SHARD_LINK_REQUEST_BYTES`.
 const _: () = {
@@ -45,8 +46,9 @@ const _: () = {
     let response = limits::CONVERSATION_NEWEST_BYTES + limits::CONVERSATION_BYTES_MAX;
     // `has_capacity` relies on this: the largest response fits if at most one fragment is queued.
     assert!(limits::SHARD_LINK_FRAGMENT_BYTES + response < limits::SHARD_LINK_REQUEST_BYTES);
+    let work_bytes = WorkClass::ALL.len() * (limits::SHARD_LINK_WORK_BYTES + overshoot_bytes);
     assert!(
-        WorkClass::ALL.len() * (limits::SHARD_LINK_WORK_BYTES + overshoot_bytes) + limits::SHARD_LINK_REQUEST_BYTES
+        work_bytes + limits::SHARD_LINK_OVERDRAFT_BYTES + limits::SHARD_LINK_REQUEST_BYTES
             < limits::SHARD_LINK_QUEUE_MAX
     );
 };
@@ -197,10 +199,10 @@ impl ShardLinks {
         self.has_queued_work(to, class, limits::SHARD_LINK_WORK_BYTES)
     }
 
-    /// Returns whether the queued work messages of this class for the shard `to` have reached twice their byte limit.
+    /// Returns whether the queued work messages of this class for the shard `to` also fill the overdraft.
     #[must_use]
     pub fn is_work_overdraft_exhausted(&self, to: ShardAddr, class: WorkClass) -> bool {
-        self.has_queued_work(to, class, 2 * limits::SHARD_LINK_WORK_BYTES)
+        self.has_queued_work(to, class, limits::SHARD_LINK_WORK_BYTES + limits::SHARD_LINK_OVERDRAFT_BYTES)
     }
 
     fn has_queued_work(&self, to: ShardAddr, class: WorkClass, peer_bytes: usize) -> bool {
