@@ -11,7 +11,7 @@
 //! - Deleted messages may have neither row, so the log also extends over the deleted seqs that follow, unless the
 //!   copy's epoch markers show that it never had them. The replica must have applied these deletions.
 //!
-//! The copy describes the messages that both logs have committed. The others are read.
+//! The copy describes the messages that both logs have committed. The other messages are read from the log.
 
 use super::summarize_message;
 use super::target::write_senders;
@@ -106,7 +106,11 @@ impl HeadBuilder {
         let last_marker = epochs.markers().last().map_or(0, |(_, at)| *at);
         let committed = if *is_dirty { last_sent? } else { last_row.or(last_sent)?.max(last_marker) };
         let deleted_to = deleted.first_outside(committed.checked_add(1)?) - 1;
-        let hw = self.shared_end(last_sent.unwrap_or(0).clamp(committed, deleted_to), deleted_to)?;
+        // The log would lose a committed message, whose row or deletion this replica lacks.
+        if last_sent > Some(deleted_to) {
+            return None;
+        }
+        let hw = self.shared_end(last_sent.unwrap_or(0).max(committed), deleted_to)?;
         let mut index = hw;
         let mut distributed = hw;
         if *is_dirty {
@@ -125,7 +129,7 @@ impl HeadBuilder {
     }
 
     /// Returns the highest seq in `from..=to` up to which the epoch markers of the log are those of the committed
-    /// entries. That is known for `from`. Returns `None` if the copy does not show it.
+    /// entries. The markers must be equal up to `from`. Returns `None` if the copy cannot decide.
     fn shared_end(&self, from: u64, to: u64) -> Option<u64> {
         if from == to {
             return Some(to);
