@@ -111,7 +111,7 @@ impl CallEnv<'_> {
 }
 
 /// Returns an error if a contact check has failed. Its other fields would then allow every sender.
-pub(crate) const fn require_found(found: &ContactMetadata) -> Result<(), Refusal> {
+pub(crate) const fn require_lookup_ok(found: &ContactMetadata) -> Result<(), Refusal> {
     match found {
         ContactMetadata { unreadable: true, .. } => Err(CORRUPT),
         ContactMetadata { retry_later: true, .. } => Err(Refusal::Busy),
@@ -131,7 +131,7 @@ fn send_after_lookups(
         return next(env, Ok(()));
     }
     wait::CONTACT.then(move |env, (uid, found)| {
-        if let Err(refusal) = require_found(&found) {
+        if let Err(refusal) = require_lookup_ok(&found) {
             return next(env, Err(refusal));
         }
         let job = jobs.iter_mut().find(|job| job.viewer.is_user(&uid)).ok_or_else(|| env.unexpected_result())?;

@@ -97,7 +97,7 @@ sites! {
     MessageIdsUsedUp = DISRUPTIVE 4,
     /// The queue of the interceptors is full.
     InterceptQueueFull = DISRUPTIVE 1,
-    /// The queue of deliveries to a remote owner is full, or also a channel's share of its reserve.
+    /// The queue of deliveries to a remote owner, or a channel's share of its reserve, is full.
     OwnerQueueFull = DISRUPTIVE 1,
     /// The queue of a stream is full, or its oldest event has waited too long.
     StreamQueueFull = DISRUPTIVE 2,
@@ -105,7 +105,7 @@ sites! {
     LoginQueueFull = DISRUPTIVE 1,
     /// A shard has its maximum number of connections.
     ConnTableFull = DISRUPTIVE 2,
-    /// The table of SEND gaps is full. Its filter also returns the SENDs before a gap, which costs another attempt.
+    /// The table of SEND gaps is full. The SENDs before a gap then also fail, and need another attempt.
     SendGapsFull = DISRUPTIVE 1,
     /// A read caches a small row of deletions as if it were large.
     DeletionsCached = HARMLESS 1,

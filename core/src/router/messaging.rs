@@ -132,8 +132,8 @@ impl Router {
         (!self.ctx.is_local(serving.shard)).then_some(serving.shard)
     }
 
-    /// Returns whether the pushes in flight to `to` use less than twice the full credit, and twice the link's limit.
-    pub fn has_push_overdraft(&self, to: ShardAddr) -> bool {
+    /// Returns whether the pushes in flight to `to` use less than twice the full credit, and fit the link's overdraft.
+    pub fn may_exceed_push_credit(&self, to: ShardAddr) -> bool {
         let full = full_credit(&self.ctx.config, WorkClass::Push);
         self.push_window(to).is_some_and(|window| window.credit > -full)
             && (self.ctx.is_local(to) || !self.shard_links.is_work_overdraft_exhausted(to, WorkClass::Push))
@@ -156,7 +156,7 @@ impl Router {
         let may_exceed = |shard| {
             is_served
                 && oldest_waiter(shard).is_none_or(|number| self.serving_number < number)
-                && self.has_push_overdraft(shard)
+                && self.may_exceed_push_credit(shard)
         };
         let blocking = shards.filter(|shard| !has_credit(*shard) && !may_exceed(*shard));
         blocking.min_by_key(|shard| self.push_window(*shard).map_or(0, |window| window.credit))

@@ -7,7 +7,7 @@ use crate::api::{
     ApiResponse, BlockUsers, ChangeGroup, CreateGroup, GroupOp, MemberPage, ProfileView, ReadList, ReadMembers,
     ReadProfile, SetUserProfile,
 };
-use crate::call::authorize::require_found;
+use crate::call::authorize::require_lookup_ok;
 use crate::call::list_order::{ListHold, deny_list_change, member_change};
 use crate::call::step::Step;
 use crate::call::{CallEnv, Execute, StepResult, respond, wait};
@@ -160,7 +160,7 @@ pub(crate) fn require_no_send_ban(env: &mut CallEnv<'_>, uid: &Text, next: impl 
 
 /// Returns whether the recipient of a contact check accepts direct messages from its sender.
 fn accepts_messages(env: &CallEnv<'_>, found: ContactMetadata) -> Result<bool, Refusal> {
-    require_found(&found)?;
+    require_lookup_ok(&found)?;
     match found.contact() {
         Contact::SystemAccount | Contact::Allowed => Ok(true),
         Contact::Unlisted => Ok(!env.ctx.config.person_whitelist),

@@ -6,7 +6,7 @@
 use super::limits;
 use crate::api::notifications::{DeviceNotification, PrepareNotification, PreparedNotification};
 use crate::api::{ConversationSettingsRow, NotifyLevel};
-use crate::call::authorize::require_found;
+use crate::call::authorize::require_lookup_ok;
 use crate::call::step::Step;
 use crate::call::{CallEnv, Execute, StepResult, respond, wait};
 use crate::chat::conversations::unread::{newest_read, read_position};
@@ -141,7 +141,7 @@ fn drop_blocked(
     let Some(message) = blockable else { return select_devices(env, attempt, state, messages) };
     env.check_contact(&attempt.entry.uid, &message.from_uid, false);
     wait::CONTACT.then(move |env, (_, found)| {
-        require_found(&found)?;
+        require_lookup_ok(&found)?;
         messages.retain(|message| message.by_backend || found.contact() != Contact::Denied);
         select_devices(env, attempt, state, messages)
     })

@@ -95,8 +95,8 @@ pub(super) struct PendingPushes {
     paused: BTreeMap<SlotId, PausedSlot>,
     /// The number of the push that is being sent, and the slots to which it is being sent.
     current: Option<(u64, SlotSet)>,
-    /// The remote shards that have served the channel as a waiter for their credit while it was reading members. The
-    /// next push to each of them needs no credit, because other waiters use it up before the members are loaded.
+    /// The remote shards whose credit was offered to the channel while it was reading members. The next push to each of
+    /// them needs no credit, because other waiters use it up before the members are loaded.
     reservations: Vec<ShardAddr>,
     /// The id of the log load in flight, and the number of the push that it is for.
     loading: Option<(u64, u64)>,
@@ -165,7 +165,7 @@ impl PendingPushes {
         }
     }
 
-    /// Keeps the place of a channel that is being served as a waiter for remote credit, but must first read members.
+    /// Reserves the remote credit that is being offered to a channel that must first read members.
     pub fn reserve_served_credit(&mut self, ctx: &mut Router) {
         if let Some(relay) = ctx.served_remote_push_target().filter(|relay| !self.reservations.contains(relay)) {
             cover!(ctx, "remote credit reserved for a paged push");
@@ -175,7 +175,7 @@ impl PendingPushes {
 
     fn has_reservation(&self, ctx: &Router, leader: ShardAddr) -> bool {
         let relay = relay_for(ctx, leader);
-        self.reservations.contains(&relay) && ctx.has_push_overdraft(relay)
+        self.reservations.contains(&relay) && ctx.may_exceed_push_credit(relay)
     }
 
     /// Returns the position of the push with this number or, if there is none, of the next push.
@@ -232,7 +232,7 @@ impl PendingPushes {
     }
 
     /// Returns whether push `number` may be sent to `slot` now. The ordering rule in the module documentation must
-    /// allow it, and there must be credit if the slot's leader is remote.
+    /// allow it, and there must be credit or a reservation if the slot's leader is remote.
     fn can_send(&self, ctx: &Router, slot: SlotId, number: u64) -> bool {
         let leader = ctx.routes().get(slot).leader;
         self.first_missed.get(&slot).is_none_or(|first_missed| *first_missed >= number)
