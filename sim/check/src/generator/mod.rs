@@ -72,7 +72,7 @@ fn usual_weight(kind: &str) -> u32 {
     WEIGHTS.iter().find(|(name, _)| *name == kind).map_or(2, |(_, weight)| *weight)
 }
 
-/// Returns a weight for each of [`KINDS`]. A quarter or more of them are not 0.
+/// Returns a weight for each of [`KINDS`]. On average, a quarter or more of them are not 0.
 fn many_kinds(rng: &mut Rng) -> Vec<u32> {
     let share = *rng.pick(&[250, 700, 1_000]);
     let weight = |kind: &&str| match *kind {
@@ -261,19 +261,21 @@ impl Pools {
     fn restrict(&self, request: &mut ApiRequest, subject: &Subject, rng: &mut Rng) {
         let is_connected = |uid: &Text| USERS[..CONNECTED_USERS].contains(&uid.as_str());
         let other_user = Text::from(*rng.pick(&USERS[CONNECTED_USERS..]));
-        let nobody = Text::from("chat-nobody");
+        let unused_name = Text::from("chat-nobody");
         match request {
             ApiRequest::SetToken(r) if is_connected(&r.uid) => r.uid = other_user,
             ApiRequest::QuitDevices(r) if is_connected(&r.uid) => r.uid = other_user,
             ApiRequest::SetChannel(r) if is_connected(&r.channel.id) && (r.flags.ban || r.flags.disband) => {
                 r.channel.id = other_user;
             }
-            ApiRequest::QueueNotifications(r) => r.conversations.iter_mut().for_each(|new| new.uid = nobody.clone()),
-            ApiRequest::FinishNotification(r) => r.attempt.entry.uid = nobody,
+            ApiRequest::QueueNotifications(r) => {
+                r.conversations.iter_mut().for_each(|new| new.uid = unused_name.clone())
+            }
+            ApiRequest::FinishNotification(r) => r.attempt.entry.uid = unused_name,
             ApiRequest::ChangeCluster(r) => r.dry_run = true,
             ApiRequest::EraseRows(r) => r.dry_run = true,
             ApiRequest::TransferSlot(r) => r.slot = SlotId(u16::MAX),
-            ApiRequest::SetRule(r) if r.scope.id.is_empty() => r.scope.id = nobody,
+            ApiRequest::SetRule(r) if r.scope.id.is_empty() => r.scope.id = unused_name,
             ApiRequest::Import(r) => r.messages.iter_mut().for_each(|record| record.seq += 1 << 40),
             ApiRequest::Delete(r) => {
                 let Deletion { channel, selection, actor, dry_run, erase, .. } = Deletion::clone(r);

@@ -179,9 +179,9 @@ impl Rules<'_> {
 
     /// Like `receive`, but without strict rules any user may read a group that the backend has never created.
     fn read_as_participant(&self) -> Access {
-        let names_nobody = matches!(self.class, Group | Temp | Room)
+        let names_no_user = matches!(self.class, Group | Temp | Room)
             || (self.class == CustomerService && kind::visitor(self.key).is_none());
-        if names_nobody && !self.m.h.strict && !self.channel.exists { Ok(0) } else { self.receive() }
+        if names_no_user && !self.m.h.strict && !self.channel.exists { Ok(0) } else { self.receive() }
     }
 
     fn keep_conversation(&self) -> Access {

@@ -141,9 +141,13 @@ impl Rule for ReadPins {
     fn apply(&self, m: &Model<'_>, reply: Reply<'_, Self>) -> Result {
         let key = self.locator.resolve()?;
         let view = m.read(&self.locator.actor, &key, self.floor).require_access()?;
-        let actual = Vec::from_iter(reply.get()?.iter().map(|pin| (pin.seq, pin.message_id)));
+        // The server reads the messages in pages, between which a deletion can advance.
+        let deleted = m.possible(m.context.window, |m| m.get::<Deleted>(&key));
+        let is_stable =
+            |(seq, _): &(u64, i64)| deleted.iter().all(|seqs| seqs.contains(seq) == deleted[0].contains(seq));
+        let actual = Vec::from_iter(reply.get()?.iter().map(|pin| (pin.seq, pin.message_id)).filter(is_stable));
         let pins = m.get::<Pins>(&key);
         let shown = pins.iter().filter_map(|id| view.by_id(*id)).filter(|message| message.is_referable());
-        expect("the pins", actual, shown.map(|message| (message.seq, message.message_id)).collect())
+        expect("the pins", actual, shown.map(|message| (message.seq, message.message_id)).filter(is_stable).collect())
     }
 }
