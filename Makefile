@@ -187,7 +187,7 @@ simulator: compilers
 
 SWEEP = --from $(FIRST_SEED) --seeds $(SEEDS) --jobs $(JOBS)
 
-sim: simulator ## simulate one node, three nodes and Raft: make sim SEEDS=1000 FIRST_SEED=5000
+sim: simulator ## simulate one node, three nodes, requests and Raft: make sim SEEDS=1000 FIRST_SEED=5000
 	$(SIM) sweep $(SWEEP) $(SIM_ARGS)
 	$(SIM) sweep --nodes 3 $(SWEEP) $(SIM_ARGS)
 	$(SIM) sweep --requests --from $(FIRST_SEED) --seeds $$(($(SEEDS) * 2)) --jobs $(JOBS) $(SIM_ARGS)
@@ -226,6 +226,7 @@ endif
 determinism: simulator ## check that the simulator is deterministic
 	$(SIM) determinism
 	$(SIM) determinism --nodes 3
+	$(SIM) determinism --requests
 	$(SIM) raft determinism
 
 exhaustive: simulator ## explore small Raft clusters exhaustively

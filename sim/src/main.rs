@@ -31,6 +31,7 @@ struct Args {
 #[derive(clap::Args)]
 struct ScenarioSource {
     /// Scenario file to run. If omitted, the scenario is generated from --seed
+    #[arg(conflicts_with_all = ["seed", "nodes", "events", "requests"])]
     file: Option<PathBuf>,
     /// Seed of the generated scenario
     #[arg(long, value_parser = parse_number, default_value = "0")]
@@ -107,12 +108,8 @@ enum Command {
         /// First seed
         #[arg(long, value_parser = parse_number, default_value = "0")]
         from: u64,
-        /// Minimum number of inputs per run
-        #[arg(long, default_value_t = 5_000)]
-        events: u64,
-        /// Number of nodes per run
-        #[arg(long, default_value_t = 1)]
-        nodes: u8,
+        #[command(flatten)]
+        generator: GeneratorOptions,
         /// Another build of this program (for example, with another profile) that must produce the same runs
         #[arg(long)]
         other_binary: Option<PathBuf>,
@@ -163,8 +160,8 @@ fn execute(command: Command) -> Result<bool> {
             shrink::shrink_and_report(&load(&file)?, Duration::from_secs(seconds))?;
             true
         }
-        Command::Determinism { seeds, from, events, nodes, other_binary } => {
-            check_determinism(from..from + seeds, nodes, events, other_binary.as_deref())
+        Command::Determinism { seeds, from, generator, other_binary } => {
+            check_determinism(from..from + seeds, generator, other_binary.as_deref())
         }
         Command::Search(args) => args.run(),
         Command::Raft(command) => raft::main(command),
@@ -182,7 +179,14 @@ mod tests {
 
     #[test]
     fn invalid_arguments_are_rejected() {
-        for line in ["sim sweep --seeds 0", "sim raft sweep --seeds 0", "sim raft exhaustive --mode unknown"] {
+        for line in [
+            "sim sweep --seeds 0",
+            "sim raft sweep --seeds 0",
+            "sim raft exhaustive --mode unknown",
+            "sim run --nodes 0",
+            "sim run --nodes 10",
+            "sim run FILE --seed 5",
+        ] {
             assert!(Args::try_parse_from(line.split(' ')).is_err(), "{line}");
         }
     }

@@ -10,6 +10,11 @@ use wukong_check::oracle::{Cases, Oracle};
 use wukong_check::scenario::Scenario;
 use wukong_check::scenario::line::{Nanos, Value};
 
+/// The number of lines of a violation's message that a report shows.
+const LINES_MAX: usize = 8;
+/// The number of characters of each such line.
+const LINE_CHARS_MAX: usize = 500;
+
 /// Returns the directory in which failing scenarios and their pages are saved.
 #[must_use]
 pub fn failures_dir() -> PathBuf {
@@ -22,6 +27,16 @@ pub fn format_seconds(ns: u64) -> String {
     if ns == u64::MAX { "the end".into() } else { format!("{}.{:03}s", ns / 1_000_000_000, ns / 1_000_000 % 1_000) }
 }
 
+/// Shortens each line of a violation's message, so that a long expectation does not hide the request after it.
+#[must_use]
+pub fn abbreviate_lines(message: &str) -> String {
+    let abbreviate = |line: &str| match line.char_indices().nth(LINE_CHARS_MAX) {
+        Some((end, _)) => format!("{}…", &line[..end]),
+        None => line.to_owned(),
+    };
+    Vec::from_iter(message.lines().take(LINES_MAX).map(abbreviate)).join("\n")
+}
+
 /// Formats a short report of a failed run. The report has the first five violations, up to three faults that preceded
 /// the first violation, and the commands to replay and shrink the scenario file `file`. Also writes the failure's page.
 #[must_use]
@@ -30,7 +45,7 @@ pub fn format_failure(scenario: &Scenario, outcome: &Outcome, file: &Path) -> St
     for (i, v) in outcome.violations.iter().take(5).enumerate() {
         let label = if i == 0 { "FAILED" } else { "also  " };
         let _ = writeln!(out, "{label} {}  at {}  seed {:#x}", v.invariant, format_seconds(v.at), scenario.seed);
-        let _ = writeln!(out, "  {}", v.message.chars().take(700).collect::<String>());
+        let _ = writeln!(out, "  {}", abbreviate_lines(&v.message));
     }
     let at = outcome.violations.first().map_or(u64::MAX, |v| v.at);
     let recent_faults = scenario.faults.iter().filter(|f| f.fields.at.0 <= at).rev().take(3);

@@ -8,6 +8,7 @@
 //! The *hash seed* seeds the core's hash maps. A different hash seed may change the trace, but must not change the
 //! *visible hash*, which covers only the behavior that clients see.
 
+use super::GeneratorOptions;
 use super::seeds::run_process;
 use crate::run::{Outcome, run};
 use crate::world::RunOptions;
@@ -48,9 +49,9 @@ fn trace_in_child(binary: &Path, source: &str, hash_seed: u64, range: Option<(u6
 ///
 /// `other_binary` is another build of the simulator that must produce the same traces.
 #[must_use]
-pub fn check_determinism(seeds: Range<u64>, nodes: u8, events: u64, other_binary: Option<&Path>) -> bool {
+pub fn check_determinism(seeds: Range<u64>, generator: GeneratorOptions, other_binary: Option<&Path>) -> bool {
     let count = seeds.end - seeds.start;
-    match check_seeds(seeds, nodes, events, other_binary) {
+    match check_seeds(seeds, generator, other_binary) {
         Ok(()) => {
             let build = if other_binary.is_some() { ", the other build" } else { "" };
             println!(
@@ -65,11 +66,11 @@ pub fn check_determinism(seeds: Range<u64>, nodes: u8, events: u64, other_binary
     }
 }
 
-fn check_seeds(seeds: Range<u64>, nodes: u8, events: u64, other_binary: Option<&Path>) -> Result<()> {
+fn check_seeds(seeds: Range<u64>, generator: GeneratorOptions, other_binary: Option<&Path>) -> Result<()> {
     let current_exe =
         std::env::current_exe().map_err(|e| anyhow!("failed to find the path of the current executable: {e}"))?;
     for seed in seeds {
-        let source = format!("--nodes {nodes} --seed {seed} --events {events}");
+        let source = format!("{generator} --seed {seed}");
         let first = trace_in_child(&current_exe, &source, 0, None)?;
         compare_traces(&current_exe, &current_exe, &source, &first)?;
         if let Some(other_binary) = other_binary {

@@ -19,8 +19,8 @@ use crate::run::{Outcome, run_catching_panics};
 use crate::world::RunOptions;
 use anyhow::Result;
 use std::path::{Path, PathBuf};
-use wukong_check::scenario::Scenario;
 use wukong_check::scenario::generate::{generate, generate_requests};
+use wukong_check::scenario::{NODES_MAX, Scenario};
 use wukong_core::Shard;
 
 /// The default of [`GeneratorOptions::events`].
@@ -30,7 +30,7 @@ const EVENTS_DEFAULT: u64 = 10_000;
 #[derive(clap::Args, Clone, Copy, Debug)]
 pub struct GeneratorOptions {
     /// Number of nodes in a generated scenario
-    #[arg(long, default_value_t = 1)]
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=i64::from(NODES_MAX)))]
     pub nodes: u8,
     /// Minimum number of inputs in a generated scenario
     #[arg(long, default_value_t = EVENTS_DEFAULT)]

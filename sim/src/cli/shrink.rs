@@ -3,7 +3,7 @@
 //! It ends the active phase early, removes actions (see `world::actions`) and lines, and resets keys to their defaults.
 
 use crate::panics::PANIC;
-use crate::report::{failure_path, format_seconds};
+use crate::report::{abbreviate_lines, failure_path, format_seconds};
 use crate::run::{Outcome, finish, run_catching_panics, run_guarded};
 use crate::world::{Phase, RunOptions, World};
 use anyhow::Context;
@@ -252,6 +252,7 @@ pub fn shrink(
 /// # Errors
 /// Returns an error if the scenario passes, or if a file cannot be written.
 pub fn shrink_and_report(scenario: &Scenario, budget: Duration) -> anyhow::Result<()> {
+    let started = Instant::now();
     let shrunk = shrink(scenario, budget, run_candidate).context("nothing to shrink, because the scenario passes")?;
     let steps_before = scenario.steps.len();
     let Shrunk { scenario, mut violation, actions, actions_before, runs } = shrunk;
@@ -266,10 +267,13 @@ pub fn shrink_and_report(scenario: &Scenario, budget: Duration) -> anyhow::Resul
     std::fs::write(&file, &text).with_context(|| format!("cannot write {}", file.display()))?;
     crate::page::write(&scenario, &violation, &page).with_context(|| format!("cannot write {}", page.display()))?;
     print!("{text}");
-    eprintln!("{} at {}: {:.700}", violation.invariant, format_seconds(violation.at), violation.message);
+    eprintln!("{} at {}: {}", violation.invariant, format_seconds(violation.at), abbreviate_lines(&violation.message));
     let before = actions_before + steps_before;
     let after = actions.len() + scenario.steps.len();
     eprintln!("{after} of {before} actions and {} faults left after {runs} runs", scenario.faults.len());
+    if started.elapsed() > budget {
+        eprintln!("stopped at the time limit of {} s; raise it with --seconds", budget.as_secs());
+    }
     eprintln!("scenario: {}\npage:     {}", file.display(), page.display());
     Ok(())
 }

@@ -145,7 +145,7 @@ pub fn render(world: &World<Shard>, outcome: &Outcome, violation: &Violation, se
     let sections = [
         format!("<!doctype html>\n<html lang=\"en\"><meta charset=\"utf-8\"><title>{title}</title>"),
         format!("<style>\n{STYLE}</style>"),
-        format!("<header><h1>{title}</h1><p>{}</p>", escape(&shorten(&violation.message, 1_200))),
+        format!("<header><h1>{title}</h1><p>{}</p>", escape(&crate::report::abbreviate_lines(&violation.message))),
         format!("<ul>{}</ul></header>", others.collect::<String>()),
         format!("<p class=\"note\">{}</p>", summary(world, outcome, selection)),
         overview::render(world.nodes.len(), &periods, selection, at),

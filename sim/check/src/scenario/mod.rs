@@ -34,6 +34,9 @@ use std::fmt::Write as _;
 use wukong_api::config::UserLimits;
 use wukong_api::page_sizes::{PageSizes, Unit};
 
+/// The maximum number of nodes in a scenario.
+pub const NODES_MAX: u8 = 9;
+
 /// First line of every scenario.
 const MAGIC: &str = "wukong-scenario 1";
 
@@ -576,7 +579,7 @@ impl Scenario {
             "hooks" => self.hooks.read(rest)?,
             "retention" => self.retention.read(rest)?,
             "registers" => self.registers.read(rest)?,
-            "requests" => self.requests.read(rest)?,
+            "requests" => self.requests = requests::Requests::parse(rest)?,
             "feed" => self.feeds.push(line::parse_fields(rest)?),
             "interceptor" => self.interceptors.push(line::parse_fields(rest)?),
             "fault" => self.faults.push(Fault::parse(rest)?),
@@ -584,17 +587,17 @@ impl Scenario {
             "device" => self.devices.push(DeviceLine::parse(rest)?),
             "at" => self.steps.push(ScriptStep::parse(rest)?),
             "actions" => self.actions.get_or_insert_default().read(rest)?,
-            other => return Err(anyhow!("unknown keyword `{other}`")),
+            other => return Err(anyhow!("unknown keyword `{other}`; docs/internals/simulation.md lists them")),
         }
         Ok(())
     }
 
     fn validate(&self) -> Result<()> {
         if self.node.shards == 0 || self.node.shards > 16 {
-            return Err(anyhow!("node: shards must be between 1 and 16"));
+            return Err(anyhow!("node: shards must be between 1 and 16, not {}", self.node.shards));
         }
-        if !(1..=9).contains(&self.node.nodes) {
-            return Err(anyhow!("node: nodes must be between 1 and 9"));
+        if !(1..=NODES_MAX).contains(&self.node.nodes) {
+            return Err(anyhow!("node: nodes must be between 1 and {NODES_MAX}, not {}", self.node.nodes));
         }
         if self.node.page_size.0 == Some(0) {
             return Err(anyhow!("node: page_size must be above 0"));

@@ -1,8 +1,10 @@
 //! The `requests` line of a scenario. The workload itself is in `sim/src/world/requests`.
 
 use super::Scenario;
-use super::line::{Nanos, lines};
-use anyhow::{Result, bail};
+use super::line::{Nanos, lines, parse_fields};
+use crate::clock::MS;
+use crate::generator::KINDS;
+use anyhow::{Result, bail, ensure};
 use wukong_api::ids::channel_type::{DATA, INFO, LIVE};
 
 /// The channel type of the workload's group that has an interceptor.
@@ -12,17 +14,26 @@ lines! {
     /// The `requests` line: six users and a backend that send any API request. They have their own channels and their
     /// own hook receiver, and the [model](crate::model) checks the results.
     Requests "requests" {
-        /// Mean duration between two bursts of requests. 0 disables the workload.
+        /// Mean duration between two bursts of requests. It is 0 if the scenario has no such line.
         think: Nanos = Nanos(0),
         /// The channel type of the open channel: 6, 7 or 9. No `groups` line may have this type.
         room_type: u8 = LIVE,
-        /// If not 0, the run has only this many kinds of requests besides SENDs, and at most two channels. Consecutive
+        /// If not 0, the run has up to this many kinds of requests besides SENDs, and at most two channels. Consecutive
         /// bursts then share their user, so that the same few requests race again and again.
         kinds: u32 = 0,
     }
 }
 
 impl Requests {
+    /// Parses the keys of a `requests` line, which must enable the workload.
+    pub(super) fn parse(keys: &[&str]) -> Result<Self> {
+        let requests: Self = parse_fields(keys)?;
+        ensure!(requests.think.0 >= MS, "requests: think must be 1ms or more, as in `requests think=50ms`");
+        let kinds = requests.kinds;
+        ensure!(kinds as usize <= KINDS.len(), "requests: kinds must be at most {}, not {kinds}", KINDS.len());
+        Ok(requests)
+    }
+
     /// Returns whether the scenario has this workload.
     #[must_use]
     pub const fn is_enabled(&self) -> bool {

@@ -163,8 +163,7 @@ impl<M: SimStateMachine> World<M> {
             Input::Call { call, request } => {
                 let Properties { is_write, retry_policy, .. } = request.properties();
                 let kind = if is_write || retry_policy != RetryPolicy::AnyOrder { Kind::Write } else { Kind::Read };
-                // The workloads outside the history number their calls from large powers of two.
-                let name = format!("call {}", call.0 as u32);
+                let name = format!("call {call}");
                 let intent = self.history.calls.get(call.0 as usize).and_then(|call| call.intent);
                 let suffix = intent.map(|intent| format!(" (message {intent})")).unwrap_or_default();
                 let entry = Entry::new(kind, format!("{name}{suffix}: {request:?}"))
