@@ -134,6 +134,12 @@ impl Cluster {
         if !self.has_target_voters() {
             return Some(format!("voters are not {:?} yet: {:?}", self.target_voters, self.committed_config()));
         }
+        // A voter ignores the channels' leader until its replica of the slot has reached the leader's epoch.
+        let channel_epoch = |n: usize| self.nodes[n].slot_replica().and_then(|slot| slot.channel_epoch());
+        let leader_epoch = self.slot_leader().and_then(channel_epoch);
+        if let Some(n) = self.target_voters.iter().find(|n| channel_epoch(**n) != leader_epoch) {
+            return Some(format!("the slot's replica on n{n} has not reached {leader_epoch:?}"));
+        }
         let corrupt = self.target_voters.iter().find(|n| !self.is_intact(self.nodes[**n].me()));
         corrupt.map(|n| format!("n{n} is still corrupt"))
     }

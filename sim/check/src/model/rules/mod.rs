@@ -22,6 +22,7 @@ use super::Oracle;
 use super::execution::{Context, Model, Trace};
 use crate::history::History;
 use crate::history::requests::{CallOutcome, RequestCall};
+use crate::scenario::fault::FaultKind;
 use std::fmt::Debug;
 use wukong_api::api::{ApiRequest, ApiResponse, RequestSpec, ResponseData};
 use wukong_api::error::{ErrorCode, IdError, Refusal};
@@ -128,6 +129,12 @@ macro_rules! dispatch {
 
 wukong_api::with_api_requests!(dispatch);
 
+/// Returns whether the rate limit of new chats was so low during `call` that the generated requests can exceed it.
+fn has_low_limits(h: &History, call: &RequestCall) -> bool {
+    let mut faults = h.faults.iter().filter(|(kind, ..)| *kind == FaultKind::LowLimits);
+    h.rate_limits.new_chats < 100 || faults.any(|(_, from, to)| *from <= call.ended && call.started <= *to)
+}
+
 /// Returns the outcome of a call for the model, which differs from that of its response in a few cases.
 pub(super) fn effective_outcome(h: &History, call: &RequestCall) -> CallOutcome {
     match (call.outcome(), &call.request) {
@@ -137,7 +144,7 @@ pub(super) fn effective_outcome(h: &History, call: &RequestCall) -> CallOutcome 
         {
             CallOutcome::Unavailable
         }
-        (CallOutcome::Rejected(Refusal::Coded(ErrorCode::TooManyInvitations)), _) if h.rate_limits.new_chats < 100 => {
+        (CallOutcome::Rejected(Refusal::Coded(ErrorCode::TooManyInvitations)), _) if has_low_limits(h, call) => {
             CallOutcome::Unavailable
         }
         // A registration may already have removed the address from its previous user, and a deletion some messages.
