@@ -211,6 +211,16 @@ fn reader_of_a_chat_gets_the_full_delay_for_each_message() {
 }
 
 #[test]
+fn frequent_mentions_do_not_postpone_the_notification_of_a_user_who_wants_only_mentions() {
+    let mut n = node();
+    mute(&mut n, NotifyLevel::Mentions, 0);
+    send(&mut n, text("ann", MENTION));
+    n.idle_for_secs(3);
+    send(&mut n, text("ann", MENTION));
+    assert_eq!(notify_after(&mut n, 3), "bob/phone:2@");
+}
+
+#[test]
 fn failing_device_backs_off_without_affecting_the_others() {
     let mut n = node();
     n.request(register("bob", "down"));

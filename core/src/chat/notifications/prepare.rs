@@ -116,8 +116,9 @@ impl Execute for PrepareNotification {
             let mut seqs = vec![state.mentioned_seq, state.last_seq, state.first_seq];
             seqs.dedup();
             seqs.retain(|seq| state.done_seq < *seq && *seq <= state.last_seq);
-            seqs.retain(|seq| is_wanted(env, settings, *seq == state.mentioned_seq));
-            if overdue_ms > limits::NOTIFICATION_AGE_MAX_MS {
+            // An unwanted first message is read too: while it is unread, a later mention must not be postponed.
+            let has_wanted = seqs.iter().any(|seq| is_wanted(env, settings, *seq == state.mentioned_seq));
+            if !has_wanted || overdue_ms > limits::NOTIFICATION_AGE_MAX_MS {
                 seqs.clear();
             }
             // Waiting as long again doubles the backoff.
