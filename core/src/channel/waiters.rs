@@ -193,7 +193,7 @@ pub enum ChannelRun {
     Ready { index: u32 },
     /// A channel that has received the credit that it waited for.
     Credit { index: u32 },
-    /// Command messages (`sync_once`) that are not stored and are addressed directly to users, not to a channel.
+    /// Hints and transient commands that are addressed directly to users, not to a channel.
     PushesWithoutChannel,
 }
 

@@ -8,8 +8,8 @@ use wukong_proto::Text;
 
 /// The push state that the channels and the API calls of a shard share.
 ///
-/// An API call can send a *push without a channel* directly to a list of users. The push carries a command message
-/// (`sync_once`) that is not stored.
+/// An API call can send a *push without a channel* directly to a list of users. The push carries a hint, or a
+/// command message (`sync_once`) that is not stored.
 #[derive(Clone, Debug, Default)]
 pub struct SharedPushes {
     /// Pushes without a channel that have not been sent yet, with their recipients.

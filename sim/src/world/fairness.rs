@@ -10,10 +10,6 @@ use wukong_core::Waiter;
 use wukong_core::instrument::{Resource, WaitEvent};
 use wukong_core::shard_msg::WorkClass;
 
-/// The number of overdrafts of push credit that may pass a waiter. Commands without a channel are admitted while there
-/// is credit, and sent later.
-const PUSH_OVERDRAFTS_MAX: u64 = 16;
-
 /// The place of a waiter in the expected order.
 #[derive(Clone, Copy, Debug)]
 struct Place {
@@ -78,9 +74,8 @@ impl<W: Copy + Ord + std::fmt::Debug> FairnessOracle<W> {
     /// Returns how many overdrafts of `resource` may pass a waiter.
     const fn overdrafts_max(&self, resource: Resource) -> u64 {
         match resource {
-            Resource::Credit(_, WorkClass::Push) => PUSH_OVERDRAFTS_MAX,
             Resource::Credit(_, WorkClass::Deliver) => self.overtaking_max,
-            Resource::Credit(_, WorkClass::Admit | WorkClass::Route) | Resource::Link(_) => 0,
+            Resource::Credit(_, WorkClass::Admit | WorkClass::Route | WorkClass::Push) | Resource::Link(_) => 0,
         }
     }
 
@@ -152,7 +147,7 @@ mod tests {
 
     fn is_fair(events: &[WaitEvent<u8>]) -> bool {
         let mut oracle = FairnessOracle::new(&ShardConfig::default());
-        events.iter().all(|event| oracle.on_event(Resource::Credit(ShardAddr(1), WorkClass::Push), *event).is_ok())
+        events.iter().all(|event| oracle.on_event(Resource::Credit(ShardAddr(1), WorkClass::Deliver), *event).is_ok())
     }
 
     #[test]
@@ -171,6 +166,7 @@ mod tests {
     #[test]
     fn overdrafts_pass_waiter_only_up_to_limit() {
         let with_overdrafts = |count| is_fair(&[vec![Overdraft, Wait(1)], vec![Overdraft; count]].concat());
-        assert!(with_overdrafts(16) && !with_overdrafts(17));
+        let limit = ShardConfig::default().page_sizes.drain as usize;
+        assert!(with_overdrafts(limit) && !with_overdrafts(limit + 1));
     }
 }

@@ -1,5 +1,5 @@
-//! Pushes that belong to no channel (semantics 4.11.4). They carry *transient commands*: messages for the client
-//! application, not for the user, that are not stored and are addressed to a list of users.
+//! Pushes that belong to no channel (semantics 4.11.4). They are addressed to a list of users, and carry hints or
+//! *transient commands*: messages for the client application, not for the user, that are not stored.
 
 use super::pending::{PendingPushes, PushSource};
 use super::recipients::{group_by_slot, slots_of, uids_size};
@@ -8,7 +8,7 @@ use crate::channel::{ChannelRun, Channels};
 use crate::hook::offline;
 use crate::ids::{ChannelKey, SlotId, channel, channel_type};
 use crate::router::Router;
-use crate::shard_msg::{ChannelRef, Delivery, SendEvent, WorkClass};
+use crate::shard_msg::{ChannelRef, Delivery, SendEvent};
 use alloc::sync::Arc;
 use wukong_proto::{ReasonCode, Text};
 
@@ -18,13 +18,11 @@ pub(super) const NO_CHANNEL: ChannelRef = ChannelRef { index: 0, activation: 0 }
 
 /// Queues a transient command for exactly the users in `uids`.
 ///
-/// Returns `RATE_LIMIT` if the shard's queue of such commands is full or there is no push credit for a local target
-/// shard. Otherwise returns `SUCCESS`.
+/// Returns `RATE_LIMIT` if the shard's queue of such commands is full, and `SUCCESS` otherwise.
 pub fn push_to_users(ctx: &mut Router, uids: &[Text], event: &mut SendEvent) -> ReasonCode {
-    let full = ctx.pushes.unsent.len() >= limits::OUTGOING_ENTRIES_MAX
-        || ctx.pushes.unsent_bytes >= limits::UNSENT_PUSH_BYTES_MAX;
-    let mut shards = uids.iter().map(|uid| ctx.leader_for_key(uid).shard);
-    if full || shards.any(|shard| ctx.is_local(shard) && !ctx.has_credit(shard, WorkClass::Push)) {
+    if ctx.pushes.unsent.len() >= limits::OUTGOING_ENTRIES_MAX
+        || ctx.pushes.unsent_bytes >= limits::UNSENT_PUSH_BYTES_MAX
+    {
         ctx.counters.overload.queue_refusals += 1;
         return ReasonCode::RATE_LIMIT;
     }
@@ -38,7 +36,7 @@ pub fn push_to_users(ctx: &mut Router, uids: &[Text], event: &mut SendEvent) -> 
 }
 
 impl Channels {
-    /// Sends the pending pushes of the commands queued by [`push_to_users`].
+    /// Sends the pending pushes that belong to no channel.
     ///
     /// Always returns 1, so that the shard's run loop counts this call as one handled event.
     pub(in crate::channel) fn dispatch_without_channel(&mut self, ctx: &mut Router) -> usize {
@@ -63,7 +61,7 @@ impl Channels {
         if pending.is_empty() {
             *pending = PendingPushes::default();
         } else if pending.needs_timer() {
-            pending.wait_for_remote_credit(ctx, ChannelRun::PushesWithoutChannel);
+            pending.wait_for_missing_credit(ctx, ChannelRun::PushesWithoutChannel);
             self.fanout.pushes.arm(ctx);
         }
         1

@@ -101,7 +101,7 @@ impl Channels {
             pending.reserve_served_credit(ctx);
         }
         if pending.needs_timer() {
-            pending.wait_for_remote_credit(ctx, ChannelRun::Credit { index });
+            pending.wait_for_missing_credit(ctx, ChannelRun::Credit { index });
             scheduler.needs_timer.insert(index);
             scheduler.arm(ctx);
         }

@@ -2,7 +2,7 @@
 //!
 //! A *push* is a batch of messages. It is sent along a slot's *route* (the slot's leader and epoch), and the slot's
 //! leader responds with an ack. The members of a large channel are read in *pages*, and the push is sent once for each
-//! page. A slot has *missed* a push if the push could not be sent to it or was not accepted. Sending to another node
+//! page. A slot has *missed* a push if the push could not be sent to it or was not accepted. Sending a push
 //! needs *credit*, which provides backpressure between shards.
 //!
 //! One rule preserves the message order. A push is sent to a slot only if the slot has missed no earlier push, and all
@@ -86,6 +86,8 @@ pub(super) struct PendingPushes {
     /// The pushes, sorted by number.
     pushes: VecDeque<PendingPush>,
     next_number: u64,
+    /// Whether the pushes are addressed directly to users.
+    has_no_channel: bool,
     /// For each slot that has missed a push: a lower bound on the number of the oldest push that it missed.
     first_missed: BTreeMap<SlotId, u64>,
     /// The routes that the unacked pushes used, indexed by slot. Not valid for the slots in `paused`. `None` until
@@ -115,10 +117,6 @@ pub(super) struct PendingPushes {
 fn relay_for(ctx: &Router, leader: ShardAddr) -> ShardAddr {
     let remote_peer = if ctx.is_local(leader) { None } else { ctx.peer(leader.node()) };
     remote_peer.map_or(leader, |peer| leader.with_shard(ShardId(ctx.me().id().0 % peer.shards.max(1))))
-}
-
-fn is_out_of_remote_credit(ctx: &Router, leader: ShardAddr) -> bool {
-    !ctx.is_local(leader) && !ctx.has_credit(relay_for(ctx, leader), WorkClass::Push)
 }
 
 impl PendingPush {
@@ -155,11 +153,19 @@ impl PendingPushes {
         self.has_missed() || self.is_full() || !self.paused.is_empty()
     }
 
-    /// Makes `key` wait for each remote shard whose credit a missed push needs.
-    pub fn wait_for_remote_credit(&self, ctx: &mut Router, key: ChannelRun) {
+    /// Returns whether the slots of `leader` miss a push for lack of credit.
+    ///
+    /// A channel instead pauses for the credit of a local shard. Pushes without a channel cannot, because one busy
+    /// shard would then delay those of all users.
+    fn lacks_credit(&self, ctx: &Router, leader: ShardAddr) -> bool {
+        (self.has_no_channel || !ctx.is_local(leader)) && !ctx.has_credit(relay_for(ctx, leader), WorkClass::Push)
+    }
+
+    /// Makes `key` wait for each shard whose credit a missed push needs.
+    pub fn wait_for_missing_credit(&self, ctx: &mut Router, key: ChannelRun) {
         for slot in self.first_missed.keys() {
             let leader = ctx.routes().get(*slot).leader;
-            if is_out_of_remote_credit(ctx, leader) {
+            if self.lacks_credit(ctx, leader) {
                 ctx.wait_for_credit(relay_for(ctx, leader), WorkClass::Push, key);
             }
         }
@@ -196,6 +202,7 @@ impl PendingPushes {
         // Transient messages have seq 0, which gives an empty range.
         let seqs = first_seq..deliveries.last().filter(|_| first_seq > 0).map_or(0, |d| d.seq() + 1);
         self.next_number += count.max(seqs.end - seqs.start);
+        self.has_no_channel |= !targets.is_empty();
         let push = PendingPush {
             number,
             seqs,
@@ -232,12 +239,12 @@ impl PendingPushes {
     }
 
     /// Returns whether push `number` may be sent to `slot` now. The ordering rule in the module documentation must
-    /// allow it, and there must be credit or a reservation if the slot's leader is remote.
+    /// allow it, and the slot must not lack credit, unless it has a reservation.
     fn can_send(&self, ctx: &Router, slot: SlotId, number: u64) -> bool {
         let leader = ctx.routes().get(slot).leader;
         self.first_missed.get(&slot).is_none_or(|first_missed| *first_missed >= number)
             && !self.paused.contains_key(&slot)
-            && (!is_out_of_remote_credit(ctx, leader) || self.has_reservation(ctx, leader))
+            && (!self.lacks_credit(ctx, leader) || self.has_reservation(ctx, leader))
     }
 
     /// Finds the oldest missed pushes that could be sent now.
