@@ -147,8 +147,12 @@ pub(super) fn effective_outcome(h: &History, call: &RequestCall) -> CallOutcome 
         (CallOutcome::Rejected(Refusal::Coded(ErrorCode::TooManyInvitations)), _) if has_low_limits(h, call) => {
             CallOutcome::Unavailable
         }
-        // A registration may already have removed the address from its previous user, and a deletion some messages.
-        (CallOutcome::Unavailable, ApiRequest::RegisterTarget(_) | ApiRequest::Delete(_)) => CallOutcome::Unknown,
+        // A registration may already have removed the address from its previous user, a deletion some messages, and
+        // an upload may have been charged to the quota.
+        (
+            CallOutcome::Unavailable,
+            ApiRequest::RegisterTarget(_) | ApiRequest::Delete(_) | ApiRequest::CreateFile(_),
+        ) => CallOutcome::Unknown,
         // The response does not tell whether the message is stored.
         (CallOutcome::Succeeded, ApiRequest::Send(send)) if !send::waits(send) => CallOutcome::Unknown,
         (CallOutcome::Succeeded, ApiRequest::SendBatch(_)) if send::has_unknown_result(call) => CallOutcome::Unknown,
