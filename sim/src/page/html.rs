@@ -142,10 +142,12 @@ pub fn render(world: &World<Shard>, outcome: &Outcome, violation: &Violation, se
     let title = format!("{} at {time}", violation.invariant);
     let others = outcome.violations.iter().filter(|other| other.invariant != violation.invariant).take(3);
     let others = others.map(|v| format!("<li>Also {}: {}</li>", v.invariant, escape(&shorten(&v.message, 240))));
+    // A long expectation must not hide the request in the next line.
+    let lines = Vec::from_iter(violation.message.lines().take(8).map(|line| escape(&shorten(line, 500))));
     let sections = [
         format!("<!doctype html>\n<html lang=\"en\"><meta charset=\"utf-8\"><title>{title}</title>"),
         format!("<style>\n{STYLE}</style>"),
-        format!("<header><h1>{title}</h1><p>{}</p>", escape(&crate::report::abbreviate_lines(&violation.message))),
+        format!("<header><h1>{title}</h1><p>{}</p>", lines.join("<br>")),
         format!("<ul>{}</ul></header>", others.collect::<String>()),
         format!("<p class=\"note\">{}</p>", summary(world, outcome, selection)),
         overview::render(world.nodes.len(), &periods, selection, at),

@@ -3,12 +3,13 @@
 use super::Scenario;
 use super::line::{Nanos, lines, parse_fields};
 use crate::clock::MS;
-use crate::generator::KINDS;
 use anyhow::{Result, bail, ensure};
 use wukong_api::ids::channel_type::{DATA, INFO, LIVE};
 
 /// The channel type of the workload's group that has an interceptor.
 pub const GROUP_TYPE: u8 = 201;
+/// The largest value of [`Requests::kinds`].
+const KINDS_MAX: u32 = 100;
 
 lines! {
     /// The `requests` line: six users and a backend that send any API request. They have their own channels and their
@@ -30,7 +31,7 @@ impl Requests {
         let requests: Self = parse_fields(keys)?;
         ensure!(requests.think.0 >= MS, "requests: think must be 1ms or more, as in `requests think=50ms`");
         let kinds = requests.kinds;
-        ensure!(kinds as usize <= KINDS.len(), "requests: kinds must be at most {}, not {kinds}", KINDS.len());
+        ensure!(kinds <= KINDS_MAX, "requests: kinds must be at most {KINDS_MAX}, not {kinds}");
         Ok(requests)
     }
 
