@@ -29,14 +29,15 @@ fn earlier_result(update: &Update, change: &MessageChange) -> Result<Option<u64>
     Ok(None)
 }
 
-/// Returns the bounds of a message's time as the server uses it for its age. After a restart, the steady clock is ahead
-/// by up to one block of message IDs.
+/// Returns the bounds of a message's time as the server uses it for its age. A restart advances the steady clock to
+/// the end of the reserved message IDs, which is up to one and a half blocks ahead.
 fn steady_time_ms(m: &Model<'_>, stored: &StoredMessage) -> (u64, u64) {
     let (earliest, latest) = stored.timestamp_ms;
     let since = m.h.events.partition_point(|(at, _)| at + 2 * ID_BLOCK_MS * MS < stored.at);
-    let mut events = m.h.events[since..].iter().take_while(|(at, _)| *at <= m.call().ended);
-    let has_restart = events.any(|(_, event)| matches!(event, Event::Boot { .. }));
-    if has_restart { (earliest - ID_BLOCK_MS, latest + ID_BLOCK_MS) } else { (earliest, latest) }
+    let events = m.h.events[since..].iter().take_while(|(at, _)| *at <= m.call().ended);
+    let restarts = events.filter(|(_, event)| matches!(event, Event::Boot { .. })).count() as u64;
+    let margin_ms = restarts * ID_BLOCK_MS * 3 / 2;
+    (earliest - margin_ms, latest + margin_ms)
 }
 
 impl Rule for UpdateMessage {
