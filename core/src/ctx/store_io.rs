@@ -200,8 +200,10 @@ impl Ctx {
                 self.io.last_sync_write = op;
             }
             self.io.writing_bytes += bytes;
+            // In the simulator, the limit can be smaller than the rows of one slot command.
             debug_assert!(
-                self.io.writing_bytes <= 4 * self.write_queue_bytes_max(),
+                self.io.writing_bytes <= 4 * self.write_queue_bytes_max()
+                    || self.io.persists_in_flight.iter().any(|(_, bytes)| self.io.writing_bytes <= 4 * bytes),
                 "write queue over its limit: a writer skipped the backpressure check"
             );
             self.push_output(Output::Start { op, effect: Effect::Persist { batch, class } });
