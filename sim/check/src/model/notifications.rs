@@ -18,7 +18,7 @@ struct Attempt<'a> {
     finish: Option<(&'a RequestCall, &'a NotificationAttempt)>,
 }
 
-/// Returns the attempts of each user and channel, in the order in which they started.
+/// Returns the attempts of each user and channel.
 fn attempts(calls: &[RequestCall]) -> BTreeMap<(&Text, &ChannelKey), Vec<Attempt<'_>>> {
     let mut finishes = BTreeMap::new();
     for call in calls {
@@ -125,7 +125,8 @@ pub(super) fn check(oracle: &Oracle<'_>) -> Result<u64, Violation> {
             devices.iter().copied().filter(|(uid, _)| record.from_uid != **uid && record.is_visible_to(uid))
         {
             let own = attempts.get(&(uid, *key)).into_iter().flatten();
-            let first = own.into_iter().find(|attempt| attempt.prepared.attempt.seq >= record.seq);
+            // An attempt that starts earlier but ends later may see that this one has finished.
+            let first = own.filter(|a| a.prepared.attempt.seq >= record.seq).min_by_key(|a| a.call.ended);
             if first.is_some_and(|first| first.prepared.devices.iter().any(|d| d.registration.target == *target)) {
                 notified.insert((uid, &target.address, record.message_id));
                 continue;
