@@ -202,20 +202,41 @@ fn deleted_log_raises_no_alarm() {
     assert_eq!(c.node(0).counter("raft_alarms"), 0);
 }
 
-#[test]
-fn operator_is_needed_if_no_replica_can_summarize_a_message() {
-    let mut c = start_with_lagging_intact_head();
-    for n in 1..3 {
-        let rows = c.node(n).disk.0.keys().filter(|(family, _)| *family == Family::Log);
-        let message = rows.filter(|(_, key)| key.last() == Some(&8)).cloned().collect();
-        c.node(n).corrupt_rows = message;
-    }
+/// Starts a repair, and checks that the head rows of nodes 1 and 2 are not rebuilt.
+#[track_caller]
+fn assert_repair_needs_operator(c: &mut Cluster) {
     c.change(&ClusterChange::Repair { node: replica(2).node, store: None });
     c.advance(20 * SECOND);
-    assert_eq!([1, 2].map(|n| head(&mut c, n)), [None, None]);
+    assert_eq!([1, 2].map(|n| head(c, n)), [None, None]);
     let report = c.newest_cluster_report();
     let pending = report.topology.status(&report.conditions).pending;
     let blocker = Some(Blocker::AlsoCorrupt(SLOT, replica(1).node));
     assert!(pending.iter().any(|(_, other)| *other == blocker), "{pending:?}");
     c.wait_for(120, needs_operator);
+}
+
+/// Returns the key of the message `seq` on node `n`, without reading the head row.
+fn find_message(c: &mut Cluster, n: usize, seq: u8) -> (Family, Vec<u8>) {
+    let mut keys = c.node(n).disk.0.keys();
+    keys.find(|(family, key)| *family == Family::Log && key.last() == Some(&seq)).unwrap().clone()
+}
+
+#[test]
+fn operator_is_needed_if_no_replica_can_summarize_a_message() {
+    let mut c = start_with_lagging_intact_head();
+    for n in 1..3 {
+        let key = find_message(&mut c, n, 8);
+        c.node(n).corrupt_rows = vec![key];
+    }
+    assert_repair_needs_operator(&mut c);
+}
+
+#[test]
+fn log_that_lacks_its_last_committed_message_is_not_shortened() {
+    let mut c = start_with_lagging_intact_head();
+    for n in 1..3 {
+        let key = find_message(&mut c, n, 9);
+        c.node(n).disk.0.remove(&key);
+    }
+    assert_repair_needs_operator(&mut c);
 }
