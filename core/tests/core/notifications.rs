@@ -221,6 +221,21 @@ fn frequent_mentions_do_not_postpone_the_notification_of_a_user_who_wants_only_m
 }
 
 #[test]
+fn recalled_mentions_do_not_postpone_the_notification_of_an_earlier_mention() {
+    let mut n = node();
+    send(&mut n, text("ann", "1"));
+    move_cursor(&mut n, "bob", GROUP, CursorMove::Clear);
+    send(&mut n, text("ann", MENTION));
+    n.idle_for_secs(4);
+    let (id, _) = send(&mut n, text("cat", MENTION));
+    assert_eq!(notify_after(&mut n, 1), "");
+    recall(&mut n, id);
+    n.idle_for_secs(3);
+    send(&mut n, text("cat", MENTION));
+    assert_eq!(notify_after(&mut n, 2), "bob/phone:4@");
+}
+
+#[test]
 fn failing_device_backs_off_without_affecting_the_others() {
     let mut n = node();
     n.request(register("bob", "down"));

@@ -161,13 +161,13 @@ fn select_devices(
     // If the last message was queued as a mention, the group may be so large that other messages notify no user.
     let needs_mention = state.mentioned_seq == state.last_seq;
     state.mentioned_seq = newest_mention(&attempt.entry.uid, state.mentioned_seq, &messages).unwrap_or(0);
-    messages.retain(|message| !needs_mention || [state.mentioned_seq, state.first_seq].contains(&message.seq));
-    messages.sort_by_key(|message| message.seq != state.mentioned_seq);
     // The user may be reading the chat, so the newer messages get their full delay.
     if now_ms < state.last_due_ms && messages.iter().all(|message| message.seq > state.first_seq) {
         attempt.seq = state.first_seq;
         messages = Vec::new();
     }
+    messages.retain(|message| !needs_mention || [state.mentioned_seq, state.first_seq].contains(&message.seq));
+    messages.sort_by_key(|message| message.seq != state.mentioned_seq);
     for message in messages.iter_mut().filter(|message| message.payload.len() > limits::PREVIEW_PAYLOAD_MAX) {
         message.payload = Bytes::new();
     }
