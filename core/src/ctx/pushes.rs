@@ -1,5 +1,6 @@
 //! The pushes that belong to no channel, and the IDs of all pushes.
 
+use crate::ids::SlotSet;
 use crate::shard_msg::Delivery;
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
@@ -16,6 +17,8 @@ pub struct SharedPushes {
     pub unsent: VecDeque<(Vec<Text>, Arc<Delivery>)>,
     /// Total size of `unsent` in bytes.
     pub unsent_bytes: usize,
+    /// The slots for which no such push is admitted, because their backlog would delay the pushes to other slots.
+    pub backlogged_slots: SlotSet,
     last_attempt_id: u64,
 }
 

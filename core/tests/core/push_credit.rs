@@ -3,10 +3,10 @@
 use crate::receipts::message;
 use crate::support::*;
 use wukong_core::ShardConfig;
-use wukong_core::api::{ChangeList, ListChange};
+use wukong_core::api::{ApiResponse, ChangeList, ListChange, SendRequest};
 use wukong_core::ids::ChannelKey;
 use wukong_core::store::lists::ListKind;
-use wukong_proto::Frame;
+use wukong_proto::{Flags, Frame, ReasonCode};
 
 const CREDIT: usize = 4;
 
@@ -77,6 +77,52 @@ fn stalled_shard_gets_at_most_twice_its_credit() {
     n.hold_shard_msgs = false;
     n.run_until_idle();
     assert_eq!(n.take_frames(2).len(), shared.len() - CREDIT);
+}
+
+/// Sends a transient command of `size` bytes from shard 0 to a user of `shard`. Only "user" is online.
+fn send_command(n: &mut Node, shard: usize, prefix: &str, size: usize) -> ReasonCode {
+    let command = SendRequest {
+        subscribers: vec![n.uid_on_shard(shard, prefix).into()],
+        flags: Flags::NO_PERSIST.with(Flags::SYNC_ONCE),
+        payload: vec![b'x'; size].into(),
+        ..message("", ("", 0))
+    };
+    match n.call_on_shard(0, command.into()) {
+        Some(ApiResponse::Sent(sent)) => sent.reason,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Stalls shard 1, and sends 16 MiB of commands to `shard`, which is twice the size of the queue. Checks that the user
+/// of shard 2 is not delayed, and that no accepted command is lost. Returns whether a command was rejected.
+fn rejects_large_commands(shard: usize) -> bool {
+    let mut n = node();
+    n.hold_shard_msgs = true;
+    (0..2 * CREDIT).for_each(|_| assert_eq!(send_command(&mut n, 1, "user", 1), ReasonCode::SUCCESS));
+    let mut has_rejected = false;
+    for _ in 0..64 {
+        has_rejected |= send_command(&mut n, shard, "offline", 256 << 10) == ReasonCode::RATE_LIMIT;
+        exchange(&mut n, 2);
+    }
+    assert_eq!(send_command(&mut n, 2, "user", 1), ReasonCode::SUCCESS);
+    exchange(&mut n, 2);
+    assert_eq!(n.take_frames(2).len(), 1);
+    n.advance(SECOND);
+    n.hold_shard_msgs = false;
+    n.run_until_idle();
+    assert_eq!(n.take_frames(1).len(), 2 * CREDIT);
+    assert_eq!(send_command(&mut n, 1, "user", 1), ReasonCode::SUCCESS);
+    has_rejected
+}
+
+#[test]
+fn commands_for_a_stalled_shard_keep_no_later_ones_in_the_queue() {
+    assert!(!rejects_large_commands(2));
+}
+
+#[test]
+fn commands_for_a_stalled_shard_cannot_fill_the_queue() {
+    assert!(rejects_large_commands(1));
 }
 
 /// Shard 1 finishes one push in each turn of shard 0, on which `count` groups have a backlog. Returns how many

@@ -6,9 +6,9 @@ use super::recipients::{group_by_slot, slots_of, uids_size};
 use crate::channel::limits;
 use crate::channel::{ChannelRun, Channels};
 use crate::hook::offline;
-use crate::ids::{ChannelKey, SlotId, channel, channel_type};
+use crate::ids::{ChannelKey, SlotId, channel, channel_type, slot_of};
 use crate::router::Router;
-use crate::shard_msg::{ChannelRef, Delivery, SendEvent};
+use crate::shard_msg::{ChannelRef, Delivery, PushAck, SendEvent};
 use alloc::sync::Arc;
 use wukong_proto::{ReasonCode, Text};
 
@@ -18,24 +18,45 @@ pub(super) const NO_CHANNEL: ChannelRef = ChannelRef { index: 0, activation: 0 }
 
 /// Queues a transient command for exactly the users in `uids`.
 ///
-/// Returns `RATE_LIMIT` if the shard's queue of such commands is full, and `SUCCESS` otherwise.
+/// Returns `RATE_LIMIT` if the shard's queue of such commands is full, or if a user's slot is backlogged.
 pub fn push_to_users(ctx: &mut Router, uids: &[Text], event: &mut SendEvent) -> ReasonCode {
     if ctx.pushes.unsent.len() >= limits::OUTGOING_ENTRIES_MAX
         || ctx.pushes.unsent_bytes >= limits::UNSENT_PUSH_BYTES_MAX
+        || has_backlogged_slot(ctx, uids)
     {
         ctx.counters.overload.queue_refusals += 1;
         return ReasonCode::RATE_LIMIT;
     }
     let channel = ChannelKey { id: Text::from(channel::ONLINE_CMD), kind: channel_type::TEMP };
     let record = event.take_record(ctx.now.wall, ctx.steady_ms());
-    let delivery = Arc::new(Delivery::message(channel, record, None));
-    ctx.pushes.unsent_bytes += uids_size(uids) + delivery.size() as usize;
-    ctx.pushes.unsent.push_back((uids.to_vec(), delivery));
-    ctx.run_queue.push_back(ChannelRun::PushesWithoutChannel);
+    queue_push(ctx, uids, Delivery::message(channel, record, None));
     ReasonCode::SUCCESS
 }
 
+pub(super) fn has_backlogged_slot(ctx: &Router, uids: &[Text]) -> bool {
+    let slots = &ctx.pushes.backlogged_slots;
+    !slots.is_empty() && uids.iter().any(|uid| slots.contains(slot_of(uid, ctx.config.slots)))
+}
+
+pub(super) fn queue_push(ctx: &mut Router, uids: &[Text], delivery: Delivery) {
+    ctx.pushes.unsent_bytes += uids_size(uids) + delivery.size() as usize;
+    ctx.pushes.unsent.push_back((uids.to_vec(), Arc::new(delivery)));
+    ctx.run_queue.push_back(ChannelRun::PushesWithoutChannel);
+}
+
 impl Channels {
+    /// Handles the ack of a push that belongs to no channel. An accepted push leaves the queue at once, because
+    /// earlier ones may wait for a busy shard.
+    pub(super) fn on_ack_without_channel(&mut self, ctx: &mut Router, ack: PushAck) {
+        let pending = &mut self.fanout.pushes.without_channel;
+        let number = ack.id.number;
+        pending.on_ack(ctx, ack);
+        if let Some(push) = pending.remove_accepted(number) {
+            offline::report_transient(ctx, &push.deliveries, &push.offline);
+        }
+        self.dispatch_without_channel(ctx);
+    }
+
     /// Sends the pending pushes that belong to no channel.
     ///
     /// Always returns 1, so that the shard's run loop counts this call as one handled event.
@@ -58,6 +79,7 @@ impl Channels {
             let targets = pending.get(position).targets.clone();
             pending.send_single_page(ctx, position, source, &targets);
         }
+        ctx.pushes.backlogged_slots = pending.backlogged_slots();
         if pending.is_empty() {
             *pending = PendingPushes::default();
         } else if pending.needs_timer() {

@@ -132,8 +132,7 @@ impl Channels {
     pub fn on_push_ack(&mut self, ctx: &mut Router, ack: PushAck) {
         let channel_ref = ack.id.reply_to.id;
         if channel_ref == NO_CHANNEL {
-            self.fanout.pushes.without_channel.on_ack(ctx, ack);
-            self.dispatch_without_channel(ctx);
+            self.on_ack_without_channel(ctx, ack);
         } else if let Some(pending) =
             self.get(channel_ref.index, channel_ref.activation).and_then(|c| c.fanout.pending.as_mut())
         {

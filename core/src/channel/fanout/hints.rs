@@ -2,13 +2,12 @@
 //!
 //! Hints are best effort. They are dropped if a queue is half full, because the other half is reserved for messages.
 
-use super::recipients::uids_size;
-use crate::channel::{ChannelRun, limits};
+use super::direct::{has_backlogged_slot, queue_push};
+use crate::channel::limits;
 use crate::ids::ChannelKey;
 use crate::router::Router;
 use crate::shard_msg::{Content, Delivery, HintContent, Notification};
 use alloc::boxed::Box;
-use alloc::sync::Arc;
 use wukong_proto::Text;
 use wukong_proto::hints::Hint;
 
@@ -24,14 +23,13 @@ pub fn hint_users(ctx: &mut Router, channel: &ChannelKey, uids: &[Text], hint: &
     }
     if ctx.pushes.unsent.len() >= limits::OUTGOING_ENTRIES_MAX / 2
         || ctx.pushes.unsent_bytes >= limits::UNSENT_PUSH_BYTES_MAX / 2
+        || has_backlogged_slot(ctx, uids)
     {
         ctx.counters.channel.events_dropped += 1;
         return;
     }
-    let delivery = Arc::new(hint_delivery(ctx, channel, &[], hint));
-    ctx.pushes.unsent_bytes += uids_size(uids) + delivery.size() as usize;
-    ctx.pushes.unsent.push_back((uids.to_vec(), delivery));
-    ctx.run_queue.push_back(ChannelRun::PushesWithoutChannel);
+    let delivery = hint_delivery(ctx, channel, &[], hint);
+    queue_push(ctx, uids, delivery);
 }
 
 /// Sends a hint to `viewers`, or to all recipients and subscribers of `channel` if `viewers` is empty. The hint follows

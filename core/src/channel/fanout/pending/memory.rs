@@ -79,6 +79,13 @@ impl PendingPushes {
             || self.offline_count >= limits::PENDING_OFFLINE_UIDS_MAX
     }
 
+    /// Returns the slots that have missed a push, if the queue is at least half full.
+    pub fn backlogged_slots(&self) -> SlotSet {
+        let is_half_full =
+            self.len() >= limits::PENDING_PUSHES_MAX / 2 || self.bytes >= limits::PENDING_PUSH_BYTES_MAX / 2;
+        if is_half_full { self.first_missed.keys().copied().collect() } else { SlotSet::default() }
+    }
+
     /// Resets an empty queue but keeps its buffers. Returns `false` if the buffers are too large to keep.
     pub fn reset_for_reuse(&mut self) -> bool {
         *self = Self { pushes: take(&mut self.pushes), routes: self.routes.take(), ..Self::default() };

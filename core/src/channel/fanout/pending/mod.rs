@@ -410,12 +410,23 @@ impl PendingPushes {
 
     /// Removes and returns the oldest push if every slot has accepted it.
     pub fn pop_accepted(&mut self) -> Option<PendingPush> {
-        let current = self.current.as_ref().map(|(number, _)| *number);
-        let push = self
-            .pushes
-            .pop_front_if(|p| p.missing_slots.is_empty() && p.awaited_acks.is_empty() && Some(p.number) != current)?;
+        self.remove_if_accepted(0)
+    }
+
+    /// Removes and returns push `number`, or else the next one, if every slot has accepted it. Not for stored messages,
+    /// which must leave the queue in order.
+    pub fn remove_accepted(&mut self, number: u64) -> Option<PendingPush> {
+        self.remove_if_accepted(self.position_of(number))
+    }
+
+    fn remove_if_accepted(&mut self, position: usize) -> Option<PendingPush> {
+        let push = self.pushes.get(position)?;
+        let is_current = self.current.as_ref().is_some_and(|(number, _)| *number == push.number);
+        if is_current || !push.missing_slots.is_empty() || !push.awaited_acks.is_empty() {
+            return None;
+        }
         self.bytes -= push.bytes();
         self.offline_count -= push.offline.len();
-        Some(push)
+        self.pushes.remove(position)
     }
 }
