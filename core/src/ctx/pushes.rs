@@ -1,6 +1,7 @@
 //! The pushes that belong to no channel, and the IDs of all pushes.
 
-use crate::ids::SlotSet;
+use crate::ids::ShardAddr;
+use crate::map::BTreeSet;
 use crate::shard_msg::Delivery;
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
@@ -17,8 +18,8 @@ pub struct SharedPushes {
     pub unsent: VecDeque<(Vec<Text>, Arc<Delivery>)>,
     /// Total size of `unsent` in bytes.
     pub unsent_bytes: usize,
-    /// The slots for which no such push is admitted, because their backlog would delay the pushes to other slots.
-    pub backlogged_slots: SlotSet,
+    /// The shards for which no push without a channel is admitted, because their backlog would delay other shards.
+    pub backlogged_shards: BTreeSet<ShardAddr>,
     last_attempt_id: u64,
 }
 

@@ -3,7 +3,7 @@
 use crate::receipts::message;
 use crate::support::*;
 use wukong_core::ShardConfig;
-use wukong_core::api::{ApiResponse, ChangeList, ListChange, SendRequest};
+use wukong_core::api::{ApiRequest, ApiResponse, ChangeList, ListChange, SendRequest};
 use wukong_core::ids::ChannelKey;
 use wukong_core::store::lists::ListKind;
 use wukong_proto::{Flags, Frame, ReasonCode};
@@ -12,7 +12,11 @@ const CREDIT: usize = 4;
 
 /// Returns a node that sends each message in its own push. The user of connection `n` is on shard `n`.
 fn node() -> Node {
-    let mut config = ShardConfig { shard_msg_credit: CREDIT, ..config(3) };
+    node_with_credit(CREDIT)
+}
+
+fn node_with_credit(shard_msg_credit: usize) -> Node {
+    let mut config = ShardConfig { shard_msg_credit, ..config(3) };
     config.page_sizes.push = 1;
     let mut n = Node::new(config);
     (1..3).for_each(|shard| n.log_in(shard, shard as u64, &n.uid_on_shard(shard, "user")));
@@ -81,13 +85,16 @@ fn stalled_shard_gets_at_most_twice_its_credit() {
 
 /// Sends a transient command of `size` bytes from shard 0 to a user of `shard`. Only "user" is online.
 fn send_command(n: &mut Node, shard: usize, prefix: &str, size: usize) -> ReasonCode {
-    let command = SendRequest {
-        subscribers: vec![n.uid_on_shard(shard, prefix).into()],
+    let command = |i| SendRequest {
+        subscribers: vec![n.uid_on_shard(shard, prefix).into(), n.uid_on_shard(0, &format!("other{i}-")).into()],
         flags: Flags::NO_PERSIST.with(Flags::SYNC_ONCE),
         payload: vec![b'x'; size].into(),
         ..message("", ("", 0))
     };
-    match n.call_on_shard(0, command.into()) {
+    // The list of recipients determines the sending shard.
+    let mut requests = (0..).map(|i: u32| ApiRequest::from(command(i)));
+    let request = requests.find(|request| request.target_shard(n.config.slots, n.config.shards).0 == 0).unwrap();
+    match n.call_on_shard(0, request) {
         Some(ApiResponse::Sent(sent)) => sent.reason,
         other => panic!("{other:?}"),
     }
@@ -95,13 +102,13 @@ fn send_command(n: &mut Node, shard: usize, prefix: &str, size: usize) -> Reason
 
 /// Stalls shard 1, and sends 16 MiB of commands to `shard`, which is twice the size of the queue. Checks that the user
 /// of shard 2 is not delayed, and that no accepted command is lost. Returns whether a command was rejected.
-fn rejects_large_commands(shard: usize) -> bool {
-    let mut n = node();
+fn rejects_large_commands(mut n: Node, shard: usize) -> bool {
     n.hold_shard_msgs = true;
     (0..2 * CREDIT).for_each(|_| assert_eq!(send_command(&mut n, 1, "user", 1), ReasonCode::SUCCESS));
+    n.advance(SECOND);
     let mut has_rejected = false;
-    for _ in 0..64 {
-        has_rejected |= send_command(&mut n, shard, "offline", 256 << 10) == ReasonCode::RATE_LIMIT;
+    for i in 0..64 {
+        has_rejected |= send_command(&mut n, shard, &format!("offline{i}-"), 256 << 10) == ReasonCode::RATE_LIMIT;
         exchange(&mut n, 2);
     }
     assert_eq!(send_command(&mut n, 2, "user", 1), ReasonCode::SUCCESS);
@@ -117,12 +124,17 @@ fn rejects_large_commands(shard: usize) -> bool {
 
 #[test]
 fn commands_for_a_stalled_shard_keep_no_later_ones_in_the_queue() {
-    assert!(!rejects_large_commands(2));
+    assert!(!rejects_large_commands(node(), 2));
 }
 
 #[test]
 fn commands_for_a_stalled_shard_cannot_fill_the_queue() {
-    assert!(rejects_large_commands(1));
+    assert!(rejects_large_commands(node(), 1));
+}
+
+#[test]
+fn unacked_commands_cannot_fill_the_queue() {
+    assert!(rejects_large_commands(node_with_credit(config(3).shard_msg_credit), 1));
 }
 
 /// Shard 1 finishes one push in each turn of shard 0, on which `count` groups have a backlog. Returns how many

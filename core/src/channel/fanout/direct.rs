@@ -1,7 +1,7 @@
 //! Pushes that belong to no channel (semantics 4.11.4). They are addressed to a list of users, and carry hints or
 //! *transient commands*: messages for the client application, not for the user, that are not stored.
 
-use super::pending::{PendingPushes, PushSource};
+use super::pending::{PendingPushes, PushSource, relay_for};
 use super::recipients::{group_by_slot, slots_of, uids_size};
 use crate::channel::limits;
 use crate::channel::{ChannelRun, Channels};
@@ -10,6 +10,7 @@ use crate::ids::{ChannelKey, SlotId, channel, channel_type, slot_of};
 use crate::router::Router;
 use crate::shard_msg::{ChannelRef, Delivery, PushAck, SendEvent};
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 use wukong_proto::{ReasonCode, Text};
 
 /// The placeholder channel of pushes that belong to no channel. It matches no real channel, because activation numbers
@@ -18,29 +19,30 @@ pub(super) const NO_CHANNEL: ChannelRef = ChannelRef { index: 0, activation: 0 }
 
 /// Queues a transient command for exactly the users in `uids`.
 ///
-/// Returns `RATE_LIMIT` if the shard's queue of such commands is full, or if a user's slot is backlogged.
+/// Returns `RATE_LIMIT` if the shard's queue of such commands is full, or if a user's shard is backlogged.
 pub fn push_to_users(ctx: &mut Router, uids: &[Text], event: &mut SendEvent) -> ReasonCode {
     if ctx.pushes.unsent.len() >= limits::OUTGOING_ENTRIES_MAX
         || ctx.pushes.unsent_bytes >= limits::UNSENT_PUSH_BYTES_MAX
-        || has_backlogged_slot(ctx, uids)
+        || uids.iter().any(|uid| is_backlogged(ctx, uid))
     {
         ctx.counters.overload.queue_refusals += 1;
         return ReasonCode::RATE_LIMIT;
     }
     let channel = ChannelKey { id: Text::from(channel::ONLINE_CMD), kind: channel_type::TEMP };
     let record = event.take_record(ctx.now.wall, ctx.steady_ms());
-    queue_push(ctx, uids, Delivery::message(channel, record, None));
+    queue_push(ctx, uids.to_vec(), Delivery::message(channel, record, None));
     ReasonCode::SUCCESS
 }
 
-pub(super) fn has_backlogged_slot(ctx: &Router, uids: &[Text]) -> bool {
-    let slots = &ctx.pushes.backlogged_slots;
-    !slots.is_empty() && uids.iter().any(|uid| slots.contains(slot_of(uid, ctx.config.slots)))
+/// Returns whether the pushes for `uid` go to a backlogged shard.
+pub(super) fn is_backlogged(ctx: &Router, uid: &str) -> bool {
+    let shards = &ctx.pushes.backlogged_shards;
+    !shards.is_empty() && shards.contains(&relay_for(ctx, ctx.routes().get(slot_of(uid, ctx.config.slots)).leader))
 }
 
-pub(super) fn queue_push(ctx: &mut Router, uids: &[Text], delivery: Delivery) {
-    ctx.pushes.unsent_bytes += uids_size(uids) + delivery.size() as usize;
-    ctx.pushes.unsent.push_back((uids.to_vec(), Arc::new(delivery)));
+pub(super) fn queue_push(ctx: &mut Router, uids: Vec<Text>, delivery: Delivery) {
+    ctx.pushes.unsent_bytes += uids_size(&uids) + delivery.size() as usize;
+    ctx.pushes.unsent.push_back((uids, Arc::new(delivery)));
     ctx.run_queue.push_back(ChannelRun::PushesWithoutChannel);
 }
 
@@ -79,7 +81,7 @@ impl Channels {
             let targets = pending.get(position).targets.clone();
             pending.send_single_page(ctx, position, source, &targets);
         }
-        ctx.pushes.backlogged_slots = pending.backlogged_slots();
+        ctx.pushes.backlogged_shards = pending.backlogged_shards(ctx);
         if pending.is_empty() {
             *pending = PendingPushes::default();
         } else if pending.needs_timer() {

@@ -2,12 +2,13 @@
 //!
 //! Hints are best effort. They are dropped if a queue is half full, because the other half is reserved for messages.
 
-use super::direct::{has_backlogged_slot, queue_push};
+use super::direct::{is_backlogged, queue_push};
 use crate::channel::limits;
 use crate::ids::ChannelKey;
 use crate::router::Router;
 use crate::shard_msg::{Content, Delivery, HintContent, Notification};
 use alloc::boxed::Box;
+use alloc::vec::Vec;
 use wukong_proto::Text;
 use wukong_proto::hints::Hint;
 
@@ -18,18 +19,14 @@ fn hint_delivery(ctx: &Router, channel: &ChannelKey, viewers: &[Text], hint: &Hi
 
 /// Sends a hint about `channel`, which is in stored form, to exactly the users `uids`. Works on any shard.
 pub fn hint_users(ctx: &mut Router, channel: &ChannelKey, uids: &[Text], hint: &Hint) {
-    if uids.is_empty() {
-        return;
+    let has_capacity = ctx.pushes.unsent.len() < limits::OUTGOING_ENTRIES_MAX / 2
+        && ctx.pushes.unsent_bytes < limits::UNSENT_PUSH_BYTES_MAX / 2;
+    let recipients: Vec<Text> = uids.iter().filter(|uid| has_capacity && !is_backlogged(ctx, uid)).cloned().collect();
+    ctx.counters.channel.events_dropped += u64::from(recipients.len() < uids.len());
+    if !recipients.is_empty() {
+        let delivery = hint_delivery(ctx, channel, &[], hint);
+        queue_push(ctx, recipients, delivery);
     }
-    if ctx.pushes.unsent.len() >= limits::OUTGOING_ENTRIES_MAX / 2
-        || ctx.pushes.unsent_bytes >= limits::UNSENT_PUSH_BYTES_MAX / 2
-        || has_backlogged_slot(ctx, uids)
-    {
-        ctx.counters.channel.events_dropped += 1;
-        return;
-    }
-    let delivery = hint_delivery(ctx, channel, &[], hint);
-    queue_push(ctx, uids, delivery);
 }
 
 /// Sends a hint to `viewers`, or to all recipients and subscribers of `channel` if `viewers` is empty. The hint follows

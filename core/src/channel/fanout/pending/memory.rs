@@ -7,12 +7,13 @@
 //! the push keeps their range of seqs. The messages are reloaded from the log when they can be sent. Transient messages
 //! are not in the log, so a pending push of such messages is abandoned after a timeout.
 
-use super::{PendingPush, PendingPushes};
+use super::{PendingPush, PendingPushes, relay_for};
 use crate::channel::fanout::recipients::uids_size;
 use crate::channel::limits;
 use crate::ctx::Ctx;
 use crate::hook::offline;
-use crate::ids::{ChannelKey, SlotSet};
+use crate::ids::{ChannelKey, ShardAddr, SlotSet};
+use crate::map::BTreeSet;
 use crate::router::Router;
 use crate::shard_msg::Delivery;
 use crate::store::Record;
@@ -79,11 +80,17 @@ impl PendingPushes {
             || self.offline_count >= limits::PENDING_OFFLINE_UIDS_MAX
     }
 
-    /// Returns the slots that have missed a push, if the queue is at least half full.
-    pub fn backlogged_slots(&self) -> SlotSet {
-        let is_half_full =
-            self.len() >= limits::PENDING_PUSHES_MAX / 2 || self.bytes >= limits::PENDING_PUSH_BYTES_MAX / 2;
-        if is_half_full { self.first_missed.keys().copied().collect() } else { SlotSet::default() }
+    /// If the queue is at least half full, returns the shards that have missed a push, or are late with the ack of the
+    /// oldest one.
+    pub fn backlogged_shards(&self, ctx: &Router) -> BTreeSet<ShardAddr> {
+        if self.len() < limits::PENDING_PUSHES_MAX / 2 && self.bytes < limits::PENDING_PUSH_BYTES_MAX / 2 {
+            return BTreeSet::new();
+        }
+        let is_late = |push: &&PendingPush| push.in_memory_since + limits::PENDING_PUSH_MEMORY_TTL <= ctx.now.mono;
+        let late = self.pushes.front().filter(is_late);
+        let unacked = late.iter().flat_map(|push| &push.awaited_acks).flat_map(|awaited| awaited.slots.iter());
+        let slots = self.first_missed.keys().copied().chain(unacked);
+        slots.map(|slot| relay_for(ctx, ctx.routes().get(slot).leader)).collect()
     }
 
     /// Resets an empty queue but keeps its buffers. Returns `false` if the buffers are too large to keep.

@@ -114,7 +114,7 @@ pub(super) struct PendingPushes {
 ///
 /// A leader on this node receives them directly. All pushes from this shard to a remote node go through the same relay
 /// shard on that node, so that they cannot be reordered.
-fn relay_for(ctx: &Router, leader: ShardAddr) -> ShardAddr {
+pub(super) fn relay_for(ctx: &Router, leader: ShardAddr) -> ShardAddr {
     let remote_peer = if ctx.is_local(leader) { None } else { ctx.peer(leader.node()) };
     remote_peer.map_or(leader, |peer| leader.with_shard(ShardId(ctx.me().id().0 % peer.shards.max(1))))
 }
@@ -413,10 +413,11 @@ impl PendingPushes {
         self.remove_if_accepted(0)
     }
 
-    /// Removes and returns push `number`, or else the next one, if every slot has accepted it. Not for stored messages,
-    /// which must leave the queue in order.
+    /// Removes and returns push `number` if every slot has accepted it. Not for stored messages, which must leave the
+    /// queue in order.
     pub fn remove_accepted(&mut self, number: u64) -> Option<PendingPush> {
-        self.remove_if_accepted(self.position_of(number))
+        let position = self.pushes.binary_search_by_key(&number, |push| push.number).ok()?;
+        self.remove_if_accepted(position)
     }
 
     fn remove_if_accepted(&mut self, position: usize) -> Option<PendingPush> {
