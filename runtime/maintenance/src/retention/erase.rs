@@ -95,7 +95,9 @@ impl Retention {
     /// Clears the member, deny and allow lists of a channel. Returns the number of entries that they had.
     async fn clear_lists(&self, channel: &ChannelKey, dry_run: bool) -> Result<u64, Refusal> {
         let record = self.call_with_retries(ReadChannel { channel: channel.clone() }).await?.unwrap_or_default();
-        for list in ListKind::ALL.into_iter().filter(|list| record.list(*list).count > 0) {
+        // An interrupted replacement leaves a staged list, which the next replacement deletes.
+        let has_rows = |list: &ListKind| record.list(*list).count > 0 || record.list(*list).staged != 0;
+        for list in ListKind::ALL.into_iter().filter(has_rows) {
             let channel = channel.clone();
             let change = ListChange::Set(Vec::new());
             self.apply_change(ChangeList { channel, list, change }, dry_run).await?;
@@ -180,6 +182,7 @@ mod tests {
     use super::*;
     use crate::fake_shards::FakeShards;
     use wukong_api::api::ApiRequest;
+    use wukong_api::store::lists::ChannelRecord;
 
     #[tokio::test]
     async fn concurrent_erasures_leave_room_in_the_call_queue() {
@@ -199,6 +202,17 @@ mod tests {
         shards
             .assert_stalls_with(2..=limits::ERASE_LISTS_MAX, retention.remove_from_lists(SlotId(0), &uid, false))
             .await;
+    }
+
+    #[tokio::test]
+    async fn staged_list_is_cleared_although_the_current_one_is_empty() {
+        let shards = FakeShards::new(|request| {
+            let mut record = ChannelRecord::default();
+            record.list_mut(ListKind::Denied).staged = 7;
+            matches!(request, ApiRequest::ReadChannel(_)).then(|| Some(Box::new(record)).into())
+        });
+        let channel = ChannelKey { id: "team".into(), kind: 2 };
+        shards.assert_stalls_with(1..=1, retention(&shards, 64).clear_lists(&channel, false)).await;
     }
 
     #[test]
