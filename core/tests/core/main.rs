@@ -29,6 +29,7 @@ mod lagging_clients;
 mod large_responses;
 mod limits;
 mod list_order;
+mod list_replacement;
 mod logins;
 mod many_conversations;
 mod new_channels;

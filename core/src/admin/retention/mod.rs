@@ -119,17 +119,25 @@ impl Execute for FindUserLists {
             let mut queries = Vec::new();
             for (channel, record) in &records {
                 for list in ListKind::ALL.into_iter().filter(|list| record.list(*list).count > 0) {
-                    let key = keys::list_entry(slot, channel, list, record.list(list).generation, &self.uid);
-                    queries.push(RawGet(key));
-                    lists.push((channel.clone(), list));
+                    let generation = record.list(list).generation;
+                    let entry = RawGet(keys::list_entry(slot, channel, list, generation, &self.uid));
+                    queries.push((table::record::get(slot, channel), entry));
+                    lists.push((channel.clone(), list, generation));
                 }
             }
             if lists.is_empty() {
-                return respond(UserLists { lists, next });
+                return respond(UserLists { lists: Vec::new(), next });
             }
-            env.load(queries).then(move |_, entries| {
-                let lists = lists.into_iter().zip(entries).filter_map(|(list, entry)| entry.and(Some(list))).collect();
-                respond(UserLists { lists, next })
+            env.load(queries).then(move |env, rows| {
+                let mut found = Vec::new();
+                for ((channel, list, generation), (record, entry)) in lists.into_iter().zip(rows) {
+                    // The entries of a replaced list may already be deleted.
+                    if record.unwrap_or_default().list(list).generation != generation {
+                        return self.start(env);
+                    }
+                    found.extend(entry.map(|_| (channel, list)));
+                }
+                respond(UserLists { lists: found, next })
             })
         })
     }

@@ -3,8 +3,9 @@
 //!
 //! The shard that authorizes an action in a channel whose id names the recipient requests the check. The leader of
 //! the recipient's slot serves the request, because that slot stores the recipient's lists. A user's lists and flags
-//! are stored in the same format as a channel's, so each check first reads the recipient's [`ChannelRecord`].
+//! are stored in the same format as a channel's, so a check loads them with [`ListGenerations`].
 
+use crate::channel::access_rows::ListGenerations;
 use crate::channel::{ChannelLoad, Channels};
 use crate::ctx::Ctx;
 use crate::ids::channel::person_key;
@@ -13,19 +14,17 @@ use crate::map::BTreeMap;
 use crate::router::Router;
 use crate::shard_msg::{ContactCheckRequest, ContactMetadata, ShardResponse};
 use crate::slot::Slots;
-use crate::store::lists::{ChannelRecord, ListKind};
-use crate::store::rows::RowFormat;
-use crate::store::{Family, Query, QueryResult, keys};
+use crate::store::QueryResult;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use core::slice;
 
-/// A contact check that waits for rows from the store. A check needs up to two loads: first the recipient's
-/// `ChannelRecord`, then the list entries.
+/// A contact check that waits for rows from the store.
 #[derive(Clone, Debug)]
 struct PendingCheck {
     request: Box<ContactCheckRequest>,
-    /// The recipient's `ChannelRecord`. `None` while the first load is in flight.
-    record: Option<ChannelRecord>,
+    /// The generations that the load in flight assumes.
+    generations: ListGenerations,
 }
 
 /// The contact checks of one shard that wait for rows to be loaded.
@@ -50,7 +49,7 @@ impl ContactChecks {
         self.in_flight.len()
     }
 
-    /// Starts a contact check by loading the recipient's [`ChannelRecord`].
+    /// Starts a contact check by loading the recipient's record.
     ///
     /// Responds with `retry_later` if this shard does not lead the recipient's slot or is not ready to serve it yet.
     fn on_request(&mut self, ctx: &mut Router, slots: &Slots, request: Box<ContactCheckRequest>) {
@@ -63,54 +62,43 @@ impl ContactChecks {
         if !slots.leads(slot) {
             return respond(ctx, &request, ContactMetadata { retry_later: true, ..ContactMetadata::default() });
         }
-        let key = keys::record(slot, &person_key(&request.recipient));
-        self.load(ctx, PendingCheck { request, record: None }, alloc::vec![Query::Get { family: Family::Meta, key }]);
+        self.load(ctx, request, ListGenerations::default());
     }
 
-    fn load(&mut self, ctx: &mut Ctx, check: PendingCheck, queries: Vec<Query>) {
+    fn load(&mut self, ctx: &mut Ctx, request: Box<ContactCheckRequest>, generations: ListGenerations) {
         let load_id = self.next_load_id;
         self.next_load_id += 1;
-        self.in_flight.insert(load_id, check);
+        let queries = generations.queries(ctx, &person_key(&request.recipient), slice::from_ref(&request.sender));
+        self.in_flight.insert(load_id, PendingCheck { request, generations });
         ctx.load(ChannelLoad::ContactCheck { load_id }, queries);
     }
 
-    /// Handles the rows of either load of a check. If the first load found a `ChannelRecord`, starts the second load,
-    /// which reads the sender's entries in the deny list and the allow list. In all other cases, responds to the
-    /// request.
+    /// Responds to a check, or repeats its load if the recipient's lists have other generations than it has assumed.
     ///
     /// `results` is `None` if the read failed. After a failed read or a corrupt row, the response has `unreadable` set.
     fn on_loaded(&mut self, ctx: &mut Router, load_id: u64, results: Option<Vec<QueryResult>>) {
-        let Some(PendingCheck { request, record }) = self.in_flight.remove(&load_id) else { return };
-        let unreadable = ContactMetadata { unreadable: true, ..ContactMetadata::default() };
-        let Ok(rows) = QueryResult::rows(results) else { return respond(ctx, &request, unreadable) };
-        if let Some(record) = record {
-            let metadata = ContactMetadata {
-                denied: rows[0].is_some(),
-                allowed: rows[1].is_some(),
-                allow_stranger: record.flags.allow_stranger,
-                // Messages to oneself are exempt from this flag.
-                whitelist_only: record.flags.whitelist_only && request.sender != request.recipient,
-                ban: record.flags.ban,
-                send_ban: record.flags.send_ban,
-                ..ContactMetadata::default()
-            };
-            return respond(ctx, &request, metadata);
-        }
-        match rows[0].as_ref().map(ChannelRecord::decode) {
-            // Most users have no record and therefore no lists.
-            None => respond(ctx, &request, ContactMetadata { has_no_record: true, ..ContactMetadata::default() }),
-            Some(Err(_)) => respond(ctx, &request, unreadable),
-            Some(Ok(record)) => {
-                let slot = slot_of(&request.recipient, ctx.config.slots);
-                let key = person_key(&request.recipient);
-                let list_query = |list| {
-                    let key = keys::list_entry(slot, &key, list, record.list(list).generation, &request.sender);
-                    Query::Get { family: Family::Meta, key }
-                };
-                let queries = alloc::vec![list_query(ListKind::Denied), list_query(ListKind::Allowed)];
-                self.load(ctx, PendingCheck { request, record: Some(record) }, queries);
-            }
-        }
+        let Some(PendingCheck { request, generations }) = self.in_flight.remove(&load_id) else { return };
+        let Some(rows) = results.and_then(|results| generations.decode(1, results).ok()) else {
+            return respond(ctx, &request, ContactMetadata { unreadable: true, ..ContactMetadata::default() });
+        };
+        // Most users have no record and therefore no lists.
+        let Some(record) = rows.record else {
+            return respond(ctx, &request, ContactMetadata { has_no_record: true, ..ContactMetadata::default() });
+        };
+        let Some(entries) = rows.entries.first() else {
+            return self.load(ctx, request, ListGenerations::of(Some(&record)));
+        };
+        let metadata = ContactMetadata {
+            denied: entries.denied,
+            allowed: entries.allowed,
+            allow_stranger: record.flags.allow_stranger,
+            // Messages to oneself are exempt from this flag.
+            whitelist_only: record.flags.whitelist_only && request.sender != request.recipient,
+            ban: record.flags.ban,
+            send_ban: record.flags.send_ban,
+            ..ContactMetadata::default()
+        };
+        respond(ctx, &request, metadata);
     }
 }
 
