@@ -16,6 +16,7 @@
 use super::{Event, Phase, World};
 use crate::state_machine::SimStateMachine;
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::replace;
 use wukong_check::clock::{MS, SEC};
 use wukong_check::history::{ConnIx, Event as HistoryEvent};
 use wukong_check::scenario::Timing;
@@ -66,6 +67,10 @@ pub struct ImpairmentCheck {
     deadline: Option<u64>,
     /// Whether a node had withdrawn at the previous check.
     was_withdrawn: bool,
+    /// The number of links on which a large frame has stalled.
+    stalled_links: usize,
+    /// The other end of the first of these links, unless the fault names it.
+    first_peer: Option<usize>,
 }
 
 /// Returns by how many nanoseconds `fault` extends `TAKEOVER_TIMEOUT` and `RETURN_TIMEOUT`. A link that keeps opening
@@ -145,6 +150,8 @@ impl<M: SimStateMachine> World<M> {
             return_deadline: fault_end + RETURN_TIMEOUT + probation,
             deadline: None,
             was_withdrawn: false,
+            stalled_links: 0,
+            first_peer: None,
         };
         self.schedule(0, Event::CheckImpairment(Box::new(check)));
     }
@@ -155,6 +162,9 @@ impl<M: SimStateMachine> World<M> {
             || self.history.exempts("IMPAIRED: other fault", !self.is_only_fault(check.fault))
         {
             return;
+        }
+        if check.kind == FaultKind::DropLarge && self.now < check.fault_end {
+            self.follow_stalled_links(&mut check);
         }
         if check.deadline.is_none() && self.has_effect(&check) {
             check.deadline = Some(self.now + check.takeover_timeout - CHECK_INTERVAL);
@@ -188,11 +198,26 @@ impl<M: SimStateMachine> World<M> {
             _ if self.now >= check.fault_end => false,
             Impairment::WritesHung => node.storage.is_syncing(),
             Impairment::ReadsHung => node.storage.has_stalled_read,
-            _ if check.kind == FaultKind::DropLarge => {
-                let mut limits = self.node_links.iter().flat_map(|link| &link.size_limits);
-                limits.any(|limit| limit.stalled_at >= Some(self.history.faults[check.fault].1))
+            _ => check.kind != FaultKind::DropLarge || check.stalled_links > 0,
+        }
+    }
+
+    /// Updates `check` for the links that have lost a large frame. While there is only one, either of its ends may
+    /// withdraw. The second one identifies the faulty node, and starts the takeover again.
+    fn follow_stalled_links(&self, check: &mut ImpairmentCheck) {
+        let start = Some(self.history.faults[check.fault].1);
+        let stalled = self.node_links.iter().filter(|link| link.size_limits.iter().any(|l| l.stalled_at >= start));
+        let previous = replace(&mut check.stalled_links, stalled.clone().count());
+        match (previous, check.stalled_links) {
+            (0, 1) => {
+                check.first_peer = stalled.flat_map(|link| link.endpoints).find(|n| !check.affected.contains(n));
+                check.affected.extend(check.first_peer);
             }
-            _ => true,
+            (1, 2..) => check.deadline = None,
+            (2.., _) if check.deadline.is_some_and(|deadline| deadline <= self.now) => {
+                check.affected.retain(|n| Some(*n) != check.first_peer);
+            }
+            _ => {}
         }
     }
 
