@@ -103,7 +103,7 @@ fn check_leadership(_: &mut Ctx, input: &mut NewLogin<'_>) -> Result<(), Connect
 /// Rejects a token that does not match the cached device row, so that repeated failed logins cause no disk reads.
 fn check_cached_token(_: &mut Ctx, input: &mut NewLogin<'_>) -> Result<(), ConnectVerdict> {
     if let Some(row) = input.device.as_ref().and_then(|key| input.slots.cached_row(input.slot, key))
-        && let Some(Err(error)) = check_device_token(row.as_ref(), input.event)
+        && let Some(Err(ConnectVerdict::Refused(error))) = check_device_token(row.as_ref(), input.event)
     {
         return Err(ConnectVerdict::Refused(refine_login_error(input.slots, input.slot, input.event, error)));
     }
@@ -139,7 +139,7 @@ fn check_stored_token(_: &Ctx, input: &mut LoadedLogin<'_>) -> Result<(), Connec
         return Ok(());
     }
     match (check_device_token(rows.token_row.as_ref(), &login.event), rows.is_known_visitor) {
-        (Some(result), _) => accepted.level = result.map_err(ConnectVerdict::Refused)?,
+        (Some(result), _) => accepted.level = result?,
         (None, Some(false)) if login.may_be_anonymous => accepted.credential = Some(AcceptedCredential::ANONYMOUS),
         (None, None) if login.may_be_anonymous => return Err(ConnectVerdict::Unavailable),
         (None, _) => return Err(ConnectVerdict::Refused(missing_token_error(&login.event))),
@@ -160,18 +160,21 @@ fn check_ban(_: &Ctx, input: &mut LoadedLogin<'_>) -> Result<(), ConnectVerdict>
 
 /// Checks the token of a CONNECT against the device row, and returns the device level on success. Returns `None` for a
 /// visitor without this device row. The caller must then decide whether that visitor needs a token.
-fn check_device_token(row: Option<&Bytes>, event: &ConnectEvent) -> Option<Result<u8, LoginError>> {
+fn check_device_token(row: Option<&Bytes>, event: &ConnectEvent) -> Option<Result<u8, ConnectVerdict>> {
     let visitor = kind::is_visitor(&event.uid);
-    match row.map(Device::decode) {
-        None if visitor => None,
+    let error = match row.map(Device::decode) {
+        None if visitor => return None,
+        // A client that is refused signs its user out, although the token may be valid.
+        Some(Err(_)) => return Some(Err(ConnectVerdict::Unavailable)),
         Some(Ok(device)) if token_matches(&device.token, &event.token) => {
-            Some(Ok(if visitor { 0 } else { device.level }))
+            return Some(Ok(if visitor { 0 } else { device.level }));
         }
         // Revoking a token leaves a row with an empty token. Such a row reaches the last arm, so a signed-out user
         // cannot log in, even as a visitor.
-        Some(Ok(device)) if !device.token.is_empty() && !event.token.is_empty() => Some(Err(LoginError::WrongToken)),
-        _ => Some(Err(missing_token_error(event))),
-    }
+        Some(Ok(device)) if !device.token.is_empty() && !event.token.is_empty() => LoginError::WrongToken,
+        _ => missing_token_error(event),
+    };
+    Some(Err(ConnectVerdict::Refused(error)))
 }
 
 fn missing_token_error(event: &ConnectEvent) -> LoginError {

@@ -7,6 +7,8 @@ use wukong_core::api::{ApiRequest, ApiResponse, OnlineStatus, QuitDevices, SetTo
 use wukong_core::config::AddressLimits;
 use wukong_core::config::limits::OVERLAY_ROWS_MAX;
 use wukong_core::conn::limits::{FAILED_LOGIN_DELAY_MAX, MANAGER_GUESS_INTERVAL};
+use wukong_core::ids::slot_of;
+use wukong_core::store::{Family, keys};
 use wukong_core::{CloseReason, ShardConfig, limits};
 use wukong_proto::{Frame, ReasonCode, Text};
 
@@ -37,6 +39,22 @@ fn try_log_in(n: &mut Node, conn: u64, uid: &str, token: &str) -> Option<ReasonC
 
 const ACCEPTED: Option<ReasonCode> = Some(ReasonCode::SUCCESS);
 const REJECTED: Option<ReasonCode> = Some(ReasonCode::AUTH_FAIL);
+
+#[test]
+fn corrupt_token_row_is_a_server_error_and_not_a_wrong_token() {
+    let mut n = node_with_token_auth(None);
+    set_token(&mut n, "ann", 0, "secret", 0);
+    n.advance(SECOND);
+    let key = keys::device(slot_of("ann", n.config.slots), "ann", 0);
+    let mut n = n.crash_and_restart();
+    n.disk.0.get_mut(&(Family::Meta, key.to_vec())).unwrap()[4] ^= 1;
+    // The second login finds the row in the cache.
+    for conn in 1..3 {
+        assert_eq!(try_log_in(&mut n, conn, "ann", "secret"), None);
+        (0..100).for_each(|_| n.advance(SECOND / 10));
+        assert_eq!(n.closed.get(&conn), Some(&CloseReason::ConnectUnavailable));
+    }
+}
 
 #[test]
 fn manager_login_requires_manager_token() {
