@@ -323,6 +323,18 @@ fn block_cancels_a_pending_notification() {
 }
 
 #[test]
+fn block_keeps_the_notification_of_a_system_message_in_the_chat() {
+    let mut n = node();
+    let chat = ("bob@agent", 11);
+    n.request(SetChannel { channel: key(chat), flags: ChannelFlags::default() });
+    for from in ["agent", ""] {
+        send(&mut n, SendRequest { flags: Flags::RED_DOT, check: true, ..message(from, chat) });
+    }
+    n.request(BlockUsers { uid: "bob".into(), uids: vec!["agent".into()] });
+    assert_eq!(notify_after(&mut n, 6), "bob/phone:2");
+}
+
+#[test]
 fn notification_is_retried_while_the_deny_list_is_unreadable() {
     let mut n = node();
     send(&mut n, SendRequest { flags: Flags::RED_DOT, check: true, ..message("eve", ("bob", 1)) });

@@ -141,9 +141,10 @@ fn drop_blocked(
     let blockable = messages.iter().find(|m| is_direct && !m.by_backend && !env.ctx.is_system_uid(&m.from_uid));
     let Some(message) = blockable else { return select_devices(env, attempt, state, messages) };
     env.check_contact(&attempt.entry.uid, &message.from_uid, false);
-    wait::CONTACT.then(move |env, (_, found)| {
+    wait::CONTACT.then(move |env, (sender, found)| {
         require_lookup_ok(&found)?;
-        messages.retain(|message| message.by_backend || found.contact() != Contact::Denied);
+        messages
+            .retain(|message| message.by_backend || message.from_uid != sender || found.contact() != Contact::Denied);
         select_devices(env, attempt, state, messages)
     })
 }
