@@ -228,7 +228,14 @@ impl Connection {
                 let overtaken_at = received.and_then(|seqs| seqs.range(seq..).map(|(_, at)| *at).min());
                 let Some(until) = overtaken_at.or(is_final.then_some(u64::MAX)) else { continue };
                 let sent_at = oracle.sent_at(stored);
-                if connected_at < sent_at && self.must_get(oracle, key, stored, (sent_at, until)) {
+                let window = (sent_at, until);
+                // A new subscription can overtake the push to a member, and the connection can close before it arrives.
+                let is_late =
+                    !is_final && self.subscriptions.overlaps(key, window) && !self.subscriptions.covers(key, window);
+                if connected_at < sent_at
+                    && self.must_get(oracle, key, stored, window)
+                    && !oracle.h.exempts("MODEL: KI-544", is_late)
+                {
                     return Some(format!("seq {seq} of {}, which was sent at {:.6} s", key.id, sent_at as f64 / 1e9));
                 }
             }
