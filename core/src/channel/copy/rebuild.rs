@@ -9,7 +9,8 @@
 //! - A dirty log is committed up to the highest seq in its sender rows, and the rows above it have no gap. It counts as
 //!   distributed only as far as the copy does.
 //! - Deleted messages may have neither row, so the log also extends over the deleted seqs that follow, unless the
-//!   copy's epoch markers show that it never had them. The replica must have applied these deletions.
+//!   copy's epoch markers show that it never had them. The replica must have applied these deletions. If the copy cannot
+//!   decide, a dirty log must still have their rows, and they count as uncommitted.
 //!
 //! The copy describes the messages that both logs have committed. The other messages are read from the log.
 
@@ -53,6 +54,8 @@ pub(super) struct HeadBuilder {
     last_sent: Option<u64>,
     /// The seq up to which the sender rows are complete. Those of a dirty log may lack committed, deleted messages.
     senders_to: u64,
+    /// The number of rows above the high watermark that must still be found, to rule out a gap.
+    required_rows: u64,
 }
 
 /// The finished head row or the next query. `None` if the head row cannot be rebuilt from this copy.
@@ -66,7 +69,7 @@ impl HeadBuilder {
             Some(checkpoint) => Some(Log::recover(Position::default(), checkpoint.markers, copy.end.index)),
             None => Some(log.epochs.clone()).filter(|epochs| epochs.end().epoch == copy.end.epoch),
         };
-        let builder = Self { log, head: copy, copy_epochs, last_sent: Some(0), senders_to: 0 };
+        let builder = Self { log, head: copy, copy_epochs, last_sent: Some(0), senders_to: 0, required_rows: 0 };
         let query = builder.senders_query(ctx, None);
         (builder, query)
     }
@@ -110,7 +113,11 @@ impl HeadBuilder {
         if last_sent > Some(deleted_to) {
             return None;
         }
-        let hw = self.shared_end(last_sent.unwrap_or(0).max(committed), deleted_to)?;
+        let mut hw = last_sent.unwrap_or(0).max(committed);
+        match self.shared_end(hw, deleted_to) {
+            Some(end) => hw = end,
+            None => self.required_rows = last_row.filter(|last| *is_dirty && *last >= deleted_to)? - hw,
+        }
         let mut index = hw;
         let mut distributed = hw;
         if *is_dirty {
@@ -169,6 +176,11 @@ impl HeadBuilder {
         let mut records: Vec<Record> = rows.iter().map(|row| decode_row(row).ok()).collect::<Option<_>>()?;
         let last_seq = records.last().map_or(0, |record| record.seq);
         let hw = self.head.hw;
+        let uncommitted = records.iter().filter(|record| record.seq > hw).count();
+        self.required_rows = self.required_rows.saturating_sub(uncommitted as u64);
+        if !more && self.required_rows > 0 {
+            return None;
+        }
         records.iter().for_each(|record| summarize_message(&mut self.head, record, hw.min(record.seq)));
         records.retain(|record| self.senders_to < record.seq && record.seq <= hw && !record.is_tombstone());
         if !records.is_empty() {

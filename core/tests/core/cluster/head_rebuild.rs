@@ -141,6 +141,17 @@ fn no_head_row_is_intact() {
     assert_recovers(&mut c, 9);
 }
 
+/// Corrupts the head row of node 1, starts node 0, and replaces node 2, which must have crashed.
+fn restart_and_replace(c: &mut Cluster) {
+    corrupt_head(c, 1, PEER);
+    c.start(0);
+    c.advance(10 * SECOND);
+    c.change(&ClusterChange::Replace { node: replica(2).node, store: Some(c.stores[2]) });
+    c.change(&ClusterChange::SetPaused(false));
+    c.wipe(2);
+    c.join(2);
+}
+
 #[test]
 fn dirty_log_has_the_only_copy_of_acknowledged_messages() {
     let mut c = start_with_messages(3);
@@ -148,14 +159,38 @@ fn dirty_log_has_the_only_copy_of_acknowledged_messages() {
     c.advance(10 * SECOND);
     send(&mut c, 1, 7..=9);
     c.crash(2);
-    corrupt_head(&mut c, 1, PEER);
-    c.start(0);
-    c.advance(10 * SECOND);
-    c.change(&ClusterChange::Replace { node: replica(2).node, store: Some(c.stores[2]) });
-    c.change(&ClusterChange::SetPaused(false));
-    c.wipe(2);
-    c.join(2);
+    restart_and_replace(&mut c);
     assert_recovers(&mut c, 9);
+}
+
+/// Deletes message 7 before node 1 has stored that it is committed. Then replaces node 2, for which node 1 is needed.
+fn replace_after_early_deletion(keeps_row: bool) -> Cluster {
+    let mut c = start_with_messages(3);
+    let mut old_index = c.node(1).disk.0.clone();
+    old_index.retain(|(family, _), _| *family == Family::Index);
+    send(&mut c, 0, 7..=8);
+    delete_messages(&mut c, 7, 7);
+    c.crash(2);
+    c.crash(0);
+    c.node(1).disk.0.extend(old_index);
+    if !keeps_row {
+        let key = find_message(&mut c, 1, 7);
+        c.node(1).disk.0.remove(&key);
+    }
+    restart_and_replace(&mut c);
+    c
+}
+
+#[test]
+fn dirty_log_has_a_deleted_message_that_no_head_row_covers() {
+    assert_recovers(&mut replace_after_early_deletion(true), 8);
+}
+
+#[test]
+fn dirty_log_is_not_rebuilt_with_a_gap() {
+    let mut c = replace_after_early_deletion(false);
+    c.wait_for(120, needs_operator);
+    assert_eq!(head(&mut c, 1), None);
 }
 
 #[test]
