@@ -176,6 +176,15 @@ impl ComponentFaults {
         }
     }
 
+    /// Returns the same faults, each prolonged by `margin` nanoseconds.
+    #[must_use]
+    pub fn prolonged(&self, margin: u64) -> Self {
+        Self {
+            nodes: self.nodes.iter().map(|faults| faults.prolonged(margin)).collect(),
+            links: self.links.iter().map(|(pair, faults)| (*pair, faults.prolonged(margin))).collect(),
+        }
+    }
+
     /// Returns the periods in which one of `nodes`, or a link between two of them, was faulty.
     pub fn among(&self, nodes: NodeSet) -> Intervals {
         let has = |node: &u8| nodes.contains(usize::from(*node));

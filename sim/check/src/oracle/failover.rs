@@ -1,5 +1,6 @@
 //! Checks FAILOVER: if a slot has no leader, or its leader is paused or isolated, then a working majority of the slot's
-//! replicas serves the slot again within ten seconds. Faults of the other nodes do not extend this time.
+//! replicas serves the slot again within ten seconds, if the same nodes work for that long. Faults of the other nodes do
+//! not extend this time.
 //!
 //! The other liveness oracles exempt an operation while its slot has no working leader. This oracle limits the duration
 //! of that exemption.
@@ -20,14 +21,17 @@ pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
     let end = h.events.last().map_or(0, |(at, _)| *at);
     // A node may be unready because slots have no leader, so readiness must not excuse a missing leader.
     let components = ComponentFaults::new(h, false);
+    let recent = components.prolonged(FAILOVER_TIMEOUT);
     let mut cases = Cases::default();
     for slot in 0..h.slots.max(1) {
         // A new leader cannot serve the slot while a replica of its quorum is still receiving a snapshot.
-        let without_quorum = components.without_quorum(h, slot, None);
-        let excuses: Intervals = h.cluster.snapshot_chunks.get(&slot).into_iter().chain([&without_quorum]).collect();
+        let snapshots = h.cluster.snapshot_chunks.get(&slot).cloned().unwrap_or_default();
+        let excuses = Intervals::from_iter([&snapshots, &components.without_quorum(h, slot, None)]);
+        let delays = [&snapshots.prolonged(FAILOVER_TIMEOUT), &recent.without_quorum(h, slot, None)];
+        let delays = Intervals::from_iter(delays);
         for (from, to) in unserved_periods(h, slot).since(0) {
             cases.count(excuses.overlaps(from, to));
-            let deadline = excuses.deadline(from, FAILOVER_TIMEOUT);
+            let deadline = delays.deadline(from + FAILOVER_TIMEOUT, 0);
             if deadline < to.min(end) {
                 let message = format!("slot {slot} has a working majority, but no working leader since {from} ns");
                 return violation("FAILOVER", deadline, message);
