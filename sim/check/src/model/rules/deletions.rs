@@ -95,6 +95,11 @@ impl Rule for Deletion {
                 let count = next.count - self.count;
                 let is_retry = count < seqs.len() as u64 && may_be_retry;
                 ensure(is_retry || count == seqs.len() as u64, format_args!("the deletion of {seqs:?}"))?;
+                if is_retry && !self.dry_run {
+                    // Readers can see the result of the earlier attempt alone.
+                    let earlier = seqs[..seqs.len() - count as usize].to_vec();
+                    m.update_eventually(&self.channel, move |deleted: &mut Deleted| deleted.extend(&earlier));
+                }
             }
         }
         if !self.dry_run {
