@@ -420,7 +420,9 @@ impl<M: SimStateMachine> World<M> {
         // Include devices in `Connecting`. A device with a wrong token spends most of its time in that state, because
         // it waits for the server to close the connection.
         let is_locked_out = |d: &&Device| d.wants_connection && !matches!(d.state, DeviceState::Active(_));
-        let mut logins: Vec<(u32, u8)> = self.devices.iter().filter(is_locked_out).map(|d| (d.user, d.flag)).collect();
+        // The request workload never changes its devices' tokens, and may have made new ones impossible.
+        let devices = self.devices.iter().zip(0..).filter(|(_, ix)| !self.requests.has_device(*ix)).map(|(d, _)| d);
+        let mut logins: Vec<(u32, u8)> = devices.filter(is_locked_out).map(|d| (d.user, d.flag)).collect();
         logins.sort_unstable();
         logins.dedup();
         for (user, flag) in logins {
