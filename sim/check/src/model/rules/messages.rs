@@ -213,7 +213,13 @@ impl Rule for FindMessages {
             found.sort_by_key(|message| message.seq);
             records.sort_by_key(|record| record.seq);
         }
-        expect_messages(&records, found)?;
+        // The edits of several messages are loaded in pages, so their versions may be from different moments.
+        let has_mixed_versions = || {
+            let views = m.possible(m.context.window, |m| m.read(&self.locator.actor, &key, 0));
+            let has_seqs = records.len() > 1 && records.iter().map(|r| r.seq).eq(found.iter().map(|m| m.seq));
+            has_seqs && records.iter().all(|record| views.iter().any(|view| view.expect_visible(record).is_ok()))
+        };
+        expect_messages(&records, found.clone()).or_else(|error| has_mixed_versions().then_some(()).ok_or(error))?;
         expect_reactions(m, page, &self.locator.actor, &key)
     }
 }
