@@ -5,6 +5,7 @@ use super::{Failure, INVALID, Reply, Result, Rule, ensure, expect, limit, requir
 use crate::history::requests::StoredMessage;
 use crate::model::execution::Model;
 use crate::model::state::{Deleted, Log, Update, Updates};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 use wukong_api::api::{
@@ -195,31 +196,45 @@ impl Rule for MessageSync {
     }
 }
 
+/// Returns whether each of `records` is in one of several `answers`, and all that these have in common is in `records`.
+fn is_mixture(records: &[&Record], answers: &[Vec<Message>]) -> bool {
+    let is_possible = |record: &Record| {
+        answers.iter().flatten().any(|message| message.seq == record.seq && message.expect_same(record).is_ok())
+    };
+    let is_complete = |seq: u64| {
+        let count = records.iter().filter(|record| record.seq == seq).count();
+        answers.iter().any(|answer| answer.iter().filter(|message| message.seq == seq).count() <= count)
+    };
+    let [first, _, ..] = answers else { return false };
+    BTreeSet::from_iter(first.iter().map(|message| message.seq)).into_iter().all(is_complete)
+        && records.iter().all(|record| is_possible(record))
+}
+
 impl Rule for FindMessages {
     fn apply(&self, m: &Model<'_>, reply: Reply<'_, Self>) -> Result {
         limit(self.seqs.len() + self.ids.len() + self.client_msg_nos.len(), 1_000)?;
         let key = self.locator.resolve()?;
         let page = reply.get()?;
-        let view = m.read(&self.locator.actor, &key, 0);
-        let by_number = |number: &Text| Vec::from_iter(view.messages.iter().filter(|m| m.client_msg_no == *number));
-        let mut found = Vec::from_iter(self.seqs.iter().filter_map(|seq| view.by_seq(*seq)));
-        found.extend(self.ids.iter().filter_map(|id| view.by_id(*id)));
-        found.extend(self.client_msg_nos.iter().flat_map(by_number));
-        found.retain(|message| self.from_uid.is_empty() || message.from_uid == self.from_uid);
-        found.truncate(if page.more && view.has_short_pages { page.messages.len().max(1) } else { usize::MAX });
+        let find = |m: &Model<'_>| {
+            let view = m.read(&self.locator.actor, &key, 0);
+            let by_number = |no: &Text| Vec::from_iter(view.messages.iter().filter(|m| m.client_msg_no == *no));
+            let mut found = Vec::from_iter(self.seqs.iter().filter_map(|seq| view.by_seq(*seq)));
+            found.extend(self.ids.iter().filter_map(|id| view.by_id(*id)));
+            found.extend(self.client_msg_nos.iter().flat_map(by_number));
+            found.retain(|message| self.from_uid.is_empty() || message.from_uid == self.from_uid);
+            found.truncate(if page.more && view.has_short_pages { page.messages.len().max(1) } else { usize::MAX });
+            Vec::from_iter(found.into_iter().cloned())
+        };
+        let mut found = find(m);
         let mut records = Vec::from_iter(&page.messages);
         // The messages of different senders with the same `client_msg_no` have no order.
         if !self.client_msg_nos.is_empty() {
             found.sort_by_key(|message| message.seq);
             records.sort_by_key(|record| record.seq);
         }
-        // The edits of several messages are loaded in pages, so their versions may be from different moments.
-        let has_mixed_versions = || {
-            let views = m.possible(m.context.window, |m| m.read(&self.locator.actor, &key, 0));
-            let has_seqs = records.len() > 1 && records.iter().map(|r| r.seq).eq(found.iter().map(|m| m.seq));
-            has_seqs && records.iter().all(|record| views.iter().any(|view| view.expect_visible(record).is_ok()))
-        };
-        expect_messages(&records, found.clone()).or_else(|error| has_mixed_versions().then_some(()).ok_or(error))?;
+        // Messages are loaded in batches, so those that change or expire during the call may be from different moments.
+        expect_messages(&records, &found)
+            .or_else(|error| is_mixture(&records, &m.possible(m.context.window, find)).then_some(()).ok_or(error))?;
         expect_reactions(m, page, &self.locator.actor, &key)
     }
 }
