@@ -229,9 +229,9 @@ impl Connection {
                 let Some(until) = overtaken_at.or(is_final.then_some(u64::MAX)) else { continue };
                 let sent_at = oracle.sent_at(stored);
                 let window = (sent_at, until);
-                // A new subscription can overtake the push to a member, and the connection can close before it arrives.
-                let is_late =
-                    !is_final && self.subscriptions.overlaps(key, window) && !self.subscriptions.covers(key, window);
+                // A subscription can overtake a push, and the connection can close before that arrives.
+                let needs_push = !self.subscriptions.covers(key, window) || !stored.record.audience().is_empty();
+                let is_late = !is_final && needs_push && self.subscriptions.overlaps(key, window);
                 if connected_at < sent_at
                     && self.must_get(oracle, key, stored, window)
                     && !oracle.h.exempts("MODEL: KI-544", is_late)
