@@ -1,6 +1,6 @@
 //! Checks FAILOVER: if a slot has no leader, or its leader is paused or isolated, then a working majority of the slot's
-//! replicas serves the slot again within ten seconds, if the same nodes work for that long. Faults of the other nodes do
-//! not extend this time.
+//! replicas serves the slot again within ten seconds, if the same nodes work for that long. Faults of the other nodes
+//! do not extend this time.
 //!
 //! The other liveness oracles exempt an operation while its slot has no working leader. This oracle limits the duration
 //! of that exemption.
@@ -25,10 +25,10 @@ pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
     let mut cases = Cases::default();
     for slot in 0..h.slots.max(1) {
         // A new leader cannot serve the slot while a replica of its quorum is still receiving a snapshot.
-        let snapshots = h.cluster.snapshot_chunks.get(&slot).cloned().unwrap_or_default();
-        let excuses = Intervals::from_iter([&snapshots, &components.without_quorum(h, slot, None)]);
-        let delays = [&snapshots.prolonged(FAILOVER_TIMEOUT), &recent.without_quorum(h, slot, None)];
-        let delays = Intervals::from_iter(delays);
+        let without_quorum = components.without_quorum(h, slot, None);
+        let excuses: Intervals = h.cluster.snapshot_chunks.get(&slot).into_iter().chain([&without_quorum]).collect();
+        let delays =
+            Intervals::from_iter([&excuses.prolonged(FAILOVER_TIMEOUT), &recent.without_quorum(h, slot, None)]);
         for (from, to) in unserved_periods(h, slot).since(0) {
             cases.count(excuses.overlaps(from, to));
             let deadline = delays.deadline(from + FAILOVER_TIMEOUT, 0);
