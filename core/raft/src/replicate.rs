@@ -43,7 +43,7 @@ impl RaftGroup {
         // The follower of a channel receives no heartbeats, and it stops its retries if it is unloaded. The leader
         // therefore repeats `BeginEpoch` until the follower has a matching, durable and repaired log.
         let needs_another_fetch = self.config.mode == Mode::Inherited && (diverged || f.durable != f.pos || f.corrupt);
-        // Such a follower repeats its fetch until it learns the commit index.
+        // A follower repeats its fetch until it learns the commit index. With `respond_now`, the response has it.
         let awaits_commit = f.hw < self.hw && !f.respond_now;
         if self.quiesced && (needs_another_fetch || awaits_commit || f.pos != end) {
             // The group stopped its timers because it was idle. Restart them, so that the follower can catch up.

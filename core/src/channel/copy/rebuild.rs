@@ -9,8 +9,8 @@
 //! - A dirty log is committed up to the highest seq in its sender rows, and the rows above it have no gap. It counts as
 //!   distributed only as far as the copy does.
 //! - Deleted messages may have neither row, so the log also extends over the deleted seqs that follow, unless the
-//!   copy's epoch markers show that it never had them. The replica must have applied these deletions. If the copy cannot
-//!   decide, a dirty log must still have their rows, and they count as uncommitted.
+//!   copy's epoch markers show that it never had them. The replica must have applied these deletions. If the copy is
+//!   too old to show that, they count as uncommitted in a dirty log, which must have every row above its commit index.
 //!
 //! The copy describes the messages that both logs have committed. The other messages are read from the log.
 

@@ -142,7 +142,7 @@ impl<'a> Model<'a> {
         self.push_update(key.into(), false, change);
     }
 
-    /// Changes a row in another slot. During a fault, the response does not wait for that.
+    /// Changes a row in a separate step, usually in another slot. During a fault, the response does not wait for that.
     pub fn update_eventually<T: Row>(&self, key: impl Into<Key>, change: impl Fn(&mut T) + 'static) {
         self.push_update(key.into(), true, change);
     }
