@@ -49,6 +49,8 @@ struct InboundRequest {
     leader_request: Option<Box<LeaderRequest>>,
     /// Whether the request must still wait until a quorum confirms that this shard leads the slot.
     unconfirmed: bool,
+    /// Whether the request starts only after the earlier API calls of its slot, and before the later ones.
+    is_ordered: bool,
     /// While the request is being served: its slot, and whether it is an API call. `None` before the request starts, or
     /// if a drain should not wait for the request.
     serving: Option<(SlotId, bool)>,
@@ -110,10 +112,9 @@ impl InboundRequests {
     /// Returns the request if it is ready to start. Returns `None` if it has already started, or still waits for a
     /// leadership confirmation, a probe or an earlier API call.
     pub fn get_startable(&self, number: u64) -> Option<&LeaderRequest> {
-        let leader_request =
-            self.accepted.get(&number).filter(|entry| !entry.unconfirmed)?.leader_request.as_deref()?;
-        (!leader_request.request.is_call() || self.first_call(leader_request.slot) == Some(number))
-            .then_some(leader_request)
+        let entry = self.accepted.get(&number).filter(|entry| !entry.unconfirmed)?;
+        let leader_request = entry.leader_request.as_deref()?;
+        (!entry.is_ordered || self.first_call(leader_request.slot) == Some(number)).then_some(leader_request)
     }
 
     /// Returns whether a request for `slot` has started and not finished. Considers only API calls if `is_call` is
@@ -140,10 +141,16 @@ impl InboundRequests {
         let entry = self.accepted.get_mut(&number)?;
         let leader_request = entry.leader_request.take()?;
         entry.serving = Some((leader_request.slot, leader_request.request.is_call()));
-        if self.waiting_calls.remove(&(leader_request.slot, number)) {
-            self.recheck.extend(self.first_call(leader_request.slot));
-        }
+        self.dequeue_call(leader_request.slot, number);
         Some(leader_request)
+    }
+
+    /// Removes the call `number` from the queue of `slot`, so that the next call can start even if this one has not.
+    pub fn dequeue_call(&mut self, slot: SlotId, number: u64) {
+        if self.waiting_calls.remove(&(slot, number)) {
+            self.accepted.entry(number).and_modify(|entry| entry.is_ordered = false);
+            self.recheck.extend(self.first_call(slot));
+        }
     }
 
     fn first_held(&self, key: &OrderKey) -> Option<u64> {
@@ -249,7 +256,8 @@ impl Router {
         let number = inbound.last_number;
         *reply_to = ShardAddr::for_request(number);
         let needs_probe = leader_request.request.changed_list_owner().is_some() && !self.ctx.is_local(from);
-        if leader_request.request.is_call() {
+        let is_ordered = leader_request.request.is_call();
+        if is_ordered {
             inbound.enqueue_call(number, from, &leader_request, needs_probe);
         }
         let retry_policy = leader_request.request.retry_policy();
@@ -262,6 +270,7 @@ impl Router {
                 retry_policy,
                 leader_request: Some(leader_request),
                 unconfirmed,
+                is_ordered,
                 serving: None,
             },
         );

@@ -89,7 +89,14 @@ impl Shard {
         let Some(leader_request) = self.ctx.inbound_requests().get_startable(number) else { return };
         if let Some(reason) = self.reject_reason(leader_request) {
             self.ctx.finish_request(number, Err(reason));
-        } else if self.must_wait(leader_request) || self.transfers.should_defer(leader_request) {
+        } else if self.must_wait(leader_request) {
+            self.ctx.inbound_requests_mut().recheck(number);
+        } else if self.transfers.should_defer(leader_request) {
+            let slot = leader_request.slot;
+            // This phase defers only further transfers. It can take seconds, which the other calls must not wait.
+            if self.transfers.is_draining_hooks(slot) {
+                self.ctx.inbound_requests_mut().dequeue_call(slot, number);
+            }
             self.ctx.inbound_requests_mut().recheck(number);
         } else if let Some(leader_request) = self.ctx.inbound_requests_mut().start(number)
             && !self.handle_transfer_request(number, &leader_request)

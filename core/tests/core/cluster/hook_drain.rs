@@ -84,6 +84,23 @@ fn planned_leader_change_waits_for_slow_call_and_serves_clients_meanwhile() {
 }
 
 #[test]
+fn second_transfer_waits_without_delaying_other_calls() {
+    let mut c = start(3, &[Receiver::WEBHOOK]);
+    Operation::Transfer.start(&mut c);
+    c.advance(SECOND);
+    let request = TransferSlot { slot: SLOT, to: replica(2).node }.into();
+    c.node(2).feed_and_run(0, Input::Call { call: CallId(3), request });
+    c.advance(SECOND);
+    c.node(1).responses.clear();
+    c.node(1).feed_and_run(0, set_token_call("u"));
+    c.advance(50 * MS);
+    assert_eq!(c.node(1).responses, [ApiResponse::Done]);
+    count_events(&mut c);
+    assert_eq!(c.node(2).responses.len(), 2);
+    assert!(has_new_leader(&c));
+}
+
+#[test]
 fn hung_receiver_delays_leader_change_for_a_limited_time() {
     let limits =
         [(Operation::Transfer, 6), (Operation::Shutdown, 3), (Operation::Move, 11), (Operation::Impairment, 1)];
