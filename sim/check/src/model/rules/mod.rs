@@ -153,6 +153,8 @@ pub(super) fn effective_outcome(h: &History, call: &RequestCall) -> CallOutcome 
             CallOutcome::Unavailable,
             ApiRequest::RegisterTarget(_) | ApiRequest::Delete(_) | ApiRequest::CreateFile(_),
         ) => CallOutcome::Unknown,
+        // A sweep is retried like a read, so an earlier attempt may have revoked the file.
+        (CallOutcome::Unavailable, ApiRequest::CheckFile(check)) if check.sweep.is_some() => CallOutcome::Unknown,
         // The response does not tell whether the message is stored.
         (CallOutcome::Succeeded, ApiRequest::Send(send)) if !send::waits(send) => CallOutcome::Unknown,
         (CallOutcome::Succeeded, ApiRequest::SendBatch(_)) if send::has_unknown_result(call) => CallOutcome::Unknown,
