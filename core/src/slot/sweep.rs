@@ -159,6 +159,10 @@ impl ListSweeper {
     ) {
         let (slot, generation) = id;
         let Some((job, (rows, more), extra_results)) = self.reclaimer.on_page(ctx, id, results) else { return };
+        // The followers commit each page even if this disk is stalled. A page that has started is finished.
+        if ctx.is_write_queue_full() && !self.memberships_updated {
+            return self.reclaimer.retry_page(ctx);
+        }
         let obsolete = job.obsolete.clone();
         let uids: Vec<Text> = rows.iter().filter_map(|(k, _)| keys::parse_list_entry(k, &obsolete.channel)).collect();
         let memberships_updated = core::mem::take(&mut self.memberships_updated) || !job.affects_memberships();

@@ -1,12 +1,13 @@
-//! Tests lookups in a list that is replaced, and whose old entries are deleted, while a load is in flight.
+//! Tests the deletion of a replaced list's entries, and the lookups whose loads are in flight during it.
 
 use crate::support::{Node, SECOND, config};
-use wukong_core::Input;
 use wukong_core::api::retention::{FindUserLists, UserLists};
-use wukong_core::api::{ApiResponse, ChangeList, ListChange};
+use wukong_core::api::{ApiResponse, ChangeList, ListChange, SetToken};
 use wukong_core::ids::channel::person_key;
 use wukong_core::ids::{CallId, slot_of};
+use wukong_core::store::Family;
 use wukong_core::store::lists::ListKind;
+use wukong_core::{Input, ShardConfig};
 use wukong_proto::ReasonCode;
 
 /// More loads than any of the tested requests needs.
@@ -57,4 +58,26 @@ fn erasure_finds_the_list() {
         let found = UserLists { lists: vec![(person_key(&"bob".into()), ListKind::Denied)], next: None };
         assert_eq!(n.responses, [ApiResponse::UserLists(found)], "after {loads} loads");
     }
+}
+
+#[test]
+fn old_entries_are_not_deleted_while_the_write_queue_is_full() {
+    let mut n = Node::new(ShardConfig { queue_divisor: 64, ..config(1) });
+    block_ann_and(&mut n, "cat");
+    n.failing_scans = Some((Family::Meta, Vec::new()));
+    block_ann_and(&mut n, "dan");
+    n.hold_writes = true;
+    while n.responses.last() == Some(&ApiResponse::Done) {
+        let request = SetToken { uid: "ann".into(), token: "x".repeat(16_000).into(), device_flag: 0, device_level: 0 };
+        n.feed_and_run(0, Input::Call { call: CallId(2), request: request.into() });
+    }
+    n.failing_scans = None;
+    let held_writes = n.held_writes.len();
+    n.advance(SECOND / 2);
+    assert_eq!(n.held_writes.len(), held_writes);
+    n.release_writes();
+    let has_old_entry = |n: &Node| n.disk.0.keys().any(|(_, key)| key.ends_with(b"cat"));
+    assert!(has_old_entry(&n));
+    n.advance(SECOND);
+    assert!(!has_old_entry(&n));
 }
