@@ -162,7 +162,10 @@ impl<'a> InterceptorCalls<'a> {
         let calls = self.by_message.get(&id).map_or(&[][..], Vec::as_slice);
         // If the sender has become a system account, a retry of the SEND makes no call and so leaves no trace.
         let may_have_become_exempt = intercepted.yes && intercepted.no;
-        if (may_have_become_exempt || may_be_retried(self.h, calls))
+        // Neither does a retry while a breaker is open.
+        let mut open_spans = self.breaker_open_spans.iter();
+        let may_skip_retry = calls.first().is_some_and(|x| open_spans.any(|(_, a, b)| *a <= passed.at && x.at < *b));
+        if (may_have_become_exempt || may_skip_retry || may_be_retried(self.h, calls))
             && possible_attempts(calls)
                 .iter()
                 .any(|attempt| self.check_chain(attempt, passed, from, intercepted).is_ok())
