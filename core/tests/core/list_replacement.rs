@@ -2,13 +2,14 @@
 
 use crate::support::{Node, SECOND, config};
 use wukong_core::api::retention::{FindUserLists, UserLists};
-use wukong_core::api::{ApiResponse, ChangeList, ListChange, SetToken};
+use wukong_core::api::{ApiResponse, Authorize, ChangeList, ChannelLocator, ListChange, SetToken};
 use wukong_core::ids::channel::person_key;
 use wukong_core::ids::{CallId, slot_of};
 use wukong_core::store::Family;
+use wukong_core::store::access::Action;
 use wukong_core::store::lists::ListKind;
 use wukong_core::{Input, ShardConfig};
-use wukong_proto::ReasonCode;
+use wukong_proto::{Actor, ReasonCode};
 
 /// More loads than any of the tested requests needs.
 const LOADS_MAX: usize = 10;
@@ -46,6 +47,11 @@ fn blocked_sender_stays_blocked() {
     for loads in 0..LOADS_MAX {
         let mut n = replace_list_during(|n| n.send(1, "bob", "m1", "你好"), loads);
         assert_eq!(n.take_acks(1)[0].0, ReasonCode::IN_BLACKLIST, "after {loads} loads");
+        // Unlike a SEND, a call does not repeat its check when a list changes.
+        let locator = ChannelLocator::new(Actor::from_login_uid("ann"), "bob", 1);
+        let request = Authorize { locator, action: Action::Edit }.into();
+        let n = replace_list_during(|n| n.feed_and_run(0, Input::Call { call: CallId(9), request }), loads);
+        assert!(matches!(n.responses[..], [ApiResponse::Refused(_)]), "after {loads} loads: {:?}", n.responses);
     }
 }
 
