@@ -6,6 +6,9 @@
 //! that wait for followers that cannot be loaded. Followers keep this reserve even if the leaders have grown beyond the
 //! limit since they were loaded.
 //!
+//! If no channel is idle, a SEND waits for memory and is then rejected. The leader of a follower has already appended
+//! its message, so a follower does not wait: it replaces another follower, even a busy one.
+//!
 //! The size of a channel is an estimate, which is updated whenever the channel's timer fires. Handling a message
 //! updates neither that size nor the channel's position in the eviction order.
 
@@ -140,7 +143,21 @@ impl Channels {
             }
         }
         let memory = &self.activations.memory;
-        memory.excess(ctx, sixteenths) == 0 || (!as_leader && memory.has_follower_reserve(ctx))
+        memory.excess(ctx, sixteenths) == 0
+            || (!as_leader && (memory.has_follower_reserve(ctx) || self.evict_busy_follower(ctx)))
+    }
+
+    /// Evicts the least recently used follower that has no load or write in flight. Returns `false` if a scan of
+    /// limited length finds none.
+    fn evict_busy_follower(&mut self, ctx: &mut Ctx) -> bool {
+        let is_evictable = |channel: &Channel| !channel.lifecycle.is_managed() && channel.can_evict_early();
+        let mut oldest = self.activations.memory.by_last_use.iter().take(limits::EVICT_SCAN_MAX);
+        let Some(&(_, index)) = oldest.find(|(_, index)| is_evictable(&self.slab[*index as usize])) else {
+            return false;
+        };
+        cover!(ctx, "busy follower evicted");
+        self.evict_or_skip(ctx, index);
+        true
     }
 
     /// Evicts or quiesces the least recently used channels while the memory is nearly full. Returns `true` if this must

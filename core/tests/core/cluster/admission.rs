@@ -6,7 +6,7 @@ use super::{Cluster, TICK};
 use crate::support::SECOND;
 use wukong_core::Input;
 use wukong_core::api::{ApiRequest, ApiResponse, SendRequest, TransferSlot};
-use wukong_core::channel::limits::{CHANNEL_BASE_BYTES, CHANNELS_MIN};
+use wukong_core::channel::limits::{CHANNEL_BASE_BYTES, CHANNELS_MIN, EVICT_IDLE_MIN};
 use wukong_core::ids::channel::compose;
 use wukong_core::ids::{CallId, SlotId, slot_of};
 use wukong_core::store::rows::{ChannelHead, RowFormat};
@@ -85,6 +85,28 @@ fn followers_stay_within_memory_limit_and_store_every_message() {
     }
     c.advance(2 * SECOND);
     assert_eq!([0, 1, 2].map(|n| c.log_rows(n).len()), [60; 3]);
+}
+
+#[test]
+fn busy_followers_at_memory_limit_do_not_stall_another_channel() {
+    let mut c = three_node_cluster(1, 1);
+    for n in [1, 2] {
+        c.crash(n);
+        c.start_with(n, |node| node.config.channel_bytes_max = CHANNELS_MIN * CHANNEL_BASE_BYTES);
+        c.advance(2 * SECOND);
+    }
+    c.log_in(0, 1, "alice");
+    c.log_in(0, 2, "bob");
+    for round in 0..60 {
+        (0..CHANNELS_MIN).for_each(|i| c.node(0).send(1, &format!("peer{i}"), &format!("m{round}"), "x"));
+        if round == 20 {
+            c.node(0).send(2, "carol", "m", "x");
+        }
+        c.advance(EVICT_IDLE_MIN.as_nanos() as u64 / 2);
+        assert!([1, 2].iter().all(|n| c.node(*n).channel_count() <= CHANNELS_MIN));
+    }
+    assert_eq!(Vec::from_iter(c.node(0).take_acks(2).iter().map(|ack| ack.0)), [ReasonCode::SUCCESS]);
+    assert_eq!(successful_acks(&mut c, 0), 60 * CHANNELS_MIN);
 }
 
 #[test]

@@ -284,9 +284,5 @@ fn check_timeout_has_cause(oracle: &Oracle<'_>, index: usize) -> Result<(), Viol
     if h.exempts("MODEL: timeout during a fault", oracle.faults.may_affect(call.started, call.ended)) {
         return Ok(());
     }
-    let is_overloaded = h.overload_refusals.iter().any(|(at, _)| (call.started..=call.ended).contains(at));
-    if h.exempts("MODEL: KI-564", h.admission_limited && is_overloaded) {
-        return Ok(());
-    }
     Err(Operation::new(oracle, index, 0).violation("a definite response, because there was no fault"))
 }
