@@ -113,7 +113,14 @@ impl Operator {
     pub async fn run(&mut self, procedure: Procedure) -> Result<()> {
         let deployment = self.deployment.clone();
         self.grow_to(procedure.nodes_min()).await?;
-        let host = deployment.pick(&self.members);
+        let mut candidates = self.members.clone();
+        if procedure == Procedure::OldCopy {
+            // Without a replica, a node stores no messages, so its older copy lacks nothing and may serve.
+            for host in candidates.extract_if(.., |host| !host.process().is_some_and(|p| p.has_message_replica())) {
+                deployment.log(format_args!("{host} has no replica of a slot with messages"));
+            }
+        }
+        let host = deployment.pick(&candidates);
         deployment.log(format_args!("procedure {procedure:?} with {host}"));
         match procedure {
             Procedure::JoinAfterMistake => deployment.with_faults(self.join_after_mistake()).await?,

@@ -62,6 +62,13 @@ impl Process {
         self.cluster.info.member.replica()
     }
 
+    /// Returns whether this store has a replica of a slot other than the cluster slot.
+    pub fn has_message_replica(&self) -> bool {
+        let topology = self.cluster.topology();
+        let mut placements = topology.placements().filter(|(slot, _)| *slot != topology.cluster_slot());
+        placements.any(|(_, placement)| placement.target.voters.contains(&self.replica()))
+    }
+
     pub fn describe(&self) -> String {
         let topology = self.cluster.topology();
         let states = Vec::from_iter(topology.nodes.iter().map(|record| (record.replica.node.0, record.state)));
