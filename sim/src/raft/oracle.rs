@@ -383,8 +383,10 @@ impl Cluster {
     fn check_commit(&mut self, n: NodeNo, g: GroupNo, hw: u64) {
         let id = self.group_id(n, g);
         let Some(live) = self.nodes[n].groups[g].as_mut() else { return };
-        // The leader of a slot resigns in the step in which it commits its own removal.
-        let is_leader = live.raft.is_leader() || g == SLOT && live.role_before_step == Role::Leader;
+        // A leader can commit and then resign in one step: after its own removal from a slot, or when a channel
+        // inherits a configuration with a smaller quorum.
+        let has_resigned = live.role_before_step == Role::Leader && (g == SLOT || live.raft.validated().is_none());
+        let is_leader = live.raft.is_leader() || has_resigned;
         let epoch = live.raft.epoch();
         let was_recovering = live.role_before_step == Role::Recovering;
         if hw < live.hw {
