@@ -87,12 +87,15 @@ impl FaultWindows {
         let mut causes: Vec<(u64, u64)> = outage_faults(h).map(|(_, span)| span).collect();
         // A window lasts from the start of the run, a crash, a shutdown or a failed write until the node is ready.
         let mut since = h.events.iter().any(|(_, e)| *e == Event::Ready).then_some(0);
+        let mut is_stopping = false;
         for (at, event) in &h.events {
             match event {
                 Event::Crash { .. } | Event::Stopping { .. } | Event::WriteFailed { .. } => {
                     since.get_or_insert(*at);
+                    is_stopping = matches!(event, Event::Stopping { .. });
                 }
-                Event::Ready => causes.extend(since.take().map(|from| (from, *at))),
+                // The shards of a node that is stopped during its startup can still finish loading.
+                Event::Ready if !is_stopping => causes.extend(since.take().map(|from| (from, *at))),
                 _ => {}
             }
         }

@@ -33,6 +33,14 @@ fn deadline_counts_from_end_of_fault_window() {
 }
 
 #[test]
+fn shutdown_during_startup_lasts_until_next_process_is_ready() {
+    let exit = Event::Crash { node: 0, last_surviving_batch: 0 };
+    let h = history(&[(1, Event::Stopping { node: 0 }), (2, Event::Ready), (9, exit), (10, Event::Ready)]);
+    let t = FaultWindows::whole_run(&h);
+    assert!(t.has_cause(8 * SEC, 8 * SEC) && !t.has_cause(11 * SEC, u64::MAX));
+}
+
+#[test]
 fn only_nearby_stalls_extend_time_limit() {
     let stalls = Intervals::from_iter([(10 * SEC, 14 * SEC), (15 * SEC, 16 * SEC)]);
     assert_eq!([0, 9, 20, 21].map(|at| extend_limit(&stalls, at * SEC, 3 * SEC) / SEC), [3, 8, 7, 3]);
