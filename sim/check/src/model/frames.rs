@@ -155,8 +155,12 @@ impl Connection {
             let key = resolve(&self.uid, &id, kind).map_err(|_| "a hint about a foreign channel")?;
             return if self.is_justified(oracle, &key, &hint, at) { Ok(()) } else { Err("a wrong or secret hint") };
         }
-        let is_source =
-            |call: &&RequestCall| matches!(&call.request, ApiRequest::AppendEvent(e) if e.event_id == event.id);
+        // The ID of an event is unique only within its message.
+        let data: serde_json::Value = serde_json::from_slice(&event.data).unwrap_or_default();
+        let is_source = |call: &&RequestCall| match &call.request {
+            ApiRequest::AppendEvent(e) => e.event_id == event.id && data["client_msg_no"] == *e.client_msg_no,
+            _ => false,
+        };
         if let Some(call) = oracle.h.requests.calls.iter().find(is_source) {
             return self.on_stream_event(oracle, call, at);
         }
