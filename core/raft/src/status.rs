@@ -85,6 +85,12 @@ impl RaftGroup {
         self.journal.is_idle()
     }
 
+    /// Returns `true` while this follower reads its log for a recovering leader.
+    #[must_use]
+    pub const fn is_serving_recovery(&self) -> bool {
+        self.inherited.log_request.is_some()
+    }
+
     /// Returns the index of the entry that was last in the log when this replica became leader, or `None` if this
     /// replica is not the leader.
     #[must_use]

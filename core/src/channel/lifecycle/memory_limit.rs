@@ -6,8 +6,9 @@
 //! that wait for followers that cannot be loaded. Followers keep this reserve even if the leaders have grown beyond the
 //! limit since they were loaded.
 //!
-//! If no channel is idle, a SEND waits for memory and is then rejected. The leader of a follower has already appended
-//! its message, so a follower does not wait: it replaces another follower, even a busy one.
+//! If no channel is idle, a SEND waits for memory and is then rejected. A follower is needed for a message that is
+//! already appended, so it replaces another follower, even a busy one. If all followers have a load or a write in
+//! flight, the Raft message is dropped, and the leader resends it.
 //!
 //! The size of a channel is an estimate, which is updated whenever the channel's timer fires. Handling a message
 //! updates neither that size nor the channel's position in the eviction order.
@@ -256,6 +257,7 @@ impl Channel {
             && is_finished
             && self.is_group_idle()
             && !self.replica.is_writing()
+            && !self.replica.group().is_some_and(RaftGroup::is_serving_recovery)
             && self.lifecycle.loads_in_flight == 0
             && self.has_no_pending_work()
     }

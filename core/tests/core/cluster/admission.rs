@@ -1,7 +1,7 @@
 //! Tests admission control in a cluster: followers slow down activations, and count toward the memory limit.
 
 use super::bulk_sync::{chat_with, write_channels};
-use super::leases::{call_all, slot_leader, three_node_cluster};
+use super::leases::{call_all, slot_leader, three_node_cluster, wait_until};
 use super::{Cluster, TICK};
 use crate::support::SECOND;
 use wukong_core::Input;
@@ -10,7 +10,7 @@ use wukong_core::channel::limits::{CHANNEL_BASE_BYTES, CHANNELS_MIN, EVICT_IDLE_
 use wukong_core::ids::channel::compose;
 use wukong_core::ids::{CallId, SlotId, slot_of};
 use wukong_core::store::rows::{ChannelHead, RowFormat};
-use wukong_core::store::{Family, keys};
+use wukong_core::store::{Family, Query, keys};
 use wukong_proto::ReasonCode;
 
 /// Starts a cluster that activates one channel at a time. Alice has connection 1 on the leader, which is returned.
@@ -107,6 +107,43 @@ fn busy_followers_at_memory_limit_do_not_stall_another_channel() {
     }
     assert_eq!(Vec::from_iter(c.node(0).take_acks(2).iter().map(|ack| ack.0)), [ReasonCode::SUCCESS]);
     assert_eq!(successful_acks(&mut c, 0), 60 * CHANNELS_MIN);
+}
+
+#[test]
+fn follower_stays_in_memory_while_it_reads_its_log_for_a_new_leader() {
+    let mut c = three_node_cluster(1, 1);
+    c.log_in(0, 1, "alice");
+    c.send_acked(0, 1, "bob", "m1");
+    c.advance(12 * SECOND);
+    c.crash(1);
+    c.send_acked(0, 1, "bob", "m2");
+    c.advance(30 * SECOND);
+    [0, 2].into_iter().for_each(|n| c.crash(n));
+    c.start(1);
+    // Only node 1 as the leader requests the second message from node 2, and the start time decides the election.
+    let elect_node_1 = |seconds| {
+        let mut c = c.clone();
+        c.advance(seconds * SECOND);
+        c.start_with(2, |node| node.config.channel_bytes_max = CHANNELS_MIN * CHANNEL_BASE_BYTES);
+        c.node(2).hold_loads = true;
+        let log_read = wait_until(&mut c, |c| {
+            let node = c.node(2);
+            let is_log_scan = |query: &Query| matches!(query, Query::Range { family: Family::Log, .. });
+            while !node.loads.front()?.2.queries.iter().any(is_log_scan) {
+                node.complete_next_load();
+            }
+            node.loads.pop_front()
+        });
+        (slot_leader(&c, SlotId(0)) == Some(1)).then_some((c, log_read))
+    };
+    let (mut c, log_read) = (1..20).find_map(elect_node_1).expect("node 1 must win one of the elections");
+    c.node(2).hold_loads = false;
+    write_channels(&mut c, 1, 2 * CHANNELS_MIN, 1);
+    assert!(c.node(2).counter("channels_evicted_early") > 0);
+    let rows_before = c.log_rows(1).len();
+    c.node(2).loads.push_back(log_read);
+    c.advance(TICK);
+    assert_eq!(c.log_rows(1).len(), rows_before + 1);
 }
 
 #[test]
