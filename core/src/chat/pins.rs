@@ -175,7 +175,8 @@ impl PinCall {
             let ids = || pins.iter().map(|pin| pin.message_id);
             self.replaced_ids = ids().filter(|id| !found.contains_key(id)).collect();
             self.displaced = None;
-            if found.len() >= PINS_MAX {
+            // A concurrent call may have pinned the same message.
+            if found.len() >= PINS_MAX && !found.contains_key(&self.request.message_id) {
                 let actor = &self.request.locator.actor;
                 let is_hidden = |id: &i64| found.get(id).is_some_and(|message| message.is_hidden_from(actor, floor));
                 let id = ids().find(is_hidden).ok_or(ErrorCode::TooManyPins)?;

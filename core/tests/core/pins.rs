@@ -200,6 +200,17 @@ fn concurrent_pins_fill_exactly_the_free_places() {
 }
 
 #[test]
+fn repeated_pin_succeeds_if_the_other_attempt_fills_the_list() {
+    let mut t = Team::new();
+    let ids = t.fill(PINS_MAX);
+    let id = t.send(|_| {});
+    let attempt = pin(t.locator("bob"), id);
+    let unpin = PinMessage { is_pinned: false, ..pin(t.locator("bob"), ids[0]) };
+    assert_eq!(t.race(vec![attempt.clone().into(), unpin.into(), attempt.into()]), vec![ApiResponse::Done; 3]);
+    assert_eq!(t.pinned_ids("cat"), [&ids[1..], &[id]].concat());
+}
+
+#[test]
 fn pin_is_gone_with_its_message_and_frees_its_place() {
     let mut t = Team::new();
     let ids = t.fill(PINS_MAX - 1);
