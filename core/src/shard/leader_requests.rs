@@ -93,7 +93,7 @@ impl Shard {
             self.ctx.inbound_requests_mut().recheck(number);
         } else if self.transfers.should_defer(leader_request) {
             let slot = leader_request.slot;
-            // This phase defers only further transfers. It can take seconds, which the other calls must not wait.
+            // The hook drain can take seconds and defers only transfer requests, so later calls may pass this one.
             if self.transfers.is_draining_hooks(slot) {
                 self.ctx.inbound_requests_mut().dequeue_call(slot, number);
             }

@@ -159,7 +159,8 @@ impl ListSweeper {
     ) {
         let (slot, generation) = id;
         let Some((job, (rows, more), extra_results)) = self.reclaimer.on_page(ctx, id, results) else { return };
-        // The followers commit each page even if this disk is stalled. A page that has started is finished.
+        // Commits give no backpressure, because the followers commit even if this disk is stalled. A page whose
+        // membership updates are committed is still purged.
         if ctx.is_write_queue_full() && !self.memberships_updated {
             return self.reclaimer.retry_page(ctx);
         }

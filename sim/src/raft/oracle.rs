@@ -383,8 +383,8 @@ impl Cluster {
     fn check_commit(&mut self, n: NodeNo, g: GroupNo, hw: u64) {
         let id = self.group_id(n, g);
         let Some(live) = self.nodes[n].groups[g].as_mut() else { return };
-        // A leader can commit and then resign in one step: after its own removal from a slot, or when a channel
-        // inherits a configuration with a smaller quorum.
+        // A leader can commit and then resign in one step: after its own removal from a slot, or when a channel is
+        // evicted in the step in which it inherits a smaller quorum.
         let has_resigned = live.role_before_step == Role::Leader && (g == SLOT || live.raft.validated().is_none());
         let is_leader = live.raft.is_leader() || has_resigned;
         let epoch = live.raft.epoch();
