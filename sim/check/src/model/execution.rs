@@ -90,7 +90,8 @@ impl<'a> Model<'a> {
 
     /// Returns each number below `count` in a separate execution. `count` must not be 0.
     pub fn choose(&self, count: usize) -> usize {
-        if count == 1 {
+        // A nested enumeration that exceeds the limit is incomplete, so the recorded choices no longer fit.
+        if count == 1 || self.oracle.has_overflowed.get() {
             return 0;
         }
         let mut trace = self.trace.borrow_mut();
