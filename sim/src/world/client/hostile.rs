@@ -11,6 +11,7 @@ use bytes::{BufMut, Bytes};
 use wukong_check::clock::{MS, SEC};
 use wukong_check::history::ConnIx;
 use wukong_check::history::sessions::token;
+use wukong_core::config::limits::STRICT_CONNS_PER_UID;
 use wukong_core::config::{AddressLimits, AnonymousLimits};
 use wukong_core::ids::{channel_type, kind};
 use wukong_proto::jsonrpc::{put_connect, put_event_request, put_ping, put_send};
@@ -213,6 +214,12 @@ impl<M: SimStateMachine> World<M> {
         // A visitor may not send to a group.
         let expected = if is_visitor && *expected == PASSED { Code::NOT_ALLOW_SEND } else { *expected };
         if matches!(ack.reason, Code::RATE_LIMIT | Code::SYSTEM_ERROR) {
+            return Ok(());
+        }
+        // Later logins end a session if they exceed the limit of its user, or if a JWT claims its anonymous uid.
+        let Attack { attempts, with_jwt, .. } = self.attack(device);
+        let may_be_kicked = *attempts > STRICT_CONNS_PER_UID || !(with_jwt.is_empty() || with_jwt.contains(&conn));
+        if ack.reason == Code::CONNECT_KICK && may_be_kicked {
             return Ok(());
         }
         ensure!(ack.reason == expected, "{expected:?} is required");
