@@ -120,6 +120,11 @@ impl<'a> Model<'a> {
         value
     }
 
+    /// Returns all values that a row may have had during the call, in one execution.
+    pub fn get_all<T: Row>(&self, key: impl Into<Key>) -> Vec<Rc<T>> {
+        self.oracle.rows.values(&(TypeId::of::<T>(), key.into()), self.context.window, self.context.operation)
+    }
+
     /// Checks and changes a row in one atomic step. If `change` fails, the row keeps its value.
     pub fn modify<T: Row, R, E>(
         &self,

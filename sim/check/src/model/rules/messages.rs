@@ -24,6 +24,8 @@ use wukong_proto::{Actor, Text};
 pub(in crate::model) struct Message {
     pub stored: Arc<StoredMessage>,
     pub update: Rc<Update>,
+    /// The updates of the channel at each moment of the call.
+    concurrent_updates: Rc<[Rc<Updates>]>,
 }
 
 impl std::ops::Deref for Message {
@@ -48,6 +50,12 @@ impl Message {
     /// Returns whether the message can have reactions and a pin.
     pub fn is_referable(&self) -> bool {
         !self.update.is_recalled && !self.flags.sync_once()
+    }
+
+    /// Returns whether `record` is a version that this message had at some moment of the call.
+    fn had_version(&self, record: &Record) -> bool {
+        let mut versions = self.concurrent_updates.iter().map(|all| all.get(&self.seq).cloned().unwrap_or_default());
+        versions.any(|update| Self { update, ..self.clone() }.expect_same(record).is_ok())
     }
 
     /// Compares a returned record with this message.
@@ -104,7 +112,10 @@ impl View {
 pub(super) fn expect_messages<'a>(records: &[&Record], messages: impl IntoIterator<Item = &'a Message>) -> Result {
     let messages = Vec::from_iter(messages);
     expect("the seqs", Vec::from_iter(records.iter().map(|r| r.seq)), messages.iter().map(|m| m.seq).collect())?;
-    messages.iter().zip(records).try_for_each(|(message, record)| message.expect_same(record))
+    // The edits of several messages are loaded in pages, so their versions may be from different moments.
+    messages.iter().zip(records).try_for_each(|(message, record)| {
+        message.expect_same(record).or_else(|error| require(records.len() > 1 && message.had_version(record), error))
+    })
 }
 
 /// Returns the bounds of the time at which a message expires, in Unix milliseconds. `None` means never.
@@ -134,6 +145,7 @@ impl Model<'_> {
             expiring: 0,
         };
         let original = Rc::default();
+        let concurrent_updates = Rc::<[_]>::from(self.get_all::<Updates>(key));
         for stored in log.iter().filter(|stored| stored.record.seq > floor && !deleted.contains(&stored.record.seq)) {
             let record = &stored.record;
             let is_visible = match record.audience() {
@@ -143,8 +155,8 @@ impl Model<'_> {
             let expiry = expiry_ms(stored).filter(|_| is_visible);
             let has_expired = expiry.is_some_and(|expiry| self.has_passed(expiry));
             view.expiring += u64::from(expiry.is_some_and(|expiry| self.overlaps_call(expiry)));
-            let message =
-                Message { stored: stored.clone(), update: updates.get(&record.seq).unwrap_or(&original).clone() };
+            let update = updates.get(&record.seq).unwrap_or(&original).clone();
+            let message = Message { stored: stored.clone(), update, concurrent_updates: concurrent_updates.clone() };
             view.has_short_pages |= has_expired || record.payload.len().max(message.content().len()) > 100_000;
             view.messages.extend((is_visible && !has_expired).then_some(message));
         }
