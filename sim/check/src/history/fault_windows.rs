@@ -55,6 +55,12 @@ pub fn outages(h: &History) -> impl Iterator<Item = (u64, u64)> {
     outage_faults(h).map(|(_, span)| span).chain(h.overloaded.since(0)).chain(h.cluster.partitioned.since(0))
 }
 
+/// Returns the fault windows of a cluster that have another cause than CPU overload.
+pub fn windows_without_overload(h: &History) -> Intervals {
+    let faults = outage_faults(h).map(|(_, span)| span).chain(h.cluster.partitioned.since(0));
+    Intervals::from_iter(faults.chain(h.cluster.unstable.since(0))).prolonged(RECOVERY_MARGIN)
+}
+
 /// Returns the periods in which a node may have rejected requests because of its disk. Faults that only delay work are
 /// not included.
 pub fn storage_failures(h: &History) -> Intervals {

@@ -7,7 +7,7 @@
 
 use super::{Cases, InterceptorCalls, Logs, violation};
 use crate::clock::{MS, SEC};
-use crate::history::fault_windows::{FaultWindows, extend_limit, pauses, storage_failures};
+use crate::history::fault_windows::{FaultWindows, extend_limit, pauses, storage_failures, windows_without_overload};
 use crate::history::intervals::Intervals;
 use crate::history::scope::ScopedFaults;
 use crate::history::{ConnIx, Event, History, IntentIx, OVERLOAD_THRESHOLD, Violation};
@@ -65,6 +65,7 @@ pub fn acked_sends(h: &History) -> Vec<AckedSend> {
 pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
     let faults = ScopedFaults::new(h);
     let storage_failures = storage_failures(h);
+    let other_windows = windows_without_overload(h);
     let interceptor_calls = InterceptorCalls::new(h);
     let recovered_at = recovered_at(h);
     let mut cases = Cases::default();
@@ -80,8 +81,10 @@ pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
         if follows_timeout || (has_failed && to - from >= EARLIEST_TIMEOUT) {
             barriers.insert(key, to);
         }
+        // Overload alone excuses only a timeout.
+        let must_succeed = h.is_cluster() && to - from < EARLIEST_TIMEOUT && !other_windows.overlaps(from, to);
         let is_exempt = follows_timeout
-            || (send.last_sent_at < recovered_at && may_fail(h, &windows, &storage_failures, &send))
+            || (!must_succeed && send.last_sent_at < recovered_at && may_fail(h, &windows, &storage_failures, &send))
             || (has_failed && interceptor_calls.may_lack_verdict(intent, from, to));
         cases.count(is_exempt);
         if has_failed && !is_exempt {
@@ -103,7 +106,7 @@ fn recovered_at(h: &History) -> u64 {
 fn may_fail(h: &History, windows: &FaultWindows, storage_failures: &Intervals, send: &AckedSend) -> bool {
     let from = send.first_sent_at;
     let to = send.acked_at;
-    // In a cluster, the overload of a node is a fault window. On a standalone node, it excuses only a timeout.
+    // In a cluster, `windows` include the overload. On a standalone node, it excuses only a timeout.
     let overloaded = if !h.is_cluster() && to - from >= EARLIEST_TIMEOUT {
         Some(h.overloaded.duration_within(from, to))
     } else {
@@ -170,6 +173,17 @@ mod tests {
         slow.record_input_delay(0, SEC, 12 * SEC);
         assert_exempts(check, &slow, &[]);
         assert_violates(check, &History { overloaded: slow.overloaded, ..fault_free_history(2) }, &[], "INV-50");
+    }
+
+    #[test]
+    fn overload_of_a_cluster_node_excuses_only_timeout() {
+        let history_with = |failed_at| {
+            let mut h = cluster_history(1, &[(10, send(0)), (failed_at, refusal(15))]);
+            h.record_input_delay(1, 5 * SEC, 30 * SEC);
+            h
+        };
+        assert_exempts(check, &history_with(20), &[]);
+        assert_violates(check, &history_with(11), &[], "INV-50");
     }
 
     #[test]
