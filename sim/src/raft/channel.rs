@@ -117,9 +117,13 @@ impl Cluster {
     /// Drops the replica of channel `g` on node `n` from memory, unless it has a write in flight. The replica need not
     /// be quiesced, because the server also drops a channel after a failed read.
     pub fn evict_channel(&mut self, n: NodeNo, g: GroupNo) {
-        if self.nodes[n].groups[g].as_ref().is_some_and(|l| l.raft.is_idle()) {
-            self.print_event(n, &format_args!("g{g} is evicted"));
+        let is_idle = |cluster: &Self| cluster.nodes[n].groups[g].as_ref().is_some_and(|l| l.raft.is_idle());
+        if is_idle(self) {
+            self.print_event(n, &format_args!("g{g} resigns for its eviction"));
             self.step(n, g, Input::Resign);
+        }
+        // That step can start a write: a recovery ends if the channel inherits a smaller quorum.
+        if is_idle(self) {
             self.unload_replica(n, g);
         }
     }
