@@ -4,7 +4,7 @@ use super::MS;
 use super::cluster::{Cluster, RunOptions};
 use super::coverage::Coverage;
 use super::plan::Plan;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use crate::panics::{PANIC, catch_panic};
 use wukong_check::history::Violation;
 use wukong_core::ids::Position;
 use wukong_core::raft::group::Output;
@@ -37,33 +37,27 @@ pub struct Outcome {
 /// Runs a plan to its end or to the first violation. A panic is caught and reported as a violation.
 #[must_use]
 pub fn run(plan: &Plan, options: RunOptions) -> Outcome {
-    let run = AssertUnwindSafe(|| {
-        let mut cluster = Cluster::new(plan.clone(), options);
+    let mut cluster = Cluster::new(plan.clone(), options);
+    let result = catch_panic(|| {
         cluster.run_to(plan.duration_ms * MS);
         if cluster.violations.is_empty() {
             cluster.run_recovery();
         }
-        Outcome {
-            inputs: cluster.inputs,
-            msgs_with_entries: cluster.msgs_with_entries,
-            acked: cluster.ghost.acked_ops,
-            episodes: cluster.episodes.len() as u64,
-            simulated_ns: cluster.now,
-            trace: cluster.trace.value(),
-            checks: cluster.ghost.checks,
-            coverage: cluster.coverage,
-            violations: cluster.violations,
-        }
     });
-    catch_unwind(run)
-        .unwrap_or_else(|panic| Outcome { violations: vec![panic_violation(&*panic)], ..Outcome::default() })
-}
-
-/// Returns the violation that reports a caught panic.
-#[must_use]
-pub fn panic_violation(panic: &(dyn std::any::Any + Send)) -> Violation {
-    let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
-    Violation::new("panic", 0, text.unwrap_or("panic without a message").to_owned())
+    if let Err(error) = result {
+        cluster.report_violation(PANIC, format!("{error}; after input {}", cluster.inputs));
+    }
+    Outcome {
+        inputs: cluster.inputs,
+        msgs_with_entries: cluster.msgs_with_entries,
+        acked: cluster.ghost.acked_ops,
+        episodes: cluster.episodes.len() as u64,
+        simulated_ns: cluster.now,
+        trace: cluster.trace.value(),
+        checks: cluster.ghost.checks,
+        coverage: cluster.coverage,
+        violations: cluster.violations,
+    }
 }
 
 /// Returns a one-line summary of a replica's output, for the printed event log.

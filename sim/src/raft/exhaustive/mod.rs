@@ -6,10 +6,9 @@
 
 mod state;
 
-use super::run::panic_violation;
+use crate::panics::{PANIC, catch_panic};
 use state::{Action, SearchState};
 use std::collections::{HashSet, VecDeque};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use wukong_check::history::Violation;
 
 /// Number of queued states above which the search switches from breadth-first to depth-first, to limit memory use.
@@ -102,10 +101,10 @@ pub fn search(setup: Setup, bounds: Bounds, states_max: u64) -> SearchResult {
         for action in state.enabled_actions() {
             let mut next = state.clone();
             result.steps += 1;
-            let violation = match catch_unwind(AssertUnwindSafe(|| next.apply(action))) {
+            let violation = match catch_panic(|| next.apply(action)) {
                 Ok(false) => continue,
                 Ok(true) => next.violation().cloned(),
-                Err(panic) => Some(panic_violation(&*panic)),
+                Err(error) => Some(Violation::new(PANIC, 0, error.to_string())),
             };
             if let Some(v) = violation {
                 parents.push((id, action));
