@@ -1,6 +1,7 @@
 //! Tests admission control in a cluster: followers slow down activations, and count toward the memory limit.
 
-use super::bulk_sync::{chat_with, write_channels};
+use super::bulk_sync::{chat_with, message, write_channels};
+use super::hidden_channels::hide_channels;
 use super::leases::{call_all, slot_leader, three_node_cluster, wait_until};
 use super::{Cluster, TICK};
 use crate::support::SECOND;
@@ -119,31 +120,34 @@ fn follower_stays_in_memory_while_it_reads_its_log_for_a_new_leader() {
     c.send_acked(0, 1, "bob", "m2");
     c.advance(30 * SECOND);
     [0, 2].into_iter().for_each(|n| c.crash(n));
+    // Bulk sync would copy the second message before the channel is activated.
+    c.frame_filter = Some(hide_channels);
     c.start(1);
-    // Only node 1 as the leader requests the second message from node 2, and the start time decides the election.
+    // Only node 1 as the leader requests that message from node 2, and the start time decides the election.
     let elect_node_1 = |seconds| {
         let mut c = c.clone();
         c.advance(seconds * SECOND);
         c.start_with(2, |node| node.config.channel_bytes_max = CHANNELS_MIN * CHANNEL_BASE_BYTES);
-        c.node(2).hold_loads = true;
-        let log_read = wait_until(&mut c, |c| {
-            let node = c.node(2);
-            let is_log_scan = |query: &Query| matches!(query, Query::Range { family: Family::Log, .. });
-            while !node.loads.front()?.2.queries.iter().any(is_log_scan) {
-                node.complete_next_load();
-            }
-            node.loads.pop_front()
-        });
-        (slot_leader(&c, SlotId(0)) == Some(1)).then_some((c, log_read))
+        (wait_until(&mut c, |c| slot_leader(c, SlotId(0))) == 1).then_some(c)
     };
-    let (mut c, log_read) = (1..20).find_map(elect_node_1).expect("node 1 must win one of the elections");
+    let mut c = (1..20).find_map(elect_node_1).expect("node 1 must win one of the elections");
+    c.advance(SECOND);
+    c.node(2).hold_loads = true;
+    c.node(1).feed(0, Input::Call { call: CallId(1), request: message("alice", "bob", 3, 1) });
+    let log_read = wait_until(&mut c, |c| {
+        let node = c.node(2);
+        while !matches!(node.loads.front()?.2.queries[..], [Query::Range { family: Family::Log, .. }]) {
+            node.complete_next_load();
+        }
+        node.loads.pop_front()
+    });
     c.node(2).hold_loads = false;
     write_channels(&mut c, 1, 2 * CHANNELS_MIN, 1);
     assert!(c.node(2).counter("channels_evicted_early") > 0);
     let rows_before = c.log_rows(1).len();
     c.node(2).loads.push_back(log_read);
     c.advance(TICK);
-    assert_eq!(c.log_rows(1).len(), rows_before + 1);
+    assert!(c.log_rows(1).len() > rows_before, "node 1 must get the result of the read");
 }
 
 #[test]
