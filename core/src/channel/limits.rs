@@ -169,6 +169,8 @@ pub const SYNC_INDEX_PAGE_BYTES: u32 = 32 * KIB as u32;
 /// Maximum number of logs whose messages, or whose deleted seqs, bulk sync reads in one load. One message takes up to
 /// 1 MiB, and the deleted seqs of one log take up to 300 KiB.
 pub const SYNC_LOAD_LOGS_MAX: usize = 16;
+/// Maximum number of tombstones that are written in one batch with a rebuilt head row.
+pub const REBUILD_TOMBSTONES_MAX: usize = 1_024;
 /// Time within which a follower must store a committed entry. After that, its replica of the slot is out of sync.
 pub const FOLLOWER_LAG_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of messages by which the target of a rebalancing transfer may lag in any active channel.

@@ -7,10 +7,11 @@
 //! - A quiesced log is committed and distributed. It extends to its last row, and to the highest seq in its sender
 //!   rows. Either is enough, so the log may end in a corrupt block.
 //! - A dirty log is committed up to the highest seq in its sender rows, and the rows above it have no gap. It counts as
-//!   distributed only as far as the copy does.
+//!   distributed as far as the copy does, and up to its last pruned message.
 //! - Deleted messages may have neither row, so the log also extends over the deleted seqs that follow, unless the
 //!   copy's epoch markers show that it never had them. The replica must have applied these deletions. If the copy is
-//!   too old to show that, they count as uncommitted in a dirty log, which must have every row above its commit index.
+//!   too old to show that, the replica treats them as uncommitted: its log becomes dirty, and gets a tombstone for each
+//!   missing row. A deleted seq is in fact committed, so a tombstone with a wrong epoch cannot win an election.
 //!
 //! The copy describes the messages that both logs have committed. The other messages are read from the log.
 
@@ -19,7 +20,7 @@ use super::target::write_senders;
 use crate::channel::limits;
 use crate::channel::log::{LogId, SeqRange, decode_row};
 use crate::ctx::{Ctx, PersistWaiter};
-use crate::ids::Position;
+use crate::ids::{ChannelKey, Position};
 use crate::output::PersistClass;
 use crate::raft::Log;
 use crate::store::limits::UNCOUNTED_RUNS_MAX;
@@ -34,6 +35,7 @@ use core::ops::ControlFlow;
 #[derive(Clone, Debug)]
 pub(super) struct StoredLog {
     pub id: LogId,
+    pub channel: ChannelKey,
     pub is_dirty: bool,
     /// The epoch markers.
     pub epochs: Log,
@@ -54,12 +56,13 @@ pub(super) struct HeadBuilder {
     last_sent: Option<u64>,
     /// The seq up to which the sender rows are complete. Those of a dirty log may lack committed, deleted messages.
     senders_to: u64,
-    /// The number of rows above the high watermark that must still be found, to rule out a gap.
-    required_rows: u64,
+    /// The deleted seqs above the `distributed` watermark for which no row has been found yet.
+    missing: SeqSet,
 }
 
-/// The finished head row or the next query. `None` if the head row cannot be rebuilt from this copy.
-type BuildStep = Option<ControlFlow<ChannelHead, Query>>;
+/// The next query, or the generation of the log once its head row is in the write batch. `None` if the head row cannot
+/// be rebuilt from this copy.
+type BuildStep = Option<ControlFlow<u64, Query>>;
 
 impl HeadBuilder {
     /// Returns a builder and its first query. `copy` has the channel number of `log`.
@@ -69,7 +72,8 @@ impl HeadBuilder {
             Some(checkpoint) => Some(Log::recover(Position::default(), checkpoint.markers, copy.end.index)),
             None => Some(log.epochs.clone()).filter(|epochs| epochs.end().epoch == copy.end.epoch),
         };
-        let builder = Self { log, head: copy, copy_epochs, last_sent: Some(0), senders_to: 0, required_rows: 0 };
+        let missing = SeqSet::default();
+        let builder = Self { log, head: copy, copy_epochs, last_sent: Some(0), senders_to: 0, missing };
         let query = builder.senders_query(ctx, None);
         (builder, query)
     }
@@ -93,8 +97,8 @@ impl HeadBuilder {
         cover!(ctx, "rebuilt log is ahead of its copy", self.head.hw > copy_hw);
         cover!(ctx, "rebuilt log extends over deleted seqs", self.log.last_row.max(last_sent) < Some(self.head.hw));
         self.senders_to = last_sent.filter(|_| self.log.is_dirty).unwrap_or(self.head.hw);
-        let first_unknown = self.keep_silent_runs(copy_hw.min(self.senders_to));
-        Some(self.read_messages(ctx, first_unknown))
+        let first_unknown = self.keep_silent_runs(copy_hw.min(self.senders_to).min(self.missing.first_inside(1) - 1));
+        self.read_messages(ctx, first_unknown)
     }
 
     fn senders_query(&self, ctx: &Ctx, after: Option<&Bytes>) -> Query {
@@ -113,21 +117,16 @@ impl HeadBuilder {
         if last_sent > Some(deleted_to) {
             return None;
         }
-        let mut hw = last_sent.unwrap_or(0).max(committed);
-        match self.shared_end(hw, deleted_to) {
-            Some(end) => hw = end,
-            None => self.required_rows = last_row.filter(|last| *is_dirty && *last >= deleted_to)? - hw,
+        let (hw, mut index) = self.extend_over_deleted(last_sent.unwrap_or(0).max(committed), deleted_to);
+        if *is_dirty || index > hw {
+            index = index.max((*last_row)?);
         }
-        let mut index = hw;
-        let mut distributed = hw;
-        if *is_dirty {
-            index = hw.max((*last_row)?);
-            distributed = hw.min(self.head.distributed);
-            // A redelivery must end at a row.
-            if distributed < index && *last_row < Some(index) {
-                return None;
-            }
+        let distributed = if *is_dirty { hw.min(self.head.distributed) } else { hw };
+        // A redelivery must end at a row.
+        if distributed < hw && *last_row < Some(hw) && !deleted.contains(hw) {
+            return None;
         }
+        self.missing = deleted.difference(&core::iter::once(1..distributed + 1).collect(), index);
         self.head.epoch = epochs.end().epoch;
         self.head.end = Position { epoch: self.head.epoch, index };
         self.head.hw = hw;
@@ -135,19 +134,17 @@ impl HeadBuilder {
         Some(())
     }
 
-    /// Returns the highest seq in `from..=to` up to which the epoch markers of the log are those of the committed
-    /// entries. The markers must be equal up to `from`. Returns `None` if the copy cannot decide.
-    fn shared_end(&self, from: u64, to: u64) -> Option<u64> {
-        if from == to {
-            return Some(to);
-        }
+    /// Returns the high watermark and the end of a log that is committed up to `from`. The seqs above `from` are
+    /// deleted up to `to`. The high watermark is below the end if the copy is too old to show their epochs.
+    fn extend_over_deleted(&self, from: u64, to: u64) -> (u64, u64) {
+        let has_markers =
+            |copy: &&Log| copy.markers().len() < LogCheckpoint::MARKERS_MAX || copy.markers()[0].1 <= from;
+        let Some(copy) = self.copy_epochs.as_ref().filter(has_markers) else { return (from, to) };
         let own = &self.log.epochs;
-        let copy = self.copy_epochs.as_ref()?;
         let boundaries = own.markers().iter().chain(copy.markers()).map(|(_, at)| *at).chain([from]);
         let diverges = |at: &u64| (from..to).contains(at) && own.epoch_of(at + 1) != copy.epoch_of(at + 1);
         let end = boundaries.filter(diverges).min().unwrap_or(to);
-        let has_markers = copy.markers().len() < LogCheckpoint::MARKERS_MAX || copy.markers()[0].1 <= from;
-        (has_markers && to.min(end + 1) <= self.head.distributed).then_some(end)
+        if to.min(end + 1) <= self.head.distributed { (end, end) } else { (from.max(self.head.distributed), to) }
     }
 
     /// Keeps the copy's silent messages up to the seq `last`. Returns the first seq that the result does not describe.
@@ -163,30 +160,54 @@ impl HeadBuilder {
         last + 1
     }
 
-    fn read_messages(&self, ctx: &Ctx, from: u64) -> ControlFlow<ChannelHead, Query> {
+    fn read_messages(&mut self, ctx: &mut Ctx, from: u64) -> BuildStep {
         let seqs = SeqRange::ascending(from, self.head.end.index);
         if seqs.len() == 0 {
-            return ControlFlow::Break(self.head.clone());
+            return self.write(ctx).map(|()| ControlFlow::Break(self.head.generation));
         }
         let sizes = &ctx.config.page_sizes;
-        ControlFlow::Continue(self.log.id.scan(seqs, sizes.log, sizes.sync_bytes as usize))
+        Some(ControlFlow::Continue(self.log.id.scan(seqs, sizes.log, sizes.sync_bytes as usize)))
     }
 
     fn on_messages(&mut self, ctx: &mut Ctx, (rows, more): Page) -> BuildStep {
         let mut records: Vec<Record> = rows.iter().map(|row| decode_row(row).ok()).collect::<Option<_>>()?;
         let last_seq = records.last().map_or(0, |record| record.seq);
         let hw = self.head.hw;
-        let uncommitted = records.iter().filter(|record| record.seq > hw).count();
-        self.required_rows = self.required_rows.saturating_sub(uncommitted as u64);
-        if !more && self.required_rows > 0 {
-            return None;
-        }
+        let found = records.iter().map(|record| record.seq).collect();
+        self.missing = self.missing.difference(&found, self.head.end.index);
         records.iter().for_each(|record| summarize_message(&mut self.head, record, hw.min(record.seq)));
         records.retain(|record| self.senders_to < record.seq && record.seq <= hw && !record.is_tombstone());
         if !records.is_empty() {
             write_senders(ctx, self.log.id, &records);
             ctx.persist(PersistWaiter::SyncOnly, PersistClass::Lazy);
         }
-        Some(if more { self.read_messages(ctx, last_seq + 1) } else { ControlFlow::Break(self.head.clone()) })
+        self.read_messages(ctx, if more { last_seq } else { self.head.end.index } + 1)
+    }
+
+    /// Adds the head row and the tombstones to the write batch. Returns `None` if too many rows are missing.
+    ///
+    /// The write must be atomic, because all rows of a quiesced log count as committed.
+    fn write(&mut self, ctx: &mut Ctx) -> Option<()> {
+        let StoredLog { id: LogId { slot, channel_no }, ref channel, ref epochs, .. } = self.log;
+        // Only distributed messages are pruned.
+        let pruned = self.missing.difference(&SeqSet::default(), self.head.hw);
+        self.head.distributed = self.head.distributed.max(pruned.last());
+        let uncommitted = self.missing.difference(&pruned, self.head.end.index);
+        let missing = uncommitted.runs().iter().cloned().flatten();
+        if missing.clone().nth(limits::REBUILD_TOMBSTONES_MAX).is_some() {
+            return None;
+        }
+        let batch = ctx.batch();
+        for seq in missing {
+            let tombstone = Record::tombstone(seq, epochs.epoch_of(seq));
+            batch.put_with(Family::Log, &keys::log(slot, channel_no, seq), |out| tombstone.encode(out));
+        }
+        if !uncommitted.runs().is_empty() {
+            batch.put(Family::Raft, &keys::dirty(slot, channel), &[]);
+            // This replica may have pruned these seqs before.
+            batch.delete(Family::Raft, &keys::pruned(slot, self.head.generation));
+        }
+        batch.put_with(Family::Raft, &keys::head(slot, channel), |out| self.head.encode(out));
+        Some(())
     }
 }

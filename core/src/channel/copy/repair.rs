@@ -153,6 +153,7 @@ impl RowJob {
                 let last_seq = |(rows, _): Page| rows.first().map_or(Some(0), |(key, _)| keys::parse_log_seq(key));
                 let log = StoredLog {
                     id: LogId { slot: self.slot, channel_no: head.channel_no },
+                    channel: self.channel.clone(),
                     is_dirty: self.is_dirty,
                     epochs: epochs?,
                     last_row: row.into_page().ok().and_then(last_seq),
@@ -184,7 +185,7 @@ impl RowJob {
         }
     }
 
-    /// Passes `page` to `builder`, and writes the head row once it is complete.
+    /// Passes `page` to `builder`, and syncs the head row once it is written.
     fn continue_rebuild(
         &mut self,
         ctx: &mut Ctx,
@@ -197,9 +198,8 @@ impl RowJob {
                 self.stage = RowStage::Rebuild(builder);
                 Some(RowAction::Load(vec![query]))
             }
-            ControlFlow::Break(head) => {
-                ctx.batch().put_with(Family::Raft, &keys::head(self.slot, &self.channel), |out| head.encode(out));
-                channels.gc.schedule_pruning(ctx, (self.slot, head.generation));
+            ControlFlow::Break(generation) => {
+                channels.gc.schedule_pruning(ctx, (self.slot, generation));
                 Some(RowAction::Sync)
             }
         }

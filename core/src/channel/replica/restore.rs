@@ -96,10 +96,12 @@ impl Channel {
         let (rows, more) = page.into_page().map_err(|_| CorruptRow)?;
         for row in rows {
             let record = decode_row(&row)?;
-            self.write.set_last_timestamp(record.timestamp_ms);
-            // The rows that hold each sender's last seq are written only together with the head row. They may therefore
-            // not reflect this entry yet.
-            self.replica.head.record_message(record.seq, &record, hw);
+            if !record.is_tombstone() {
+                self.write.set_last_timestamp(record.timestamp_ms);
+                // The rows that hold each sender's last seq are written only together with the head row. They may
+                // therefore not reflect this entry yet.
+                self.replica.head.record_message(record.seq, &record, hw);
+            }
             self.replica.tail.entries.push(Entry { index: record.seq, epoch: record.epoch, body: Body::Data(row.1) });
         }
         Ok(more)

@@ -134,9 +134,8 @@ impl Channels {
                 }
                 if record.is_tombstone() {
                     ctx.batch().put(Family::Log, &keys::log(channel.slot, channel.channel_no(), entry.index), row);
-                    // A tombstone is the placeholder for a deleted message whose content was removed from the log. That
-                    // message was already committed and distributed (pushed to its recipients). Write the head row in
-                    // the same batch, so that the replica still knows both facts after a restart.
+                    // The tombstone of a pruned message shows that it was committed and distributed. Write the head row
+                    // in the same batch, so that the replica still knows both facts after a restart.
                     channel.replica.head.request_write();
                     channel.last_active = ctx.now.mono;
                     return Ok(());

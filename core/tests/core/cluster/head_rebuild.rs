@@ -11,6 +11,7 @@ use super::{Cluster, replica};
 use crate::support::SECOND;
 use std::ops::RangeInclusive;
 use wukong_core::api::{ApiRequest, ClusterChange};
+use wukong_core::channel::limits::REBUILD_TOMBSTONES_MAX;
 use wukong_core::store::Family;
 use wukong_core::store::limits::UNCOUNTED_RUNS_MAX;
 use wukong_core::store::rows::{ChannelHead, RowFormat};
@@ -163,32 +164,72 @@ fn dirty_log_has_the_only_copy_of_acknowledged_messages() {
     assert_recovers(&mut c, 9);
 }
 
-/// Deletes message 7 before node 1 has stored that it is committed. Then replaces node 2, for which node 1 is needed.
-fn replace_after_early_deletion(keeps_row: bool) -> Cluster {
+#[test]
+fn dirty_log_has_a_deleted_message_that_no_head_row_covers() {
+    for keeps_row in [true, false] {
+        let mut c = start_with_messages(3);
+        let mut old_index = c.node(1).disk.0.clone();
+        old_index.retain(|(family, _), _| *family == Family::Index);
+        call_all(&mut c, 0, vec![message("alice", PEER, 7, 1)]);
+        send(&mut c, 0, 8..=8);
+        delete_messages(&mut c, 7, 7);
+        c.crash(2);
+        c.crash(0);
+        // Node 1 has not stored that the messages are committed.
+        c.node(1).disk.0.extend(old_index);
+        if !keeps_row {
+            let key = find_message(&mut c, 1, 7);
+            c.node(1).disk.0.remove(&key);
+        }
+        restart_and_replace(&mut c);
+        assert_recovers(&mut c, 8);
+    }
+}
+
+/// Sends and deletes the messages 7 to `last_seq`. Node 1 has none of their rows, and the head row of node 0 does not
+/// cover them. Then replaces node 2, for which node 1 is needed.
+fn replace_after_early_deletion(last_seq: usize) -> Cluster {
     let mut c = start_with_messages(3);
-    let mut old_index = c.node(1).disk.0.clone();
-    old_index.retain(|(family, _), _| *family == Family::Index);
-    send(&mut c, 0, 7..=8);
-    delete_messages(&mut c, 7, 7);
+    corrupt_head(&mut c, 1, PEER);
+    let old_head = c.node(0).disk.0[&head_key(PEER)].clone();
+    for first in (7..=last_seq).step_by(100) {
+        call_all(&mut c, 0, (first..=last_seq).take(100).map(|seq| message("alice", PEER, seq, 1)).collect());
+    }
+    delete_messages(&mut c, 7, last_seq as u64);
     c.crash(2);
     c.crash(0);
-    c.node(1).disk.0.extend(old_index);
-    if !keeps_row {
-        let key = find_message(&mut c, 1, 7);
-        c.node(1).disk.0.remove(&key);
-    }
+    c.disks[0].0.insert(head_key(PEER), old_head);
     restart_and_replace(&mut c);
     c
 }
 
 #[test]
-fn dirty_log_has_a_deleted_message_that_no_head_row_covers() {
-    assert_recovers(&mut replace_after_early_deletion(true), 8);
+fn quiesced_log_is_followed_by_deleted_messages_that_no_head_row_covers() {
+    assert_recovers(&mut replace_after_early_deletion(9), 9);
 }
 
 #[test]
-fn dirty_log_is_not_rebuilt_with_a_gap() {
-    let mut c = replace_after_early_deletion(false);
+fn pruned_message_counts_as_distributed() {
+    let mut c = start_with_messages(3);
+    let old_head = c.node(0).disk.0[&head_key(PEER)].clone();
+    send(&mut c, 0, 7..=8);
+    delete_messages(&mut c, 8, 8);
+    c.advance(QUIESCE_WAIT);
+    send(&mut c, 0, 9..=9);
+    c.crash(2);
+    c.crash(0);
+    c.disks[0].0.insert(head_key(PEER), old_head);
+    let key = find_message(&mut c, 1, 8);
+    c.node(1).disk.0.remove(&key);
+    restart_and_replace(&mut c);
+    c.wait_for(120, |c| head(c, 1).is_some());
+    assert!(head(&mut c, 1).is_some_and(|head| head.distributed >= 8));
+    c.wait_for(120, |c| (0..3).all(|n| head(c, n).is_some_and(|head| head.distributed == 9)));
+}
+
+#[test]
+fn rebuild_writes_a_limited_number_of_tombstones() {
+    let mut c = replace_after_early_deletion(REBUILD_TOMBSTONES_MAX + 8);
     c.wait_for(120, needs_operator);
     assert_eq!(head(&mut c, 1), None);
 }

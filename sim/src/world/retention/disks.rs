@@ -10,6 +10,7 @@ use crate::disk::Disk;
 use crate::state_machine::SimStateMachine;
 use crate::world::World;
 use crate::world::ground_truth::{channel_head_by_key, channel_log_by_key};
+use crate::world::triggers::slot_of_key;
 use bytes::Bytes;
 use wukong_core::ids::{ChannelKey, SlotId, slot_of};
 use wukong_core::store::hooks::DeadLetter;
@@ -79,7 +80,10 @@ impl<M: SimStateMachine> World<M> {
                 self.retention.models.iter_mut().for_each(|model| model.on_dead_letter(&mut self.coverage, &row.task));
             }
             Write::Put { family: Family::Log, key, value } => {
-                let is_repair = self.nodes[n].storage.disk.was_corrupted(Family::Log, key);
+                let head_key = self.model_for_log_key(n, key).map(|(m, _)| keys::head(slot_of_key(key), &m.key));
+                let disk = &self.nodes[n].storage.disk;
+                let is_rebuilt = head_key.is_some_and(|head_key| disk.was_corrupted(Family::Raft, &head_key));
+                let is_repair = is_rebuilt || disk.was_corrupted(Family::Log, key);
                 let Some((model, head)) = self.model_for_log_key(n, key) else { return Ok(()) };
                 let seq = keys::parse_log_seq(key).unwrap_or_default();
                 let record = Record::decode(seq, &Bytes::copy_from_slice(value)).map_err(|_| "corrupt log row")?;
