@@ -5,7 +5,7 @@
 //!
 //! The fault spares each row whose corruption the cluster is not designed to survive (docs/internals/membership.md).
 
-use super::ground_truth::{channel_head_by_key, channels_on_disk};
+use super::ground_truth::{channel_head, channels_on_disk};
 use super::quorums::{CommittedMessage, ReplicaLog};
 use super::{Event, Phase, World};
 use crate::disk::Corruption;
@@ -59,13 +59,13 @@ impl<M: SimStateMachine> World<M> {
         let slots = self.scenario.node.slots;
         let slot = slot_of(&channel.id, slots);
         let disk = &self.nodes[n].storage.disk;
-        let Some(head) = channel_head_by_key(disk, slots, channel) else { return false };
+        let Some(head) = channel_head(disk, slots, channel) else { return false };
         let is_durable =
             disk.row(Family::Raft, &keys::head(slot, channel)).is_some_and(|r| r.batch_no <= disk.synced());
         let is_dirty = disk.row(Family::Raft, &keys::dirty(slot, channel)).is_some();
         let needs_description = is_log_corrupt || self.deleted_seqs(channel).last() > 0;
         let is_source = |other: usize| {
-            let copy = channel_head_by_key(&self.nodes[other].storage.disk, slots, channel);
+            let copy = channel_head(&self.nodes[other].storage.disk, slots, channel);
             other != n
                 && self.has_intact_head(other, channel)
                 && copy.is_some_and(|copy| !needs_description || copy.distributed >= head.end.index)
@@ -166,7 +166,7 @@ impl<M: SimStateMachine> World<M> {
     fn intact_row(&self, n: usize, (channel, message): &ChannelMessage) -> Option<[u8; 18]> {
         let disk = &self.nodes[n].storage.disk;
         let slots = self.scenario.node.slots;
-        let head = channel_head_by_key(disk, slots, channel)?;
+        let head = channel_head(disk, slots, channel)?;
         let key = keys::log(slot_of(&channel.id, slots), head.channel_no, message.seq);
         let is_synced = disk.row(Family::Log, &key)?.batch_no <= disk.synced();
         (is_synced

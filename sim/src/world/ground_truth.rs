@@ -45,15 +45,9 @@ impl LogLocationCache {
     }
 }
 
-/// Reads the head row of `channel` from `disk`. Returns `None` if the row is missing or corrupt.
-#[must_use]
-pub fn channel_head(disk: &Disk, history: &History, slots: u16, channel: ChannelIx) -> Option<ChannelHead> {
-    channel_head_by_key(disk, slots, &history.channels[channel as usize].key)
-}
-
 /// Reads the head row of the channel with this key. Returns `None` if the row is missing or corrupt.
 #[must_use]
-pub fn channel_head_by_key(disk: &Disk, slots: u16, key: &ChannelKey) -> Option<ChannelHead> {
+pub fn channel_head(disk: &Disk, slots: u16, key: &ChannelKey) -> Option<ChannelHead> {
     let row = disk.row(Family::Raft, &keys::head(slot_of(&key.id, slots), key))?;
     ChannelHead::decode(&row.value).ok()
 }
@@ -71,25 +65,12 @@ pub fn channels_on_disk(disk: &Disk, slots: u16) -> Vec<ChannelKey> {
     (0..slots).flat_map(channels_in_slot).collect()
 }
 
-/// Reads the log of `channel` in seq order. The log is empty if the channel has no head row.
-///
-/// # Errors
-/// Returns a description of the first corrupt row.
-pub(crate) fn channel_log(
-    disk: &Disk,
-    history: &History,
-    slots: u16,
-    channel: ChannelIx,
-) -> Result<Vec<Record>, String> {
-    channel_log_by_key(disk, slots, &history.channels[channel as usize].key)
-}
-
 /// Reads the log of the channel with this key in seq order. The log is empty if the channel has no head row.
 ///
 /// # Errors
 /// Returns a description of the first corrupt row.
-pub(crate) fn channel_log_by_key(disk: &Disk, slots: u16, key: &ChannelKey) -> Result<Vec<Record>, String> {
-    let Some(head) = channel_head_by_key(disk, slots, key) else { return Ok(Vec::new()) };
+pub(crate) fn channel_log(disk: &Disk, slots: u16, key: &ChannelKey) -> Result<Vec<Record>, String> {
+    let Some(head) = channel_head(disk, slots, key) else { return Ok(Vec::new()) };
     let slot = slot_of(&key.id, slots);
     let from = keys::log(slot, head.channel_no, 0);
     let to = keys::log(slot, head.channel_no, u64::MAX);
@@ -116,9 +97,9 @@ impl<M: SimStateMachine> World<M> {
         if let Some(Some(location)) = self.nodes[n].log_locations.by_channel.get(channel as usize) {
             return Some(*location);
         }
-        let slot = slot_of(&self.history.channels[channel as usize].key.id, self.scenario.node.slots);
-        let channel_no =
-            channel_head(&self.nodes[n].storage.disk, &self.history, self.scenario.node.slots, channel)?.channel_no;
+        let key = &self.history.channels[channel as usize].key;
+        let slot = slot_of(&key.id, self.scenario.node.slots);
+        let channel_no = channel_head(&self.nodes[n].storage.disk, self.scenario.node.slots, key)?.channel_no;
         set_or_grow(&mut self.nodes[n].log_locations.by_channel, channel, Some((slot, channel_no)));
         Some((slot, channel_no))
     }
@@ -410,13 +391,13 @@ impl<M: SimStateMachine> World<M> {
     /// # Errors
     /// Returns a description of the first corrupt row.
     pub(crate) fn majority_log(&self, channel: ChannelIx) -> Result<Vec<Record>, String> {
-        let log_on_node =
-            |node: &Node<M>| channel_log(&node.storage.disk, &self.history, self.scenario.node.slots, channel);
+        let key = &self.history.channels[channel as usize].key;
+        let log_on_node = |node: &Node<M>| channel_log(&node.storage.disk, self.scenario.node.slots, key);
         let mut logs = self.nodes.iter().map(log_on_node).collect::<Result<Vec<_>, _>>()?;
         if logs.len() == 1 {
             return Ok(logs.remove(0));
         }
-        let config = self.config_for(&self.history.channels[channel as usize].key.id);
+        let config = self.config_for(&key.id);
         let majority_record = |index: usize| {
             let rows = logs.iter().filter_map(|log| log.get(index));
             let is_on_majority = |r: &&Record| {
@@ -431,8 +412,9 @@ impl<M: SimStateMachine> World<M> {
 /// Returns the highest seq of `channel` on `disk`, or 0 if the log is empty or missing.
 #[must_use]
 pub fn last_stored_seq(disk: &Disk, history: &History, slots: u16, channel: ChannelIx) -> u64 {
-    let Some(head) = channel_head(disk, history, slots, channel) else { return 0 };
-    let slot = slot_of(&history.channels[channel as usize].key.id, slots);
+    let key = &history.channels[channel as usize].key;
+    let Some(head) = channel_head(disk, slots, key) else { return 0 };
+    let slot = slot_of(&key.id, slots);
     let from = keys::log(slot, head.channel_no, 0);
     let to = keys::log(slot, head.channel_no, u64::MAX);
     let last = disk.rows(Family::Log, &from, &to).next_back();

@@ -11,7 +11,7 @@
 //! that it has already pruned. A row may be redacted on only one of the two.
 
 use super::World;
-use super::ground_truth::channel_head_by_key;
+use super::ground_truth::channel_head;
 use crate::disk::Disk;
 use crate::state_machine::SimStateMachine;
 use bytes::Bytes;
@@ -58,7 +58,7 @@ struct StoredLog<'a> {
 impl<'a> StoredLog<'a> {
     fn open(disk: &'a Disk, slots: u16, key: &ChannelKey) -> Self {
         let slot = slot_of(&key.id, slots);
-        let head = channel_head_by_key(disk, slots, key);
+        let head = channel_head(disk, slots, key);
         let is_quiesced = head.is_some() && disk.row(Family::Raft, &keys::dirty(slot, key)).is_none();
         // No log has the channel number 0, so a missing log has no rows.
         Self { disk, slot, head: head.unwrap_or_default(), is_quiesced }

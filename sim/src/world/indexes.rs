@@ -11,7 +11,7 @@
 //! A channel's *head row* summarizes its log. The channel is *dirty* while its head row may be behind the log.
 
 use super::World;
-use super::ground_truth::{channel_head_by_key, channel_log_by_key, channels_on_disk};
+use super::ground_truth::{channel_head, channel_log, channels_on_disk};
 use super::triggers::slot_of_key;
 use crate::disk::Disk;
 use crate::state_machine::SimStateMachine;
@@ -84,7 +84,7 @@ impl<M: SimStateMachine> World<M> {
         let mut expected: BTreeMap<Bytes, (Bytes, RowOrigin)> = BTreeMap::new();
         let mut senders: BTreeMap<Bytes, SenderSeqs> = BTreeMap::new();
         for channel in &channels {
-            let Some(head) = channel_head_by_key(disk, slots, channel) else { continue };
+            let Some(head) = channel_head(disk, slots, channel) else { continue };
             let slot = slot_of(&channel.id, slots);
             let channel_no = head.channel_no;
             let origin = RowOrigin { kind: "identity row", channel: &channel.id, seq: 0 };
@@ -94,7 +94,7 @@ impl<M: SimStateMachine> World<M> {
             let sender_rows_exact_to = if is_clean { head.end.index } else { head.hw };
             let deleted = self.deleted_seqs(channel);
             let mut seq = 0;
-            for r in channel_log_by_key(disk, slots, channel)?.iter().filter(|r| !r.is_tombstone()) {
+            for r in channel_log(disk, slots, channel)?.iter().filter(|r| !r.is_tombstone()) {
                 let expected_seq = deleted.first_outside(seq + 1);
                 seq = r.seq;
                 if seq > expected_seq {

@@ -73,7 +73,7 @@ pub enum ToClient {
 }
 
 /// Both ends of a client connection.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct ClientConn {
     /// Index of the device that opened the connection.
     pub device: u32,
@@ -196,10 +196,7 @@ impl<M: SimStateMachine> World<M> {
             opened: self.now,
             flag: d.flag,
             device_id: d.id.clone(),
-            token: None,
-            peak_buffered: 0,
-            buffered_since: 0,
-            buffered_push_bytes: 0,
+            ..ConnInfo::default()
         });
         self.conns.push(ClientConn {
             device,
@@ -207,39 +204,11 @@ impl<M: SimStateMachine> World<M> {
             shard,
             incarnation,
             client_open: true,
-            server_open: false,
-            closing: false,
             version: d.version,
             json: d.json,
-            expected_errors: 0,
-            logged_in: false,
-            keys: None,
-            session: None,
-            frozen: false,
-            deferred_inputs: 0,
-            wrong_token: false,
-            expected_refusal: None,
-            has_sent_end: false,
             last_input_at: self.now,
-            input_ended: false,
-            to_server: VecDeque::new(),
-            last_server_arrival: 0,
-            to_client: VecDeque::new(),
-            last_client_arrival: 0,
-            deferred_arrivals: 0,
             socket_buffer_free: self.socket_buffer_size(),
-            blocked_bytes: 0,
-            uncredited_bytes: 0,
-            credited_bytes: 0,
-            server_written: 0,
-            server_drained: 0,
-            undrained_writes: VecDeque::new(),
-            pending_credit: 0,
-            credit_scheduled: false,
-            markers: VecDeque::new(),
-            client_written: 0,
-            server_read: 0,
-            client_buffer: BytesMut::new(),
+            ..ClientConn::default()
         });
         if self.is_event_log_enabled() {
             self.log_event(format_args!("{} opens", self.history.show_conn(ix)));

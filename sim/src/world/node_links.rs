@@ -36,7 +36,7 @@ pub struct Packet {
 /// The link between two nodes.
 ///
 /// Side 0 is the node with the lower index. Direction 0 goes from side 0 to side 1, and direction 1 goes back.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct NodeLink {
     /// Indexes of the two nodes, in ascending order.
     pub endpoints: [usize; 2],
@@ -75,23 +75,7 @@ impl NodeLink {
     /// Creates a disconnected link between nodes `a` and `b`, where `a < b`.
     #[must_use]
     pub fn new(a: usize, b: usize) -> Self {
-        Self {
-            endpoints: [a, b],
-            session: 0,
-            up: false,
-            notified_up: [false; 2],
-            peer_incarnation: [0; 2],
-            partitions: [0; 2],
-            shard_msg_blocks: [0; 2],
-            blocked_shard_msgs: Default::default(),
-            size_limits: Default::default(),
-            stalled_until: 0,
-            last_arrivals: [[0; LinkClass::ALL.len()]; 2],
-            delivered_at: [0; 2],
-            blocked_packets: [VecDeque::new(), VecDeque::new()],
-            bulk_bytes: [0; 2],
-            reset_session: 0,
-        }
+        Self { endpoints: [a, b], ..Self::default() }
     }
 
     pub(crate) const fn is_partitioned(&self) -> bool {

@@ -5,7 +5,7 @@
 //! installation or the deletion of a replica, and again while the channels recover. At the end of a run, later
 //! replication would already have repaired a wrong log.
 
-use super::ground_truth::channel_head_by_key;
+use super::ground_truth::channel_head;
 use super::membership::SlotConfig;
 use super::{Event, World};
 use crate::disk::{Disk, Row};
@@ -41,7 +41,7 @@ pub(super) struct ReplicaLog {
 impl ReplicaLog {
     /// Reads the log of `channel` from `disk`. A missing log is empty.
     pub fn read(disk: &Disk, slots: u16, channel: &ChannelKey, message: CommittedMessage) -> Self {
-        let Some(head) = channel_head_by_key(disk, slots, channel) else { return Self::default() };
+        let Some(head) = channel_head(disk, slots, channel) else { return Self::default() };
         // The key of an epoch marker has the layout of a log key, with the epoch in place of the seq.
         let key = |number| keys::log(slot_of(&channel.id, slots), head.channel_no, number);
         let from = key(0);

@@ -551,10 +551,8 @@ impl<M: SimStateMachine> World<M> {
     fn check_heads(&mut self, n: usize) {
         for channel in 0..self.history.channels.len() as u32 {
             let disk = &self.nodes[n].storage.disk;
-            let Some(head) = super::ground_truth::channel_head(disk, &self.history, self.scenario.node.slots, channel)
-            else {
-                continue;
-            };
+            let key = &self.history.channels[channel as usize].key;
+            let Some(head) = super::ground_truth::channel_head(disk, self.scenario.node.slots, key) else { continue };
             let end = |node: usize| {
                 last_stored_seq(&self.nodes[node].storage.disk, &self.history, self.scenario.node.slots, channel)
             };

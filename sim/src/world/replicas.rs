@@ -291,7 +291,8 @@ impl<M: SimStateMachine> World<M> {
         }
         (0..self.history.channels.len() as ChannelIx).find_map(|channel| {
             let ids = |n: usize| {
-                let log = channel_log(&self.nodes[n].storage.disk, &self.history, self.scenario.node.slots, channel);
+                let key = &self.history.channels[channel as usize].key;
+                let log = channel_log(&self.nodes[n].storage.disk, self.scenario.node.slots, key);
                 log.unwrap_or_default().into_iter().map(|r| r.message_id).collect::<Vec<_>>()
             };
             let voters = self.config_for(&self.history.channels[channel as usize].key.id).voters;

@@ -233,14 +233,13 @@ impl<M: SimStateMachine> World<M> {
             let channel = i.channel;
             let msg_no = i.msg_no.clone();
             let defect = i.defect;
+            let from = i.from as usize;
             match channel {
                 // A non-persistent message has no row to check.
                 Some(_) if i.flags.no_persist() && matches!(defect, SendDefect::None) => {}
                 Some(channel) if !matches!(defect, SendDefect::Signature | SendDefect::Size) => {
                     let record = self.check_message_durable(channel, ack.message_seq, ack.message_id, &mut violations);
-                    if record.is_some_and(|r| {
-                        r.client_msg_no != msg_no || r.from_uid != self.history.users[sender_index(self, intent)]
-                    }) {
+                    if record.is_some_and(|r| r.client_msg_no != msg_no || r.from_uid != self.history.users[from]) {
                         violations.0 |= ViolationFlags::ROW_MISMATCH;
                     }
                     // When the first message of a person channel is acknowledged, the memberships of its users must be
@@ -338,8 +337,4 @@ impl<M: SimStateMachine> World<M> {
         }
         lost.into_iter().for_each(|call| self.on_call_ended(call));
     }
-}
-
-fn sender_index<M>(world: &World<M>, intent: u32) -> usize {
-    world.history.intents[intent as usize].from as usize
 }

@@ -50,11 +50,6 @@ impl BackendState {
     }
 }
 
-/// Returns the channel key under which a user's flags, deny list and allow list are stored.
-fn user_channel_key(uid: &Text) -> ChannelKey {
-    ChannelKey { id: uid.clone(), kind: t::PERSON }
-}
-
 impl<M: SimStateMachine> World<M> {
     /// Runs one random action of backend `index` and schedules the next one.
     pub(crate) fn on_backend_action(&mut self, index: usize) {
@@ -224,7 +219,7 @@ impl<M: SimStateMachine> World<M> {
         let uids = self.random_uids(index);
         let list = if self.backends[index].rng.chance(500) { ListKind::Denied } else { ListKind::Allowed };
         let build_request =
-            |change| ApiRequest::ChangeList(ChangeList { channel: user_channel_key(&uid), list, change });
+            |change| ApiRequest::ChangeList(ChangeList { channel: channel::person_key(&uid), list, change });
         let undo = build_request(ListChange::Remove(uids.clone()));
         let change = if self.backends[index].rng.chance(100) { ListChange::Set(uids) } else { ListChange::Add(uids) };
         let request = build_request(change);
@@ -240,7 +235,7 @@ impl<M: SimStateMachine> World<M> {
         let allow_stranger = rng.chance(400);
         let whitelist_only = rng.chance(self.scenario.backends[index].whitelist_only);
         let flags = ChannelFlags { ban, send_ban, allow_stranger, whitelist_only, ..ChannelFlags::default() };
-        self.set_flags_with_undo(index, user_channel_key(&uid), flags);
+        self.set_flags_with_undo(index, channel::person_key(&uid), flags);
     }
 
     fn change_system_uids(&mut self, index: usize) {

@@ -3,7 +3,7 @@
 
 use crate::state_machine::SimStateMachine;
 use crate::world::World;
-use crate::world::ground_truth::channel_log_by_key;
+use crate::world::ground_truth::channel_log;
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -104,7 +104,7 @@ impl<M: SimStateMachine> World<M> {
         let replaced = BTreeSet::from_iter(self.requested_updates().filter_map(|(id, acked)| acked.then_some(id)));
         self.history.requests.stored.keys().find_map(|key| {
             self.config_for(&key.id).voters.iter().find_map(|n| {
-                let log = channel_log_by_key(&self.nodes[n].storage.disk, self.scenario.node.slots, key).ok()?;
+                let log = channel_log(&self.nodes[n].storage.disk, self.scenario.node.slots, key).ok()?;
                 let record = log.iter().find(|r| replaced.contains(&r.message_id) && r.payload != REDACTED_PAYLOAD)?;
                 Some(format!("n{n} still has the replaced payload of message {} of {}", record.seq, key.id))
             })

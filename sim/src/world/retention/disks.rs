@@ -9,7 +9,7 @@ use super::model::ChannelModel;
 use crate::disk::Disk;
 use crate::state_machine::SimStateMachine;
 use crate::world::World;
-use crate::world::ground_truth::{channel_head_by_key, channel_log_by_key};
+use crate::world::ground_truth::{channel_head, channel_log};
 use crate::world::triggers::slot_of_key;
 use bytes::Bytes;
 use wukong_core::ids::{ChannelKey, SlotId, slot_of};
@@ -56,7 +56,7 @@ impl<M: SimStateMachine> World<M> {
         let disk = &self.nodes[n].storage.disk;
         let slots = self.scenario.node.slots;
         self.retention.models.iter_mut().find_map(|model| {
-            let head = channel_head_by_key(disk, slots, &model.key)?;
+            let head = channel_head(disk, slots, &model.key)?;
             // The first 10 bytes of a log key are the slot and the channel number.
             (keys::log(slot_of(&model.key.id, slots), head.channel_no, 0)[..10] == key[..10]).then_some((model, head))
         })
@@ -159,7 +159,7 @@ fn check_prunable(model: &ChannelModel, head: &ChannelHead, seq: u64) -> Result<
 }
 
 fn find_disk_mismatch(disk: &Disk, slots: u16, slot: SlotId, model: &ChannelModel) -> Option<String> {
-    let log = channel_log_by_key(disk, slots, &model.key).unwrap_or_default();
+    let log = channel_log(disk, slots, &model.key).unwrap_or_default();
     if let Some(record) = log.iter().find(|record| model.deleted.contains(record.seq)) {
         return Some(format!("still has message {}", record.seq));
     }

@@ -3,7 +3,7 @@
 use super::{Entry, Kind};
 use crate::state_machine::{ChannelStatus, SimStateMachine};
 use crate::world::World;
-use crate::world::ground_truth::{channel_head_by_key, channels_on_disk};
+use crate::world::ground_truth::{channel_head, channels_on_disk};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_check::history::Subject;
@@ -162,7 +162,7 @@ impl<M: SimStateMachine> World<M> {
         let disk = &self.nodes[n].storage.disk;
         let slots = self.scenario.node.slots;
         for channel in channels_on_disk(disk, slots) {
-            let Some(head) = channel_head_by_key(disk, slots, &channel) else { continue };
+            let Some(head) = channel_head(disk, slots, &channel) else { continue };
             logs.channels.insert((n, log_prefix(&keys::log(slot_of(&channel.id, slots), head.channel_no, 0))), channel);
         }
     }
