@@ -1,7 +1,7 @@
 //! Sending messages through the API (http-api 4.1, 4.2).
 
 use super::{Failure, INVALID, Reply, Result, Rule, ensure, expect, limit, require};
-use crate::history::requests::{RequestCall, SPAM_REASON, is_spam};
+use crate::history::requests::{RequestCall, SPAM_REASON, UNKNOWN_OUTCOME_TIMEOUT, is_spam};
 use crate::model::execution::Model;
 use crate::model::state::{Channel, Log, Member};
 use std::collections::BTreeSet;
@@ -65,6 +65,22 @@ fn expect_content(record: &Record, send: &SendRequest) -> Result {
     expect("is_silent and by_backend", (record.is_silent, record.by_backend), (!send.flags.red_dot(), !send.check))
 }
 
+/// Returns whether a concurrent call has the deduplication key of `send` and another payload. It holds the key while
+/// it is in progress, even if its message is never stored (semantics 4.8.3).
+fn is_key_contested(m: &Model<'_>, send: &SendRequest, key: &ChannelKey) -> bool {
+    let (from, to) = m.context.window;
+    let conflicts = |call: &RequestCall| {
+        let ApiRequest::Send(other) = &call.request else { return false };
+        let ended =
+            || m.oracle.faults.deadline(call.ended, if call.has_failed() { UNKNOWN_OUTCOME_TIMEOUT } else { 0 });
+        other.client_msg_no == send.client_msg_no
+            && other.payload != send.payload
+            && (sender(other), destination(other)) == (sender(send), Ok(key.clone()))
+            && from <= ended()
+    };
+    !send.client_msg_no.is_empty() && m.h.requests.calls.iter().take_while(|call| call.started <= to).any(conflicts)
+}
+
 /// Authorizes and stores a message. `result` is the response, if the outcome is known.
 fn submit(m: &Model<'_>, send: &SendRequest, key: &ChannelKey, result: Option<&SendResult>) -> Result {
     let from_uid = sender(send);
@@ -88,6 +104,7 @@ fn submit(m: &Model<'_>, send: &SendRequest, key: &ChannelKey, result: Option<&S
             require(earlier.record.payload == send.payload, ReasonCode::IDEMPOTENCY_CONFLICT)?;
             earlier
         } else {
+            require(!is_key_contested(m, send, key) || m.either(), ReasonCode::IDEMPOTENCY_CONFLICT)?;
             intercept()?;
             let seq = log.len() as u64 + 1;
             let written = m.h.requests.stored.get(key).and_then(|log| log.get(&seq)).into_iter().flatten();
