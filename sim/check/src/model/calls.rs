@@ -166,10 +166,7 @@ impl<'a> Pending<'a> {
             are_unknown && !other.has_ended && other.part == part && other.call.request == operation.call.request
         };
         let attempts = Vec::from_iter(self.operations.values_mut().filter(is_attempt));
-        let request = &operation.call.request;
-        // Each attempt of an upload can be charged to the quota.
-        let adds_up = matches!(request, ApiRequest::CreateFile(_)) || rules::send::adds_message_per_attempt(request);
-        if attempts.len() >= 2 && !adds_up {
+        if attempts.len() >= 2 && !rules::counts_attempts(&operation.call.request) {
             for attempt in attempts {
                 attempt.window.1 = attempt.window.1.max(operation.window.1);
                 attempt.deferred_until = attempt.deferred_until.max(operation.deferred_until);

@@ -3,7 +3,9 @@
 use crate::clock::{MS, SEC};
 use crate::history::History;
 use crate::history::requests::RequestCall;
-use wukong_api::api::{ApiRequest, ApiResponse, ChangeSystemUids, SetChannel, SetToken, SystemUids};
+use wukong_api::api::{
+    ApiRequest, ApiResponse, ChangeSystemUids, SendBanVersion, SetChannel, SetSendBan, SetToken, SystemUids,
+};
 use wukong_api::error::Refusal;
 use wukong_api::ids::channel::person_key;
 use wukong_api::store::lists::ChannelFlags;
@@ -63,6 +65,16 @@ fn unknown_outcome_is_decided_once() {
     for (first, second) in [(false, false), (true, true), (false, true), (true, false)] {
         let calls = [add_account(10, 20, None), list_accounts(LATER_MS, first), list_accounts(LATER_MS + 10, second)];
         assert_eq!(is_accepted(&calls), first == second);
+    }
+}
+
+#[test]
+fn each_failed_attempt_can_increase_a_version() {
+    let ban = |send_ban| SetSendBan { channel: person_key(&ANN.into()), send_ban, expected_version: None }.into();
+    for (version, is_possible) in [(7, true), (9, false)] {
+        let mut calls = Vec::from_iter((0..6).map(|at| (at, at + 1, ban(at % 2 == 0), None)));
+        calls.push((LATER_MS, LATER_MS + 1, ban(true), Some(ApiResponse::SendBanVersion(SendBanVersion(version)))));
+        assert_eq!(is_accepted(&calls), is_possible);
     }
 }
 

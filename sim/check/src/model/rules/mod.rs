@@ -129,6 +129,16 @@ macro_rules! dispatch {
 
 wukong_api::with_api_requests!(dispatch);
 
+/// Returns whether each attempt of `request` can add a message, use a quota or increase a version.
+pub(super) fn counts_attempts(request: &ApiRequest) -> bool {
+    match request {
+        ApiRequest::Send(send) => send.client_msg_no.is_empty(),
+        ApiRequest::SetChannel(set) => !set.flags.keep_send_ban,
+        ApiRequest::SetSendBan(set) => set.expected_version.is_none(),
+        _ => matches!(request, ApiRequest::SendBatch(_) | ApiRequest::CreateFile(_) | ApiRequest::CreateGroup(_)),
+    }
+}
+
 /// Returns whether the rate limit of new chats was so low during `call` that the generated requests can exceed it.
 fn has_low_limits(h: &History, call: &RequestCall) -> bool {
     let mut faults = h.faults.iter().filter(|(kind, ..)| *kind == FaultKind::LowLimits);

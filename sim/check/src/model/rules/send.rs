@@ -18,14 +18,6 @@ pub(super) fn waits(send: &SendRequest) -> bool {
     send.wait || send.check
 }
 
-/// Returns whether `request` sends messages without a `client_msg_no`, which the server cannot deduplicate.
-pub(in crate::model) fn adds_message_per_attempt(request: &ApiRequest) -> bool {
-    match request {
-        ApiRequest::Send(send) => send.client_msg_no.is_empty(),
-        request => matches!(request, ApiRequest::SendBatch(_)),
-    }
-}
-
 /// Returns whether the outcome of some message of a batch is unknown.
 pub(super) fn has_unknown_result(call: &RequestCall) -> bool {
     let Some(ApiResponse::SentBatch(failed)) = &call.response else { return false };
