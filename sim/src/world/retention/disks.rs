@@ -90,7 +90,10 @@ impl<M: SimStateMachine> World<M> {
                 let longest = model.written_sizes.entry(seq).or_default();
                 *longest = (record.payload.len() as u64).max(*longest);
                 // A row repair replaces a deleted message even if the replica does not know that it is distributed.
-                if record.is_tombstone() && !(is_repair && model.deleted.contains(seq)) {
+                // Its tombstone is then replicated like any other entry.
+                if record.is_tombstone() && is_repair && model.deleted.contains(seq) {
+                    model.repair_tombstones.push(seq);
+                } else if record.is_tombstone() && !model.repair_tombstones.contains(&seq) {
                     // A follower receives a tombstone in place of a message that the leader has pruned, so the rules
                     // for pruning apply.
                     check_prunable(model, &head, seq)?;

@@ -68,6 +68,8 @@ pub struct ChannelModel {
     pub has_erasure: bool,
     /// For each seq, the time at which the response to an erasure confirmed its deletion.
     confirmed_erased_at: BTreeMap<u64, u64>,
+    /// The deleted seqs for which a row repair has written a tombstone on any node.
+    pub repair_tombstones: Vec<u64>,
     pub content: ContentModel,
     /// The seqs that the restore has skipped. Empty except in the restored channel.
     pub skipped: std::ops::Range<u64>,
@@ -98,6 +100,7 @@ impl ChannelModel {
             confirmed_deleted_at: BTreeMap::new(),
             has_erasure: false,
             confirmed_erased_at: BTreeMap::new(),
+            repair_tombstones: Vec::new(),
             content: ContentModel::default(),
             skipped: 0..0,
         }
