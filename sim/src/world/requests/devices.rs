@@ -117,7 +117,7 @@ impl<M: SimStateMachine> World<M> {
     }
 
     fn record_chat_frame(&mut self, conn: ConnIx, frame: Frame) {
-        self.log_event(format_args!("conn {conn}: {frame:?}"));
+        self.trace_chat_frame(conn, &frame);
         self.history.requests.frames.push((self.now, conn, frame));
     }
 

@@ -5,7 +5,7 @@ use crate::state_machine::SimStateMachine;
 use crate::world::World;
 use wukong_check::history::payloads::tag;
 use wukong_check::history::{ConnIx, Event, IntentIx, SendDefect, Subject, ViolationFlags};
-use wukong_proto::{ReasonCode, Text};
+use wukong_proto::{Frame, ReasonCode, Text};
 
 /// Formats the checks that failed when a frame was written.
 fn failed_checks(flags: ViolationFlags) -> String {
@@ -33,6 +33,15 @@ impl<M: SimStateMachine> World<M> {
     /// Creates an entry for something that a node sends to the client of `conn`.
     fn server_entry(&self, kind: Kind, conn: ConnIx, text: &str) -> Entry {
         self.client_entry(kind, conn, "").response(text.to_owned())
+    }
+
+    /// Adds a frame of the request workload to the event log, and to the timeline if it is a RECV.
+    pub(in crate::world) fn trace_chat_frame(&mut self, conn: ConnIx, frame: &Frame) {
+        self.log_event(format_args!("conn {conn}: {frame:?}"));
+        if let (Frame::Recv(recv), Some(_)) = (frame, &self.timeline) {
+            let text = format!("RECV id {}: seq {} of {}", recv.message_id, recv.message_seq, recv.channel_id);
+            self.add_entry(self.server_entry(Kind::Message, conn, &text).about([Subject::MessageId(recv.message_id)]));
+        }
     }
 
     pub(super) fn describe_connect(&self, conn: ConnIx) -> Entry {
