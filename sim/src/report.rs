@@ -62,7 +62,7 @@ pub fn format_failure(scenario: &Scenario, outcome: &Outcome, file: &Path) -> St
         Nanos(outcome.simulated_ns / 1_000_000_000 * 1_000_000_000).show(),
         outcome.trace_hash
     );
-    let _ = writeln!(out, "  page:   {}", write_page(scenario, outcome));
+    let _ = writeln!(out, "  page:   {}", write_page(scenario, outcome, file));
     let _ = writeln!(out, "  replay: sim replay {}", file.display());
     let _ = writeln!(out, "  shrink: sim shrink {}", file.display());
     out
@@ -77,11 +77,13 @@ pub fn failure_path(scenario: &Scenario, violation: &Violation) -> PathBuf {
     folder.join(format!("{}-{:x}", violation.invariant.to_lowercase(), scenario.seed))
 }
 
-/// Writes the page for the earliest violation of a run. Returns its path, or the reason why there is no page.
+/// Writes the page for the earliest violation of a run of the scenario in `file`. Returns its path, or the reason why
+/// there is no page.
 #[must_use]
-pub fn write_page(scenario: &Scenario, outcome: &Outcome) -> String {
+pub fn write_page(scenario: &Scenario, outcome: &Outcome, file: &Path) -> String {
     let Some(violation) = outcome.earliest_violation() else { return "none, because the run passed".to_owned() };
-    let path = failure_path(scenario, violation).with_extension("html");
+    let extension = if file.to_string_lossy().ends_with(".shrunk.scn") { "shrunk.html" } else { "html" };
+    let path = failure_path(scenario, violation).with_extension(extension);
     match crate::page::write(scenario, violation, &path) {
         Ok(()) => path.display().to_string(),
         Err(error) => format!("failed to write {}: {error}", path.display()),

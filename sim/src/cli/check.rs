@@ -43,7 +43,7 @@ fn run(text: &str, offset: u64) -> Result<BTreeMap<String, u64>> {
         let scenario = Scenario::parse(text).map(|s| Scenario { seed: s.seed.wrapping_add(offset), ..s })?;
         let o = run_catching_panics::<wukong_core::Shard>(&scenario, Default::default());
         if !o.violations.is_empty() {
-            println!("page: {}", crate::report::write_page(&scenario, &o));
+            println!("page: {}", crate::report::write_page(&scenario, &o, Path::new("")));
         }
         let ended = o.coverage.count("change ended");
         let changes = scenario.changes.len() as u64;

@@ -158,7 +158,7 @@ pub fn sweep(seeds: u64, generator: GeneratorOptions, options: SweepOptions) -> 
             Ok(path) if options.keep_going => {
                 let v = &outcome.violations[0];
                 let message: String = v.message.chars().take(200).collect();
-                let page = report::write_page(&scenario, outcome);
+                let page = report::write_page(&scenario, outcome, &path);
                 println!("FAILED {} seed {seed}: {message}  {}  {page}", v.invariant, path.display());
             }
             Ok(path) => print!("{}", report::format_failure(&scenario, outcome, &path)),
