@@ -89,7 +89,7 @@ enum Command {
         #[arg(long)]
         print_from: Option<u64>,
         /// Number of the last input to print
-        #[arg(long, default_value_t = u64::MAX)]
+        #[arg(long, default_value_t = u64::MAX, requires = "print_from")]
         print_to: u64,
     },
     /// Minimize a failing scenario, print the result, and write its page
@@ -130,7 +130,7 @@ enum Command {
         #[arg(long)]
         print_from: Option<u64>,
         /// Number of the last input to print
-        #[arg(long, default_value_t = u64::MAX)]
+        #[arg(long, default_value_t = u64::MAX, requires = "print_from")]
         print_to: u64,
     },
 }
@@ -186,6 +186,7 @@ mod tests {
             "sim run --nodes 0",
             "sim run --nodes 10",
             "sim run FILE --seed 5",
+            "sim replay FILE --print-to 5",
         ] {
             assert!(Args::try_parse_from(line.split(' ')).is_err(), "{line}");
         }

@@ -88,6 +88,7 @@ pub fn run_and_report(scenario: &Scenario, path: &Path, options: RunOptions, all
     let outcome = run_catching_panics::<Shard>(scenario, options);
     if outcome.violations.is_empty() {
         println!("{}", summary(scenario, &outcome));
+        warnings(scenario, &outcome).iter().for_each(|warning| println!("  warning: {warning}"));
         for (oracle, cases) in &outcome.checks {
             println!("  {oracle:<21} checked {}, exempted {}", cases.checked, cases.exempted);
         }
@@ -97,6 +98,25 @@ pub fn run_and_report(scenario: &Scenario, path: &Path, options: RunOptions, all
     print!("{}", report::format_failure(scenario, &outcome, path));
     print!("{}", if all_counters { report::format_coverage(&outcome.coverage, true) } else { String::new() });
     false
+}
+
+/// Describes the faults and changes of a scenario that had no effect.
+fn warnings(scenario: &Scenario, outcome: &Outcome) -> Vec<String> {
+    use wukong_check::scenario::fault::FaultKind::{DiskStall, Isolate, OneWay, Partition, Pause, ReadStall, SlowDisk};
+    let mut warnings = Vec::new();
+    for fault in &scenario.faults {
+        let needs_duration =
+            matches!(fault.kind, DiskStall | ReadStall | SlowDisk | Pause | Partition | OneWay | Isolate);
+        if needs_duration && fault.fields.duration.0 == 0 {
+            warnings.push(format!("`{}` ends at once; add `duration=`", fault.line()));
+        } else if fault.fields.at.0 > scenario.run.min_length() {
+            warnings.push(format!("`{}` may be after the active phase; raise `run length=`", fault.line()));
+        }
+    }
+    if let skipped @ 1.. = outcome.coverage.count("change skipped") {
+        warnings.push(format!("{skipped} of the changes could not start; --event-log names them"));
+    }
+    warnings
 }
 
 fn summary(scenario: &Scenario, o: &Outcome) -> String {
@@ -135,5 +155,20 @@ pub fn replay(path: &Path, options: RunOptions, all_counters: bool) -> bool {
                 false
             }
         },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fault_without_effect_causes_a_warning() {
+        for (fault, count) in
+            [("pause at=1s", 1), ("pause at=1s duration=1s", 0), ("crash at=30s", 1), ("crash at=1s", 0)]
+        {
+            let scenario = Scenario::parse(&format!("wukong-scenario 1\nrun length=10s\nfault {fault}\n")).unwrap();
+            assert_eq!(warnings(&scenario, &Outcome::default()).len(), count, "{fault}");
+        }
     }
 }
