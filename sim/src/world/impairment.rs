@@ -69,7 +69,7 @@ pub struct ImpairmentCheck {
     was_withdrawn: bool,
     /// The number of links on which a large frame has stalled.
     stalled_links: usize,
-    /// The other end of the first of these links, unless the fault names it.
+    /// The first healthy end of such a link that has withdrawn, unless the fault names it.
     first_peer: Option<usize>,
 }
 
@@ -202,22 +202,19 @@ impl<M: SimStateMachine> World<M> {
         }
     }
 
-    /// Updates `check` for the links that have lost a large frame. While there is only one, either of its ends may
-    /// withdraw. The second one identifies the faulty node, and starts the takeover again.
+    /// Updates `check` for the links that have lost a large frame. While the nodes have noticed only one, either of its
+    /// ends may withdraw. The second one identifies the faulty node, and starts the takeover again.
     fn follow_stalled_links(&self, check: &mut ImpairmentCheck) {
         let start = Some(self.history.faults[check.fault].1);
         let stalled = self.node_links.iter().filter(|link| link.size_limits.iter().any(|l| l.stalled_at >= start));
         let previous = replace(&mut check.stalled_links, stalled.clone().count());
-        match (previous, check.stalled_links) {
-            (0, 1) => {
-                check.first_peer = stalled.flat_map(|link| link.endpoints).find(|n| !check.affected.contains(n));
-                check.affected.extend(check.first_peer);
-            }
-            (1, 2..) => check.deadline = None,
-            (2.., _) if check.deadline.is_some_and(|deadline| deadline <= self.now) => {
-                check.affected.retain(|n| Some(*n) != check.first_peer);
-            }
-            _ => {}
+        check.deadline.take_if(|_| previous == 1 && check.stalled_links > 1);
+        if check.stalled_links > 1 && check.deadline.is_some_and(|deadline| deadline <= self.now) {
+            check.affected.retain(|n| Some(*n) != check.first_peer);
+        } else if check.first_peer.is_none() {
+            let mut ends = stalled.flat_map(|link| link.endpoints);
+            check.first_peer = ends.find(|n| !check.affected.contains(n) && self.has_withdrawn(*n));
+            check.affected.extend(check.first_peer);
         }
     }
 
