@@ -3,10 +3,11 @@
 
 use crate::api::retention::{Deletion, EraseRows, ErasedRows};
 use crate::call::rows::{Page, Scan};
-use crate::call::{CallEnv, Execute, StepResult, live_generation, respond};
+use crate::call::{CORRUPT, CallEnv, Execute, StepResult, live_generation, respond};
 use crate::error::Refusal;
 use crate::store::keys::table;
 use crate::store::retention::SeqSet;
+use crate::store::rows::has_valid_checksum;
 use crate::tables::cleanup::{RowSubject, swept_tables};
 use crate::tables::retention::{RetentionCommand, SweepRows};
 use crate::tables::{Command, Table};
@@ -32,6 +33,11 @@ fn erase_page(env: &mut CallEnv<'_>, request: EraseRows, generation: u64) -> Ste
     let EraseRows { slot, table, subject, after, dry_run } = request;
     let table = Table::erasable(table).ok_or(Refusal::invalid("the rows of this table cannot be erased"))?;
     env.load(Scan::for_deletion(env, subject.range(table, slot, generation)).after(after)).then(move |env, mut page| {
+        // A corrupt value names no user and is not counted, although the other replicas have the intact row.
+        let is_corrupt = |row: &Bytes| !row.is_empty() && !has_valid_checksum(row);
+        if !env.slots.is_sole_voter() && page.rows.iter().any(|(_, row)| is_corrupt(row)) {
+            return Err(CORRUPT);
+        }
         page.rows.retain(|(key, row)| subject.selects(table, key, row));
         let mut response = ErasedRows { counts: Default::default(), next: page.next.take() };
         for tally in page.rows.iter().filter_map(|(key, row)| table.rules?.tally(key, row)).flatten() {

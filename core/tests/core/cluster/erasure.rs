@@ -1,16 +1,20 @@
 //! Tests that a deleted message reaches neither hook receivers nor clients from another node than the one that deleted
-//! it (semantics 6.9.4).
+//! it (semantics 6.9.4), and that an erasure misses no row.
 
 use super::Cluster;
+use super::intact_copies::corrupt_value;
 use super::leases::{call_all, slot_leader};
 use crate::support::SECOND;
-use wukong_core::api::ApiResponse;
 use wukong_core::api::hooks::HookResult;
-use wukong_core::api::retention::{Deletion, Selection};
+use wukong_core::api::retention::{Deletion, EraseRows, RowSubject, Selection};
+use wukong_core::api::{ApiResponse, EventRequest, SendRequest};
 use wukong_core::config::FeedConfig;
+use wukong_core::error::{Refusal, StoreFault};
 use wukong_core::ids::channel::compose;
 use wukong_core::ids::{ChannelKey, FeedKind, Receiver, SlotId};
+use wukong_core::store::{Family, keys};
 use wukong_core::{Input, limits};
+use wukong_proto::Setting;
 
 /// Starts three nodes with one slot, and returns the cluster and the slot's leader.
 fn start(feeds: Vec<FeedConfig>) -> (Cluster, usize) {
@@ -102,4 +106,43 @@ fn node_that_missed_deletion_does_not_resend_message_after_reconnect() {
     c.heal();
     c.advance((limits::RECV_RETRY_INTERVAL.as_secs() + 1) * SECOND);
     assert_eq!(c.node(bobs_leader).take_recvs(2), [(2, true)]);
+}
+
+#[test]
+fn erasure_does_not_skip_a_row_that_is_corrupt_on_the_leader() {
+    let (mut c, leader) = start(Vec::new());
+    let group = ChannelKey { id: "team".into(), kind: 2 };
+    let message = SendRequest {
+        from_uid: "alice".into(),
+        channel_id: group.id.clone(),
+        channel_type: group.kind,
+        setting: Setting::STREAM,
+        client_msg_no: "1".into(),
+        payload: "{}".into(),
+        wait: true,
+        ..SendRequest::default()
+    };
+    let event = EventRequest {
+        channel_id: group.id.clone(),
+        channel_type: group.kind,
+        client_msg_no: "1".into(),
+        event_id: "1".into(),
+        event_type: "note".into(),
+        payload: "{}".into(),
+        ..EventRequest::default()
+    };
+    call_all(&mut c, leader, vec![message.into()]);
+    call_all(&mut c, leader, vec![event.into()]);
+    // Only the value of this row names Alice.
+    let key = (Family::Meta, keys::events(SlotId(0), &group, 1).to_vec());
+    corrupt_value(&mut c, leader, key.clone());
+    let subject = RowSubject::User("alice".into());
+    let erase = EraseRows { slot: SlotId(0), table: keys::table::EVENTS, subject, after: None, dry_run: false };
+    let refusal = ApiResponse::Refused(Refusal::Store(StoreFault::Corrupt));
+    assert_eq!(call_all(&mut c, leader, vec![erase.clone().into()]), [refusal]);
+    c.advance(10 * SECOND);
+    let other = (leader + 1) % 3;
+    call_all(&mut c, other, vec![erase.into()]);
+    c.advance(SECOND);
+    assert!(!c.node(other).disk.0.contains_key(&key));
 }
