@@ -1,6 +1,6 @@
 //! A *row repair* replaces corrupt rows in place, when they block a move or the repair of a store.
 //!
-//! In each *round*, the slot's leader lets one voter after the other, the *target*, read its channel logs:
+//! In each *round*, the slot's leader lets one member after the other, the *target*, read its channel logs:
 //!
 //! - A corrupt message is overwritten with the copy of any other member (`channel/copy/repair.rs`).
 //! - An undecodable head row is deleted with its log while a store is under repair. A pass then copies the channel.
@@ -65,7 +65,7 @@ const FIRST_STEP: RepairStep = RepairStep::Scan(VerifyCursor::Logs { from: None,
 pub(super) struct RowRepair {
     slot: SlotId,
     epoch: Epoch,
-    /// The voters that remain in the round, with the current target last. Empty between two rounds.
+    /// The members that remain in the round, with the current target last. Empty between two rounds.
     targets: Vec<Replica>,
     /// The members that have not responded for the current row, with the current source last.
     sources: Vec<Replica>,
@@ -378,7 +378,6 @@ impl BulkSync {
         let Some(repair) = self.row_repairs.get_mut(&slot) else { return };
         if !repair.is_running() {
             repair.targets = repair.other_members(env);
-            repair.targets.retain(|member| env.slots.membership(slot).is_some_and(|config| config.is_voter(*member)));
         }
         let Some((to, request)) = repair.next_request().filter(|_| repair.request.is_none()) else {
             return self.on_repair_response(env, slot, SyncResponse::Unavailable);

@@ -143,6 +143,22 @@ fn move_is_undone_if_the_new_replica_becomes_corrupt() {
 }
 
 #[test]
+fn corrupt_row_of_a_learner_does_not_block_its_move() {
+    let mut c = start_with_history(3, 1);
+    c.start_move(SLOT, 0, 1);
+    let first_head = |c: &mut Cluster| {
+        c.node(1).disk.0.keys().find(|(family, key)| *family == Family::Raft && key[2] == keys::table::HEAD).cloned()
+    };
+    c.wait_for(20, |c| first_head(c).is_some());
+    let key = first_head(&mut c).unwrap();
+    corrupt_value(&mut c, 1, key);
+    // The pass starts again after a restart.
+    c.crash(1);
+    c.start(1);
+    c.wait_for(120, |c| !c.newest_cluster_report().topology.has_unfinished_work());
+}
+
+#[test]
 fn repair_keeps_the_only_store_that_can_read_a_message() {
     let mut c = start_with_messages(3);
     (0..2).for_each(|n| corrupt_message(&mut c, n, 3));
