@@ -22,6 +22,8 @@ struct Operation<'a> {
     index: usize,
     call: &'a RequestCall,
     part: usize,
+    /// Whether this is the server's own retry of the call, which can store a deleted message again.
+    is_retry: bool,
     outcome: CallOutcome,
     /// The period in which the call reads and changes rows.
     window: Window,
@@ -41,10 +43,10 @@ struct Operation<'a> {
 }
 
 impl<'a> Operation<'a> {
-    fn new(oracle: &Oracle<'a>, index: usize, part: usize) -> Self {
+    fn new(oracle: &Oracle<'a>, index: usize, part: usize, is_retry: bool) -> Self {
         let call = &oracle.h.requests.calls[index];
         let faults = &oracle.faults;
-        let outcome = rules::effective_outcome(oracle.h, call);
+        let outcome = if is_retry { CallOutcome::Unknown } else { rules::effective_outcome(oracle.h, call) };
         let is_unknown = outcome == CallOutcome::Unknown;
         let ended = if is_unknown { faults.deadline(call.ended, UNKNOWN_OUTCOME_TIMEOUT) } else { call.ended };
         let may_defer = faults.may_affect(call.started, ended) || ended - call.started >= SEC;
@@ -55,6 +57,7 @@ impl<'a> Operation<'a> {
             index,
             call,
             part,
+            is_retry,
             outcome,
             window: (call.started, ended),
             deferred_until: if may_defer {
@@ -69,6 +72,21 @@ impl<'a> Operation<'a> {
             mismatches: BTreeSet::new(),
             changed: BTreeSet::new(),
         }
+    }
+
+    /// Returns whether the call's message was deleted during the call, while a fault could cause a retry.
+    fn may_store_twice(&self, oracle: &Oracle<'_>) -> bool {
+        let (from, to) = self.window;
+        let payload = match &self.call.request {
+            ApiRequest::Send(send) => &send.payload,
+            ApiRequest::SendBatch(batch) => &batch.payload,
+            _ => return false,
+        };
+        let deleted_at = |key, seq| oracle.h.requests.deleted.get(key)?.get(&seq);
+        let mut copies = oracle.messages.values().filter(|(_, stored)| stored.record.payload == payload);
+        oracle.faults.may_affect(from, to)
+            && copies
+                .any(|(key, stored)| deleted_at(*key, stored.record.seq).is_some_and(|at| (from..=to).contains(at)))
     }
 
     /// Returns the time of the next step: the end of the call, and then that of its deferred changes.
@@ -159,7 +177,10 @@ struct Pending<'a> {
 
 impl<'a> Pending<'a> {
     fn start(&mut self, oracle: &Oracle<'a>, index: usize, part: usize) {
-        let operation = Operation::new(oracle, index, part);
+        let operation = Operation::new(oracle, index, part, false);
+        if oracle.h.exempts("MODEL: retry of a deleted message", operation.may_store_twice(oracle)) {
+            self.insert(Operation::new(oracle, index, part, true));
+        }
         // Of many failed attempts of one request, two are enough to explain what a reader can see.
         let is_attempt = |other: &&mut Operation<'_>| {
             let are_unknown = [&operation.outcome, &other.outcome] == [&CallOutcome::Unknown; 2];
@@ -173,9 +194,13 @@ impl<'a> Pending<'a> {
                 attempt.evaluated_at = attempt.evaluated_at.map(|_| 0);
             }
         } else if operation.outcome != CallOutcome::Unavailable {
-            self.operations.insert(self.next_number, operation);
-            self.next_number += 1;
+            self.insert(operation);
         }
+    }
+
+    fn insert(&mut self, operation: Operation<'a>) {
+        self.operations.insert(self.next_number, operation);
+        self.next_number += 1;
     }
 
     /// Adds the versions that the operations can produce, in any order.
@@ -184,7 +209,7 @@ impl<'a> Pending<'a> {
             self.operations.iter_mut().find(|(_, operation)| operation.evaluated_at != Some(oracle.rows.added.len()))
             && !oracle.has_overflowed.get()
         {
-            let is_first = operation.evaluated_at.is_none() && operation.part == 0;
+            let is_first = operation.evaluated_at.is_none() && operation.part == 0 && !operation.is_retry;
             if !operation.take_is_stale(&oracle.rows.added) {
                 continue;
             }
@@ -281,5 +306,5 @@ fn check_timeout_has_cause(oracle: &Oracle<'_>, index: usize) -> Result<(), Viol
     if h.exempts("MODEL: timeout during a fault", oracle.faults.may_affect(call.started, call.ended)) {
         return Ok(());
     }
-    Err(Operation::new(oracle, index, 0).violation("a definite response, because there was no fault"))
+    Err(Operation::new(oracle, index, 0, false).violation("a definite response, because there was no fault"))
 }
