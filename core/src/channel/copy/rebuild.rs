@@ -11,7 +11,7 @@
 //! - Deleted messages may have neither row, so the log also extends over the deleted seqs that follow, unless the
 //!   copy's epoch markers show that it never had them. The replica must have applied these deletions. If the copy is
 //!   too old to show that, the replica treats them as uncommitted: its log becomes dirty, and gets a tombstone for each
-//!   missing row. A deleted seq is in fact committed, so a tombstone with a wrong epoch cannot win an election.
+//!   missing row. If these have the wrong epoch, a quorum has a later one, so this log is not elected.
 //!
 //! The copy describes the messages that both logs have committed. The other messages are read from the log.
 

@@ -108,9 +108,8 @@ fn node_that_missed_deletion_does_not_resend_message_after_reconnect() {
     assert_eq!(c.node(bobs_leader).take_recvs(2), [(2, true)]);
 }
 
-#[test]
-fn erasure_does_not_skip_a_row_that_is_corrupt_on_the_leader() {
-    let (mut c, leader) = start(Vec::new());
+/// Stores a row whose value alone names Alice, and corrupts it on `leader`. Returns its key and Alice's erasure.
+fn corrupt_stream_row(c: &mut Cluster, leader: usize) -> ((Family, Vec<u8>), EraseRows) {
     let group = ChannelKey { id: "team".into(), kind: 2 };
     let message = SendRequest {
         from_uid: "alice".into(),
@@ -131,13 +130,25 @@ fn erasure_does_not_skip_a_row_that_is_corrupt_on_the_leader() {
         payload: "{}".into(),
         ..EventRequest::default()
     };
-    call_all(&mut c, leader, vec![message.into()]);
-    call_all(&mut c, leader, vec![event.into()]);
-    // Only the value of this row names Alice.
+    call_all(c, leader, vec![message.into()]);
+    call_all(c, leader, vec![event.into()]);
     let key = (Family::Meta, keys::events(SlotId(0), &group, 1).to_vec());
-    corrupt_value(&mut c, leader, key.clone());
+    corrupt_value(c, leader, key.clone());
     let subject = RowSubject::User("alice".into());
-    let erase = EraseRows { slot: SlotId(0), table: keys::table::EVENTS, subject, after: None, dry_run: false };
+    (key, EraseRows { slot: SlotId(0), table: keys::table::EVENTS, subject, after: None, dry_run: false })
+}
+
+#[test]
+fn corrupt_row_without_another_copy_does_not_block_an_erasure() {
+    let mut c = super::moves::start(3, 1, |_| ());
+    let (_, erase) = corrupt_stream_row(&mut c, 0);
+    assert!(matches!(call_all(&mut c, 0, vec![erase.into()])[..], [ApiResponse::ErasedRows(_)]));
+}
+
+#[test]
+fn erasure_does_not_skip_a_row_that_is_corrupt_on_the_leader() {
+    let (mut c, leader) = start(Vec::new());
+    let (key, erase) = corrupt_stream_row(&mut c, leader);
     let refusal = ApiResponse::Refused(Refusal::Store(StoreFault::Corrupt));
     assert_eq!(call_all(&mut c, leader, vec![erase.clone().into()]), [refusal]);
     c.advance(10 * SECOND);
