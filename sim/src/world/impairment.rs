@@ -69,7 +69,7 @@ pub struct ImpairmentCheck {
     was_withdrawn: bool,
     /// The number of links on which a large frame has stalled.
     stalled_links: usize,
-    /// The first healthy end of such a link that has withdrawn, unless the fault names it.
+    /// The first healthy end of a stalled link that has withdrawn, unless the fault names it.
     first_peer: Option<usize>,
 }
 
@@ -163,7 +163,7 @@ impl<M: SimStateMachine> World<M> {
         {
             return;
         }
-        if check.kind == FaultKind::DropLarge && self.now < check.fault_end {
+        if check.kind == FaultKind::DropLarge {
             self.follow_stalled_links(&mut check);
         }
         if check.deadline.is_none() && self.has_effect(&check) {
@@ -209,7 +209,7 @@ impl<M: SimStateMachine> World<M> {
         let stalled = self.node_links.iter().filter(|link| link.size_limits.iter().any(|l| l.stalled_at >= start));
         let previous = replace(&mut check.stalled_links, stalled.clone().count());
         check.deadline.take_if(|_| previous == 1 && check.stalled_links > 1);
-        if check.stalled_links > 1 && check.deadline.is_some_and(|deadline| deadline <= self.now) {
+        if check.stalled_links > 1 && check.deadline.is_some_and(|deadline| deadline <= self.now.min(check.fault_end)) {
             check.affected.retain(|n| Some(*n) != check.first_peer);
         } else if check.first_peer.is_none() {
             let mut ends = stalled.flat_map(|link| link.endpoints);

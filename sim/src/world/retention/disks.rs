@@ -80,12 +80,13 @@ impl<M: SimStateMachine> World<M> {
                 self.retention.models.iter_mut().for_each(|model| model.on_dead_letter(&mut self.coverage, &row.task));
             }
             Write::Put { family: Family::Log, key, value } => {
-                let head_key = self.model_for_log_key(n, key).map(|(m, _)| keys::head(slot_of_key(key), &m.key));
+                let seq = keys::parse_log_seq(key).unwrap_or_default();
+                let uncommitted = self.model_for_log_key(n, key).filter(|(_, head)| seq > head.hw);
+                let head_key = uncommitted.map(|(model, _)| keys::head(slot_of_key(key), &model.key));
                 let disk = &self.nodes[n].storage.disk;
                 let is_rebuilt = head_key.is_some_and(|head_key| disk.was_corrupted(Family::Raft, &head_key));
                 let is_repair = is_rebuilt || disk.was_corrupted(Family::Log, key);
                 let Some((model, head)) = self.model_for_log_key(n, key) else { return Ok(()) };
-                let seq = keys::parse_log_seq(key).unwrap_or_default();
                 let record = Record::decode(seq, &Bytes::copy_from_slice(value)).map_err(|_| "corrupt log row")?;
                 let longest = model.written_sizes.entry(seq).or_default();
                 *longest = (record.payload.len() as u64).max(*longest);
