@@ -165,7 +165,6 @@ impl<M: SimStateMachine> World<M> {
     /// Handles the response if `call` belongs to this workload, and returns `true` in that case.
     pub(super) fn try_take_jwt_response(&mut self, call: CallId, response: &ApiResponse) -> bool {
         let Some((user, purpose)) = self.jwt.calls.remove(&call.0) else { return false };
-        self.log_event(format_args!("call {call} returns {response:?}"));
         let state = &mut self.jwt.users[user];
         let started = state.started;
         match (purpose, response) {

@@ -262,6 +262,7 @@ impl<M: SimStateMachine> World<M> {
 
     /// Checks the response to an API call and records it in the history.
     pub fn on_api_response(&mut self, call: CallId, response: ApiResponse) {
+        self.log_event(format_args!("call {call} returns {response:?}"));
         self.trace_response(call, &response);
         if !self.pending_writes.remove(&call.0) {
             self.check_corruption_avoided(&response);
@@ -284,7 +285,6 @@ impl<M: SimStateMachine> World<M> {
             return;
         }
         let channel = c.acked_seqs.first().map(|(channel, _)| *channel);
-        self.log_event(format_args!("call {call} returns {response:?}"));
         let durable = match (&response, channel.filter(|_| self.options.oracles)) {
             (ApiResponse::Messages(page), Some(channel)) => {
                 page.messages.iter().all(|m| self.is_durable(channel, m.seq, m.message_id))

@@ -23,10 +23,6 @@ struct Incarnation {
     previous_exit_at: u64,
 }
 
-fn node_of(h: &History, conn: ConnIx) -> u8 {
-    h.conns[conn as usize].shard >> 4
-}
-
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     // By message id: the node and incarnation that last stored or distributed the message, and the time.
     let mut last_handled_by: BTreeMap<i64, (u8, u32, u64)> = BTreeMap::new();
@@ -48,10 +44,10 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 incarnation.number += 1;
                 incarnation.previous_exit_at = *at;
                 checked += u64::from(incarnation.after_clean_shutdown);
-                written.retain(|(conn, _)| node_of(h, *conn) != node);
+                written.retain(|(conn, _)| h.conns[*conn as usize].node() != node);
             }
             Event::RecvOut { conn, channel, seq, id, dup, .. } if seq > 0 => {
-                let node = node_of(h, conn);
+                let node = h.conns[conn as usize].node();
                 let incarnation = *incarnations.entry(node).or_default();
                 let is_first = written.insert((conn, id));
                 let previous = last_handled_by.insert(id, (node, incarnation.number, *at));

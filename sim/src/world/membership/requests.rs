@@ -77,7 +77,6 @@ impl<M: SimStateMachine> World<M> {
         if call.0 <= FIRST_CALL_ID {
             return false;
         }
-        self.log_event(format_args!("call {call} returns {response:?}"));
         let mut attempts = self.membership.requests.active.iter_mut().filter_map(|request| request.attempt.as_mut());
         if let Some(attempt) = attempts.find(|attempt| attempt.call == call && attempt.response.is_none()) {
             attempt.response = Some(response.clone());

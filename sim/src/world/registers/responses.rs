@@ -22,7 +22,6 @@ impl<M: SimStateMachine> World<M> {
         if call.0 <= FIRST_CALL_ID {
             return false;
         }
-        self.log_event(format_args!("call {call} returns {response:?}"));
         if let Some(pending) = self.registers.calls.remove(&call.0) {
             self.check_transfer_is_invisible(&pending, response);
             match pending.purpose {

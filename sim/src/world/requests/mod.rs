@@ -268,7 +268,6 @@ impl<M: SimStateMachine> World<M> {
         if !self.requests.in_flight.contains_key(&index) {
             return false;
         }
-        self.log_event(format_args!("call {call} returns {response:?}"));
         self.end_request(index, Some(response.clone()));
         self.start_request_jobs();
         true

@@ -309,7 +309,6 @@ impl<M: SimStateMachine> World<M> {
     /// response to a call that was already retried is dropped.
     pub(crate) fn try_take_retention_response(&mut self, call: CallId, response: &ApiResponse) -> bool {
         if let Some(job) = self.retention.jobs.remove(&call.0) {
-            self.log_event(format_args!("call {call} returns {response:?}"));
             let name = self.retention.models[job.channel].key.id.clone();
             if let Err(message) = self.on_job_response(call, job, response) {
                 self.report_violation(INVARIANT, format!("{name}: {message}"));

@@ -44,7 +44,7 @@ pub struct Ack {
 }
 
 /// The expected state of one channel. Times are nanoseconds of simulated time, not of a node's clock.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct ChannelModel {
     pub key: ChannelKey,
     rule: RetentionRule,
@@ -87,23 +87,7 @@ fn is_selected(selection: &Selection, seq: u64, message: &SentMessage) -> bool {
 
 impl ChannelModel {
     pub fn new(key: ChannelKey, rule: RetentionRule) -> Self {
-        Self {
-            key,
-            rule,
-            pending_setup_calls: 2,
-            sent: Vec::new(),
-            acks: BTreeMap::new(),
-            written_sizes: BTreeMap::new(),
-            deleted: SeqSet::default(),
-            deleted_when_idle: SeqSet::default(),
-            delete_requests: Vec::new(),
-            confirmed_deleted_at: BTreeMap::new(),
-            has_erasure: false,
-            confirmed_erased_at: BTreeMap::new(),
-            repair_tombstones: Vec::new(),
-            content: ContentModel::default(),
-            skipped: 0..0,
-        }
+        Self { key, rule, pending_setup_calls: 2, ..Self::default() }
     }
 
     pub fn last_acked(&self) -> u64 {
