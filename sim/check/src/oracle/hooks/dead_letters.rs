@@ -165,8 +165,12 @@ fn exceeds_max_retry_age(h: &History, feed: &Feed, record: &DeadLetterRecord, pe
     // so assume that the facts have been pending since the start of the run.
     let has_clock_jump = h.exempts("dead letter after clock jump", h.has_clock_jump(record.created_by));
     let age = if has_clock_jump { record.created_by } else { record.created_by.saturating_sub(pending_since) };
+    // A node that restarts without a majority of the clocks adds its downtime once that majority returns (KI-565).
+    let downtime = h.cluster.nodes.values().map(|node| node.offline.duration_within(0, pending_since)).max();
+    let was_partitioned = h.cluster.partitioned.overlaps(pending_since, record.created_by);
     // Allow 1% for clock drift.
-    age >= feed.max_retry_age.0 / 100 * 99
+    let missing = (feed.max_retry_age.0 / 100 * 99).saturating_sub(age);
+    (missing == 0 || h.exempts("DEAD-LETTER: KI-565", was_partitioned && downtime >= Some(missing)))
         && h.hooks.calls_of(feed).any(|exchange| exchange.at <= record.created_by && !exchange.succeeded())
 }
 
