@@ -17,6 +17,8 @@ const DELIVERY_TIMEOUT: u64 = 5 * SEC;
 /// If the server writes no older message for this many nanoseconds, the oracle considers the delivery queue stalled and
 /// stops extending the deadline.
 const QUEUE_STALL_TIMEOUT: u64 = 2 * SEC;
+/// The number of uncommitted offline tasks at which a channel pauses its pushes. Tiny pages make that pause long.
+const OFFLINE_BACKLOG_MAX: u64 = 1_024;
 
 /// Returns the delivery deadline of a message stored at `at`, extended while older messages are still being written.
 ///
@@ -95,7 +97,8 @@ pub fn check(h: &History, logs: &Logs) -> Result<Cases, Violation> {
                 continue;
             }
             let deadline = queued_deadline(&windows, &writes, *at);
-            if waited_until > deadline && must_receive(deadline) {
+            let may_pause = !h.hooks.normal_speed && seq > OFFLINE_BACKLOG_MAX;
+            if waited_until > deadline && must_receive(deadline) && !h.exempts("INV-14: offline backlog", may_pause) {
                 let name = h.show_channel(channel);
                 let to = h.show_conn(conn);
                 let message =
