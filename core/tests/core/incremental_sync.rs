@@ -203,6 +203,19 @@ fn sync_on_a_full_disk_loses_no_change() {
 }
 
 #[test]
+fn first_sync_on_a_full_disk_does_not_keep_a_device_from_advancing() {
+    let mut n = Node::new(ShardConfig { conversations_max: 1, ..config(1) });
+    let (n, mut phone, mut laptop) = (&mut n, Phone::of("bob"), Phone::of("bob"));
+    send_to_bob(n, &["ann", "cat"]);
+    n.advance(10 * SECOND);
+    n.feed_and_run(0, Input::DiskSpace { low: true });
+    assert_eq!((phone.sync(n), phone.version), ("cat:1[1]".into(), 0));
+    n.feed_and_run(0, Input::DiskSpace { low: false });
+    laptop.sync(n);
+    assert_eq!([(); 3].map(|()| phone.sync(n)), ["cat:1[]", "ann:1[1]", ""]);
+}
+
+#[test]
 fn restore_and_erasure_return_all_conversations() {
     let (mut n, mut phone) = (node(), Phone::of("bob"));
     send_to_bob(&mut n, &["ann"]);

@@ -625,9 +625,10 @@ impl ConversationSyncCall {
             if is_overtaken && can_restart && env.ctx.now.mono < self.give_up_at {
                 return self.restart(env);
             }
+            let has_versions = self.has_versions();
             let Self { query, rows, unresolved, .. } = self;
             let entries = rows.into_iter().map(|row| {
-                let version = versions.report(&row.stamp);
+                let version = has_versions.then(|| versions.report(&row.stamp));
                 row.into_conversation(&query.uid, version)
             });
             respond(Vec::from_iter(entries.chain(removed).chain(unresolved)))

@@ -158,11 +158,12 @@ impl Versions {
         })
     }
 
-    /// Returns the version to report for `stamp` in Unix nanoseconds, or `None` if no version is safe.
-    pub fn report(&self, stamp: &SyncStamp) -> Option<i64> {
+    /// Returns the version to report for `stamp` in Unix nanoseconds, or 0 if no version is safe. Any other value
+    /// could exceed the versions of later responses, and the client would keep it as its highest one.
+    pub fn report(&self, stamp: &SyncStamp) -> i64 {
         let complete_to = self.first_omitted.map_or(u64::MAX, |version| version.saturating_sub(STEP));
         let version = stamp.version.min(self.stored).min(complete_to);
-        i64::try_from(version.saturating_mul(1_000)).ok().filter(|version| *version > 0)
+        i64::try_from(version.saturating_mul(1_000)).unwrap_or(0)
     }
 }
 
