@@ -62,7 +62,7 @@ pub fn windows_without_overload(h: &History) -> Intervals {
 }
 
 /// Returns the periods in which a node may have rejected requests because of its disk. Faults that only delay work are
-/// not included.
+/// not included, but a paused shard learns late that a failure has ended.
 pub fn storage_failures(h: &History) -> Intervals {
     use FaultKind as K;
     let may_reject = |kind: FaultKind| match kind {
@@ -73,7 +73,7 @@ pub fn storage_failures(h: &History) -> Intervals {
         _ => causes_outage(h, kind),
     };
     let faults = h.faults.iter().filter(|(kind, ..)| may_reject(*kind));
-    faults.map(|(_, from, to)| (*from, to.saturating_add(RECOVERY_MARGIN))).collect()
+    faults.map(|(_, from, to)| (*from, to.saturating_add(extend_limit(&pauses(h), *to, RECOVERY_MARGIN)))).collect()
 }
 
 impl FaultWindows {
