@@ -12,10 +12,10 @@ use crate::support::SECOND;
 use std::ops::RangeInclusive;
 use wukong_core::api::{ApiRequest, ClusterChange};
 use wukong_core::channel::limits::REBUILD_TOMBSTONES_MAX;
-use wukong_core::store::Family;
 use wukong_core::store::limits::UNCOUNTED_RUNS_MAX;
 use wukong_core::store::rows::{ChannelHead, RowFormat};
 use wukong_core::store::topology::Blocker;
+use wukong_core::store::{Family, keys};
 use wukong_proto::Flags;
 
 /// The channel of all tests is the chat with this user. It starts with six messages.
@@ -205,7 +205,11 @@ fn replace_after_early_deletion(last_seq: usize) -> Cluster {
 
 #[test]
 fn quiesced_log_is_followed_by_deleted_messages_that_no_head_row_covers() {
-    assert_recovers(&mut replace_after_early_deletion(9), 9);
+    let mut c = replace_after_early_deletion(9);
+    assert_recovers(&mut c, 9);
+    c.advance(QUIESCE_WAIT);
+    let sender_row = keys::sender(SLOT, head(&mut c, 1).unwrap().channel_no, "");
+    assert!(!c.node(1).disk.0.contains_key(&(Family::Index, sender_row.to_vec())), "a tombstone has no sender");
 }
 
 #[test]
