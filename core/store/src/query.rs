@@ -4,7 +4,7 @@
 //! (decisions A3).
 
 use super::batch::Family;
-use super::rows::{CorruptRow, RowFormat, has_valid_checksum};
+use super::rows::{CorruptRow, RowFormat, is_corrupt_value};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -195,11 +195,9 @@ impl QueryResult {
     /// Returns `true` if the result contains a row that fails its checksum, so that it differs from the written row.
     #[must_use]
     pub fn has_wrong_checksum(&self) -> bool {
-        // A row that consists only of its key has no checksum.
-        let is_wrong = |row: &Bytes| !row.is_empty() && !has_valid_checksum(row);
         match self {
-            Self::Point(row) => row.as_ref().is_some_and(is_wrong),
-            Self::Page { rows, .. } => rows.iter().any(|(_, row)| is_wrong(row)),
+            Self::Point(row) => row.as_deref().is_some_and(is_corrupt_value),
+            Self::Page { rows, .. } => rows.iter().any(|(_, row)| is_corrupt_value(row)),
             Self::Unreadable(_) => false,
         }
     }

@@ -141,6 +141,12 @@ pub fn has_valid_checksum(row: &[u8]) -> bool {
     row.split_last_chunk().is_some_and(|(body, crc)| crc32fast::hash(body) == u32::from_be_bytes(*crc))
 }
 
+/// Returns whether a stored value differs from the written one. A row that consists only of its key has no checksum.
+#[must_use]
+pub fn is_corrupt_value(value: &[u8]) -> bool {
+    !value.is_empty() && !has_valid_checksum(value)
+}
+
 /// Completes the row that starts at `out[start]` by appending its CRC-32.
 pub fn append_checksum(out: &mut Vec<u8>, start: usize) {
     let crc = crc32fast::hash(&out[start..]);

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use wukong_api::ids::{ChannelKey, NodeId, StoreId};
 use wukong_api::store::Family;
 use wukong_api::store::keys::table;
-use wukong_api::store::rows::{ChannelHead, Replica, has_valid_checksum};
+use wukong_api::store::rows::{ChannelHead, Replica, is_corrupt_value};
 use wukong_storage::StoppedStore;
 
 /// Stands for the last backup in a list of stores.
@@ -121,7 +121,7 @@ impl LossySlot {
             let mut is_corrupt = false;
             let mut wants_more = true;
             let is_readable = origin.scan(dir, family, (&start, to), &mut |key, value| {
-                is_corrupt = !value.is_empty() && !has_valid_checksum(value);
+                is_corrupt = is_corrupt_value(value);
                 next = if is_corrupt { key.to_vec() } else { [key, &[0]].concat() };
                 wants_more = is_corrupt || visit(key, value);
                 wants_more && !is_corrupt

@@ -7,7 +7,7 @@ use crate::call::{CORRUPT, CallEnv, Execute, StepResult, live_generation, respon
 use crate::error::Refusal;
 use crate::store::keys::table;
 use crate::store::retention::SeqSet;
-use crate::store::rows::has_valid_checksum;
+use crate::store::rows::is_corrupt_value;
 use crate::tables::cleanup::{RowSubject, swept_tables};
 use crate::tables::retention::{RetentionCommand, SweepRows};
 use crate::tables::{Command, Table};
@@ -34,10 +34,9 @@ fn erase_page(env: &mut CallEnv<'_>, request: EraseRows, generation: u64) -> Ste
     let table = Table::erasable(table).ok_or(Refusal::invalid("the rows of this table cannot be erased"))?;
     env.load(Scan::for_deletion(env, subject.range(table, slot, generation)).after(after)).then(move |env, mut page| {
         // A corrupt value names no user and is not counted. After this error, a voter with the intact row takes over.
-        let is_corrupt = |row: &Bytes| !row.is_empty() && !has_valid_checksum(row);
         let is_needed = |key, row| table.has_names || subject.selects(table, key, row);
         let has_other_voters = env.slots.membership(slot).is_some_and(|config| config.voters.len() > 1);
-        if has_other_voters && page.rows.iter().any(|(key, row)| is_corrupt(row) && is_needed(key, row)) {
+        if has_other_voters && page.rows.iter().any(|(key, row)| is_corrupt_value(row) && is_needed(key, row)) {
             return Err(CORRUPT);
         }
         page.rows.retain(|(key, row)| subject.selects(table, key, row));

@@ -157,3 +157,13 @@ fn erasure_does_not_skip_a_row_that_is_corrupt_on_the_leader() {
     c.advance(SECOND);
     assert!(!c.node(other).disk.0.contains_key(&key));
 }
+
+#[test]
+fn corrupt_row_of_another_user_does_not_block_an_erasure() {
+    let (mut c, leader) = start(Vec::new());
+    let key = keys::receipt(SlotId(0), &ChannelKey { id: "team".into(), kind: 2 }, "bob");
+    c.node(leader).disk.0.insert((Family::Meta, key.to_vec()), b"corrupt".to_vec());
+    let subject = RowSubject::User("alice".into());
+    let erase = EraseRows { slot: SlotId(0), table: keys::table::RECEIPT, subject, after: None, dry_run: false };
+    assert!(matches!(call_all(&mut c, leader, vec![erase.into()])[..], [ApiResponse::ErasedRows(_)]));
+}
