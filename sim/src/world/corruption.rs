@@ -139,11 +139,14 @@ impl<M: SimStateMachine> World<M> {
     }
 
     /// Checks that node `n` replaces the corrupt head row `key` with one that covers all its committed entries.
+    /// Deleted seqs at the end of the log may become uncommitted.
     fn check_new_head(&mut self, n: usize, key: &[u8], value: &[u8]) {
         self.coverage.hit("corrupt head row replaced");
         let old = self.nodes[n].storage.disk.row(Family::Raft, key).and_then(|r| ChannelHead::decode(&r.value).ok());
         let new = ChannelHead::decode(&Bytes::copy_from_slice(value)).ok();
-        if old.as_ref().zip(new.as_ref()).is_none_or(|(old, new)| new.hw < old.hw) {
+        let deleted = self.deleted_seqs(&keys::parse_channel(&Bytes::copy_from_slice(key)).unwrap_or_default());
+        let covered_to = |new: &ChannelHead| new.end.index.min(deleted.first_outside(new.hw + 1) - 1);
+        if old.as_ref().zip(new.as_ref()).is_none_or(|(old, new)| covered_to(new) < old.hw) {
             self.report_violation("BIT-ROT", format!("n{n} replaces the corrupt {old:?} with {new:?}"));
         }
     }
