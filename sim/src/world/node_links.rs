@@ -130,7 +130,6 @@ impl<M: SimStateMachine> World<M> {
         l.session += 1;
         l.notified_up = [false; 2];
         l.bulk_bytes = [0; 2];
-        l.blocked_packets.iter_mut().for_each(VecDeque::clear);
         let session = l.session;
         for side in 0..2 {
             let at = self.now + self.rng.net.around(self.scenario.time.link.0);
@@ -193,6 +192,7 @@ impl<M: SimStateMachine> World<M> {
         }
         l.up = false;
         l.size_limits.iter_mut().for_each(|limit| limit.held.clear());
+        l.blocked_shard_msgs.iter_mut().for_each(Vec::clear);
         l.blocked_packets.iter_mut().for_each(VecDeque::clear);
         let session = l.session;
         let notified_up = l.notified_up;
@@ -260,6 +260,10 @@ impl<M: SimStateMachine> World<M> {
             return;
         }
         let Some(packet) = self.pass_size_limit(link, side, packet) else { return };
+        self.deliver_unless_blocked(link, side, packet);
+    }
+
+    fn deliver_unless_blocked(&mut self, link: usize, side: usize, packet: Packet) {
         let l = &mut self.node_links[link];
         if l.shard_msg_blocks[side] > 0 && packet.class.carries_shard_msgs() {
             return l.blocked_shard_msgs[side].push(packet);
@@ -330,9 +334,9 @@ impl<M: SimStateMachine> World<M> {
         let l = &mut self.node_links[link];
         l.shard_msg_blocks[side] =
             if on { l.shard_msg_blocks[side] + 1 } else { l.shard_msg_blocks[side].saturating_sub(1) };
-        // Retry the frames that were held back. They are held back again if a fault is still active.
+        // These frames have passed the size limit. Passing it again would put them behind newer frames that it holds.
         for packet in std::mem::take(&mut l.blocked_shard_msgs[side]) {
-            self.on_link_frame(link, side, packet);
+            self.deliver_unless_blocked(link, side, packet);
         }
     }
 
