@@ -159,9 +159,9 @@ pub struct Record {
 }
 
 impl Record {
-    /// Creates a tombstone, which is an empty log entry. It takes the place of a deleted message whose row is missing or
-    /// corrupt: in replication, in a row repair, and in the rebuild of a head row. A tombstone has no index rows and is
-    /// never returned to readers.
+    /// Creates a tombstone, which is an empty log entry. It takes the place of a deleted message whose row is missing
+    /// or corrupt: in replication, in a row repair, and in the rebuild of a head row. A tombstone has no index rows and
+    /// is never returned to readers.
     #[must_use]
     pub fn tombstone(seq: u64, epoch: Epoch) -> Self {
         Self { seq, epoch, ..Self::default() }
