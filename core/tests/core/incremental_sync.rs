@@ -209,7 +209,7 @@ fn first_sync_on_a_full_disk_does_not_keep_a_device_from_advancing() {
     send_to_bob(n, &["ann", "cat"]);
     n.advance(10 * SECOND);
     n.feed_and_run(0, Input::DiskSpace { low: true });
-    assert_eq!((phone.sync(n), phone.version), ("cat:1[1]".into(), 0));
+    assert_eq!((phone.sync(n), phone.version), ("cat:1[1]".into(), 1_000_000_000));
     n.feed_and_run(0, Input::DiskSpace { low: false });
     laptop.sync(n);
     assert_eq!([(); 3].map(|()| phone.sync(n)), ["cat:1[]", "ann:1[1]", ""]);

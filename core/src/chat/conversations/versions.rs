@@ -26,6 +26,9 @@ use wukong_proto::Text;
 const UNASSIGNED: u64 = u64::MAX;
 /// Versions are odd. This tells them from the whole seconds that other routes and servers report.
 const STEP: u64 = 2;
+/// The version that is reported before any is stored. A client keeps its highest version, so this one must be below all
+/// later ones. It is above 0, because a sync with version 0 does not report erased conversations.
+const UNSTORED_NS: i64 = 1_000_000_000;
 
 pub(super) fn hash(values: impl IntoIterator<Item = u64>) -> u64 {
     values.into_iter().fold(1, |hash: u64, value| {
@@ -158,12 +161,11 @@ impl Versions {
         })
     }
 
-    /// Returns the version to report for `stamp` in Unix nanoseconds, or 0 if no version is safe. Any other value
-    /// could exceed the versions of later responses, and the client would keep it as its highest one.
+    /// Returns the version to report for `stamp` in Unix nanoseconds, or [`UNSTORED_NS`] if no version is safe.
     pub fn report(&self, stamp: &SyncStamp) -> i64 {
         let complete_to = self.first_omitted.map_or(u64::MAX, |version| version.saturating_sub(STEP));
         let version = stamp.version.min(self.stored).min(complete_to);
-        i64::try_from(version.saturating_mul(1_000)).unwrap_or(0)
+        i64::try_from(version.saturating_mul(1_000)).unwrap_or(0).max(UNSTORED_NS)
     }
 }
 
