@@ -343,13 +343,17 @@ fn cached_rows_stay_within_their_memory() {
 
 #[test]
 fn chat_that_a_restore_has_lost_is_deleted() {
-    let (mut n, mut phone) = (node(), Phone::of("bob"));
-    send_to_bob(&mut n, &["ann"]);
-    let mut backup = n.clone();
-    send_to_bob(&mut n, &["cat"]);
-    phone.sync(&mut n);
-    backup.config.content_epoch += 1;
-    assert_eq!(phone.sync(&mut backup.crash_and_restart()), "ann:1[] -cat");
+    // On a full disk, the first sync stores no version.
+    for low in [false, true] {
+        let (mut n, mut phone) = (node(), Phone::of("bob"));
+        send_to_bob(&mut n, &["ann"]);
+        let mut backup = n.clone();
+        send_to_bob(&mut n, &["cat"]);
+        n.feed_and_run(0, Input::DiskSpace { low });
+        phone.sync(&mut n);
+        backup.config.content_epoch += 1;
+        assert_eq!(phone.sync(&mut backup.crash_and_restart()), "ann:1[] -cat");
+    }
 }
 
 /// Returns a page of two conversations, as a new device of Bob requests it.
