@@ -73,7 +73,9 @@ pub fn storage_failures(h: &History) -> Intervals {
         _ => causes_outage(h, kind),
     };
     let faults = h.faults.iter().filter(|(kind, ..)| may_reject(*kind));
-    faults.map(|(_, from, to)| (*from, to.saturating_add(extend_limit(&pauses(h), *to, RECOVERY_MARGIN)))).collect()
+    let pauses = pauses(h);
+    let margin = |end| extend_limit(&pauses.since(end).collect(), end, RECOVERY_MARGIN);
+    faults.map(|(_, from, to)| (*from, to.saturating_add(margin(*to)))).collect()
 }
 
 impl FaultWindows {
