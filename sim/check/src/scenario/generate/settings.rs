@@ -4,7 +4,7 @@ use super::Generator;
 use crate::clock::{MS, SEC, US};
 use crate::scenario::fault::FaultKind;
 use crate::scenario::line::{Nanos, PageSize};
-use crate::scenario::{RecoveryLength, Size, Timing};
+use crate::scenario::{PopulationKind, RecoveryLength, Size, Timing};
 
 const SIZES: [Size; 3] = [Size::Zero, Size::Small, Size::Large];
 
@@ -120,6 +120,11 @@ pub(super) fn limit_load(g: &mut Generator) {
         t.sync = t.sync.min(default.sync);
         t.turn = t.turn.min(default.turn);
         t.shard_msg = t.shard_msg.min((US, 2 * MS));
+        // The bursts of these users fill a standalone node's logs. An unread count can then need 10,000 loads of one
+        // row each, which must end before the call times out.
+        if s.node.nodes == 1 && s.populations.iter().any(|p| p.kind == PopulationKind::Abuse) {
+            t.load = t.load.min((5 * US, 100 * US));
+        }
     }
 }
 
