@@ -92,9 +92,9 @@ impl<M: SimStateMachine> World<M> {
             return self.check_stream_buffers(is_long_recovery);
         }
         // Some scenarios let the server delete only two rows per step, which makes cleanup slow. While the row counts
-        // on the disks still change, wait up to ten times as long.
-        let is_progressing =
-            self.poll_row_counts_changed() && self.now < self.recovery.idle_check_started_at + 10 * IDLE_CHECK_TIMEOUT;
+        // on the disks still change, wait up to ten times as long. A lazy write can take a second to change them.
+        let is_progressing = self.rows_changed_within(2 * SEC)
+            && self.now < self.recovery.idle_check_started_at + 10 * IDLE_CHECK_TIMEOUT;
         if is_progressing || self.now < self.recovery.idle_check_started_at + IDLE_CHECK_TIMEOUT {
             return self.schedule(SEC / 2, Event::Check { stage: 6 });
         }

@@ -69,9 +69,8 @@ pub struct RecoveryState {
     next_reader: usize,
     /// `true` once all clients have recovered and the final checks have started.
     pub recovered: bool,
-    /// Time since which the row counts on the disks have not changed. `None` until the run first has to wait for the
-    /// replicas to converge.
-    rows_stable_since: Option<u64>,
+    /// Time since which the row counts on the disks have not changed, as far as the polls have seen.
+    rows_stable_since: u64,
     /// Number of rows in each column family of each disk at the last poll.
     row_counts: Vec<usize>,
     /// `true` once the idle period before the probe messages has started.
@@ -318,7 +317,7 @@ impl<M: SimStateMachine> World<M> {
     /// returns `true`. Otherwise, schedules another poll and returns `false`.
     fn poll_convergence(&mut self) -> bool {
         let Some(difference) = self.find_divergence() else { return true };
-        if self.may_still_converge() {
+        if self.rows_changed_within(CONVERGENCE_TIMEOUT) {
             self.schedule(SEC, Event::Check { stage: 1 });
             return false;
         }
@@ -326,22 +325,15 @@ impl<M: SimStateMachine> World<M> {
         true
     }
 
-    /// Returns `true` as long as the convergence timeout has not expired. The timeout restarts whenever a row count
-    /// changes, because some scenarios send snapshots in chunks of only three rows, which takes a long time.
-    fn may_still_converge(&mut self) -> bool {
-        if self.poll_row_counts_changed() {
-            self.recovery.rows_stable_since = None;
-        }
-        let since = *self.recovery.rows_stable_since.get_or_insert(self.now);
-        self.now < since + CONVERGENCE_TIMEOUT
-    }
-
-    /// Returns `true` if the row counts of any disk have changed since the previous call.
-    pub(super) fn poll_row_counts_changed(&mut self) -> bool {
+    /// Returns `true` if a poll has seen the row counts of any disk change within the last `period` nanoseconds. Work
+    /// in tiny pages, such as a snapshot in chunks of three rows, takes long but changes them all the time.
+    pub(super) fn rows_changed_within(&mut self, period: u64) -> bool {
         let row_counts: Vec<usize> = self.nodes.iter().flat_map(|node| node.storage.disk.row_counts()).collect();
-        let changed = self.recovery.row_counts != row_counts;
-        self.recovery.row_counts = row_counts;
-        changed
+        if self.recovery.row_counts != row_counts {
+            self.recovery.row_counts = row_counts;
+            self.recovery.rows_stable_since = self.now;
+        }
+        self.now < self.recovery.rows_stable_since + period
     }
 
     /// Starts the final reads: every user lists all conversations, and every channel is read page by page from the
@@ -462,7 +454,7 @@ impl<M: SimStateMachine> World<M> {
     /// Waits until all replicas have converged, then continues with the memory or idle checks.
     fn check_convergence(&mut self) {
         if let Some(difference) = self.find_divergence() {
-            if self.may_still_converge() {
+            if self.rows_changed_within(CONVERGENCE_TIMEOUT) {
                 self.schedule(SEC, Event::Check { stage: 5 });
                 return;
             }
