@@ -52,6 +52,8 @@ struct PinLookup {
     channel: ChannelKey,
     viewer: Actor,
     floor: u64,
+    /// The seq up to which the previous read hid the messages from the viewer.
+    hidden_to: u64,
     pins: Vec<MessagePin>,
     /// The messages that the viewer may see, by id.
     found: BTreeMap<i64, Visibility>,
@@ -61,8 +63,8 @@ impl PinLookup {
     fn run(env: &mut CallEnv<'_>, channel: ChannelKey, viewer: Actor, floor: u64, next: impl Step<Self>) -> StepResult {
         let slot = env.led_slot_of(&channel.id)?;
         env.load(table::pins::get(slot, &channel)).while_leading(slot).then(move |env, row| {
-            let lookup = Self { channel, viewer, floor, pins: row.unwrap_or_default().pins, found: BTreeMap::new() };
-            lookup.read_from(env, 0, next)
+            let pins = row.unwrap_or_default().pins;
+            Self { channel, viewer, floor, hidden_to: 0, pins, found: BTreeMap::new() }.read_from(env, 0, next)
         })
     }
 
@@ -74,6 +76,11 @@ impl PinLookup {
         let job = env.read_job(0, self.channel.clone(), &self.viewer, kind);
         env.read(ReadJob { floor: self.floor, ..job }).then(move |env, read| {
             check_access(&read)?;
+            // The viewer has rejoined the group since the previous read, and now sees another part of its history.
+            if core::mem::replace(&mut self.hidden_to, read.floor) != read.floor && start > 0 {
+                self.found.clear();
+                return self.read_from(env, 0, next);
+            }
             let found = read.records.iter().filter_map(|record| Some((record.message_id, Visibility::of(record)?)));
             self.found.extend(found);
             if end < self.pins.len() { self.read_from(env, end, next) } else { next(env, self) }

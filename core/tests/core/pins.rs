@@ -3,12 +3,13 @@
 use crate::receipts::{erase, message, row_count};
 use crate::support::{Node, SECOND, config};
 use crate::updates::{chat, recall};
+use std::collections::BTreeSet;
 use wukong_core::api::retention::{Deletion, RowSubject, Selection};
 use wukong_core::api::{
-    ApiRequest, ApiResponse, BlockUsers, ChangeGroup, ChangeList, ChannelLocator, CreateGroup, GroupOp, ListChange,
-    PinMessage, ReadPins, Role, SendRequest, SetSendBan, UpdateMessage,
+    ApiRequest, ApiResponse, BlockUsers, ChangeGroup, ChangeList, ChannelLocator, CreateGroup, GroupOp, GroupPatch,
+    ListChange, PinMessage, ReadPins, Role, SendRequest, SetSendBan, UpdateMessage,
 };
-use wukong_core::config::FeatureLevels;
+use wukong_core::config::{FeatureLevels, HistoryVisibility};
 use wukong_core::error::{ErrorCode, Refusal};
 use wukong_core::ids::{ChannelKey, channel};
 use wukong_core::limits::PAYLOAD_MAX;
@@ -274,6 +275,31 @@ fn full_list_gives_up_a_pin_that_the_admin_cannot_see() {
     let id = t.send(|_| {});
     assert_eq!(t.pin("dan", id), refused(ErrorCode::TooManyPins));
     assert_eq!(t.pinned_ids("dan").len(), PINS_MAX);
+}
+
+#[test]
+fn member_who_rejoins_during_a_read_gets_all_earlier_pins_or_none() {
+    let counts = BTreeSet::from_iter((0..20).map(|loads| {
+        let mut t = Team::new();
+        t.fill(PINS_MAX);
+        let patch = GroupPatch { history: Some(HistoryVisibility::Joined), ..GroupPatch::default() };
+        t.n.request(ChangeGroup { uids: Vec::new(), ..t.group_change(GroupOp::Update(patch), BACKEND) });
+        t.n.hold_loads = true;
+        assert_eq!(t.n.call_on_shard(0, ReadPins { locator: t.locator("cat"), floor: 0 }.into()), None);
+        for _ in 0..loads {
+            t.n.complete_next_load();
+            t.n.run_until_idle();
+        }
+        let (held, early) = (std::mem::take(&mut t.n.loads), t.n.responses.pop());
+        t.n.hold_loads = false;
+        t.change(GroupOp::Remove, "cat");
+        t.change(GroupOp::Add, "cat");
+        t.n.loads = held;
+        t.n.run_until_idle();
+        let Some(ApiResponse::Pins(pins)) = early.or(t.n.responses.pop()) else { panic!("the read has failed") };
+        pins.len()
+    }));
+    assert_eq!(counts, [0, PINS_MAX].into());
 }
 
 #[test]
