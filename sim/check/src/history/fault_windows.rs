@@ -74,7 +74,8 @@ pub fn storage_failures(h: &History) -> Intervals {
     };
     let faults = h.faults.iter().filter(|(kind, ..)| may_reject(*kind));
     let pauses = pauses(h);
-    let margin = |end| extend_limit(&pauses.since(end).collect(), end, RECOVERY_MARGIN);
+    let pauses_after = |end: u64| pauses.since(end).map(|(from, to)| (from.max(end), to)).collect();
+    let margin = |end| extend_limit(&pauses_after(end), end, RECOVERY_MARGIN);
     faults.map(|(_, from, to)| (*from, to.saturating_add(margin(*to)))).collect()
 }
 
