@@ -27,7 +27,8 @@ const UNASSIGNED: u64 = u64::MAX;
 /// Versions are odd. This tells them from the whole seconds that other routes and servers report.
 const STEP: u64 = 2;
 /// The version that is reported before any is stored. A client keeps its highest version, so this one must be below all
-/// later ones. It is above 0, because a sync with version 0 does not report erased conversations.
+/// later ones. It is above 0, because a sync with version 0 does not report erased conversations. As a whole second, it
+/// is unknown to the next sync, which returns all conversations.
 const UNSTORED_NS: i64 = 1_000_000_000;
 
 pub(super) fn hash(values: impl IntoIterator<Item = u64>) -> u64 {

@@ -120,8 +120,8 @@ pub(super) fn limit_load(g: &mut Generator) {
         t.sync = t.sync.min(default.sync);
         t.turn = t.turn.min(default.turn);
         t.shard_msg = t.shard_msg.min((US, 2 * MS));
-        // The bursts of these users fill a standalone node's logs. An unread count can then need 10,000 loads of one
-        // row each, which must end before the call times out.
+        // The bursts of `Abuse` users fill a standalone node's logs. An unread count can then need 10,000 loads of
+        // one row each, which must end before the call times out.
         if s.node.nodes == 1 && s.populations.iter().any(|p| p.kind == PopulationKind::Abuse) {
             t.load = t.load.min((5 * US, 100 * US));
         }
