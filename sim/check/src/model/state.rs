@@ -35,8 +35,8 @@ pub(super) struct Channel {
 pub(super) struct Member {
     /// The seq up to which the history is hidden from the member.
     pub floor: u64,
-    /// The start time of the call that has added the member, in nanoseconds.
-    pub since: u64,
+    /// The index of the call that has added the member.
+    pub added_by: Option<usize>,
 }
 
 impl Channel {

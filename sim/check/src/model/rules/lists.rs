@@ -61,7 +61,7 @@ impl Model<'_> {
             let hides_history = channel.flags.history.unwrap_or(m.default_history()) == HistoryVisibility::Joined;
             if hides_history || has_ended { last_seq } else { channel.floor }
         });
-        Admission { last_seq, member: Member { floor, since: self.call().started } }
+        Admission { last_seq, member: Member { floor, added_by: self.h.requests.calls.element_offset(self.call()) } }
     }
 
     /// Adds members. The existing messages count as read for them.
@@ -83,7 +83,7 @@ impl Model<'_> {
         if had_owner && channel.holders.is_empty() && !channel.members.is_empty() {
             // The servers' clocks decide which call was the earliest. Within one call, the uids decide.
             let firsts =
-                BTreeMap::from_iter(channel.members.iter().rev().map(|(uid, member)| (member.since, uid.clone())));
+                BTreeMap::from_iter(channel.members.iter().rev().map(|(uid, member)| (member.added_by, uid.clone())));
             let index = self.choose(firsts.len());
             channel.holders.extend(firsts.into_values().nth(index));
         }
