@@ -76,7 +76,7 @@ impl PinLookup {
         let job = env.read_job(0, self.channel.clone(), &self.viewer, kind);
         env.read(ReadJob { floor: self.floor, ..job }).then(move |env, read| {
             check_access(&read)?;
-            // The viewer has rejoined the group since the previous read, and now sees another part of its history.
+            // The viewer now sees another part of the history, for example after leaving and joining again.
             if core::mem::replace(&mut self.hidden_to, read.floor) != read.floor && start > 0 {
                 self.found.clear();
                 return self.read_from(env, 0, next);
