@@ -2,7 +2,7 @@
 
 use super::execution::{Context, Trace};
 use super::rules::{self, Failure};
-use super::versions::{ChangeId, RowId, VERSIONS_MAX, Value};
+use super::versions::{Change, ChangeId, RowId, VERSIONS_MAX, Value};
 use super::{Oracle, Window};
 use crate::clock::SEC;
 use crate::history::Violation;
@@ -253,8 +253,8 @@ impl<'a> Pending<'a> {
         }
         let id = operation.change_id(number, operation.has_ended);
         for (_, row) in operation.changed.iter().filter(|(is_deferred, _)| *is_deferred == id.is_deferred) {
-            let is_certain =
-                operation.matches.iter().all(|trace| trace.changes.iter().any(|change| change.row == *row));
+            let is_ending = |change: &Change| change.row == *row && change.is_deferred == id.is_deferred;
+            let is_certain = operation.matches.iter().all(|trace| trace.changes.iter().any(is_ending));
             if !oracle.rows.finish(id, row, is_definite && is_certain, operation.deadline()) {
                 return Err(operation.violation("a conflict with a concurrent call"));
             }

@@ -35,7 +35,7 @@ pub(super) struct Channel {
 pub(super) struct Member {
     /// The seq up to which the history is hidden from the member.
     pub floor: u64,
-    /// The index of the call that has added the member.
+    /// The index of the call that has added the member. It is `None` only in the default value.
     pub added_by: Option<usize>,
 }
 
