@@ -62,7 +62,7 @@ pub fn windows_without_overload(h: &History) -> Intervals {
 }
 
 /// Returns the periods in which a node may have rejected requests because of its disk. Faults that only delay work are
-/// not included, but a paused shard learns late that a failure has ended.
+/// not included, but a shard learns that a failure has ended only after a pause and its backlog.
 pub fn storage_failures(h: &History) -> Intervals {
     use FaultKind as K;
     let may_reject = |kind: FaultKind| match kind {
@@ -74,9 +74,7 @@ pub fn storage_failures(h: &History) -> Intervals {
     };
     let faults = h.faults.iter().filter(|(kind, ..)| may_reject(*kind));
     let pauses = pauses(h);
-    let pauses_after = |end: u64| pauses.since(end).map(|(from, to)| (from.max(end), to)).collect();
-    let margin = |end| extend_limit(&pauses_after(end), end, RECOVERY_MARGIN);
-    faults.map(|(_, from, to)| (*from, to.saturating_add(margin(*to)))).collect()
+    faults.map(|(_, from, to)| (*from, to.saturating_add(extend_limit(&pauses, *to, RECOVERY_MARGIN)))).collect()
 }
 
 impl FaultWindows {
