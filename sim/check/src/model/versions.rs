@@ -122,7 +122,7 @@ struct Versions {
 #[derive(Default)]
 pub(super) struct Rows {
     rows: BTreeMap<RowId, Versions>,
-    /// The row of each version that was ever added.
+    /// The row of each version that was ever added, or excluded by [`Self::observe`].
     pub added: Vec<RowId>,
     /// The rows that were read since this set was last cleared.
     pub read: RefCell<BTreeSet<RowId>>,
@@ -194,7 +194,11 @@ impl Rows {
         let Some(versions) = self.rows.get_mut(row) else { return };
         if versions.changed_at <= from && versions.current.iter().all(|version| version.applied.is_empty()) {
             let is_excluded = |version: &mut Version| !values.iter().any(|value| value.equals(&*version.value));
-            versions.past.extend(versions.current.extract_if(.., is_excluded).map(|version| (version, to)));
+            for version in versions.current.extract_if(.., is_excluded) {
+                versions.past.push((version, to));
+                // A pending change that this version made redundant must be applied again.
+                self.added.push(row.clone());
+            }
             versions.changed_at = to;
         }
     }
