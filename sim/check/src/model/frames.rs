@@ -15,9 +15,9 @@ use crate::history::requests::{RequestCall, StoredMessage};
 use crate::history::{ConnIx, Violation};
 use std::collections::{BTreeMap, VecDeque};
 use wukong_api::api::{ApiRequest, ChangeList, ListChange};
+use wukong_api::ids::ChannelKey;
 use wukong_api::ids::access::resolve;
 use wukong_api::ids::channel::base_key;
-use wukong_api::ids::{ChannelKey, kind};
 use wukong_api::store::access::Action;
 use wukong_api::store::updates::{DELETED_VERSION, RECALLED_PAYLOAD};
 use wukong_proto::hints::{Hint, HintTopic};
@@ -250,7 +250,9 @@ impl Connection {
     fn must_get(&self, oracle: &Oracle<'_>, key: &ChannelKey, stored: &StoredMessage, window: Window) -> bool {
         let record = &stored.record;
         let end = (u64::MAX - 1, u64::MAX);
-        let is_subscriber = kind::can_be_open(key.kind) && self.subscriptions.covers(key, window);
+        // A ban stops the pushes before the SUBACK that reports it.
+        let is_subscriber = self.subscriptions.covers(key, window)
+            && oracle.always(window, |m| m.authorize_user(&self.uid, key, Action::Subscribe).is_ok());
         let is_addressed = match record.audience() {
             [] => is_subscriber || oracle.always(window, |m| m.is_recipient(&self.uid, key, record.seq)),
             audience => {
