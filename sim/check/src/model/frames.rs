@@ -123,7 +123,7 @@ impl Connection {
         let received = self.received.entry(key.clone()).or_default();
         let is_repeated = received.contains_key(&recv.message_seq);
         received.entry(recv.message_seq).or_insert(at);
-        let is_subscribed = self.subscriptions.is_active_since(key, window.0);
+        let is_subscribed = self.subscriptions.covers(key, (window.0, u64::MAX));
         if is_repeated && !recv.flags.dup() && is_subscribed { Err("a second copy") } else { Ok(()) }
     }
 

@@ -50,11 +50,6 @@ impl Subscriptions {
         self.periods_of(key).any(|period| period.from < from && to <= period.to)
     }
 
-    /// Returns whether the connection has been subscribed without an interruption since before `since`.
-    pub fn is_active_since(&self, key: &ChannelKey, since: u64) -> bool {
-        self.covers(key, (since, u64::MAX))
-    }
-
     /// Records a SUB, or checks a SUBACK.
     pub fn on_frame(&mut self, oracle: &Oracle<'_>, conn: ConnIx, frame: &Frame, at: u64) -> Result<(), Problem> {
         if let Frame::Sub(sub) = frame {

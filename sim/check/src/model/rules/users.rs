@@ -77,7 +77,12 @@ impl Rule for ChangeSystemUids {
 
 impl Rule for SystemUids {
     fn apply(&self, m: &Model<'_>, reply: Reply<'_, Self>) -> Result {
-        let own = reply.get()?.iter().filter(|uid| uid.starts_with(PREFIX));
-        expect("the accounts", &own.cloned().collect(), &*m.get::<SystemAccounts>(()))
+        let own = SystemAccounts::from_iter(reply.get()?.iter().filter(|uid| uid.starts_with(PREFIX)).cloned());
+        // The server loads the list in pages, so the accounts may be from different moments.
+        let lists = m.get_all::<SystemAccounts>(());
+        let is_possible = |uid| lists.iter().any(|list| list.contains(uid) == own.contains(uid));
+        let is_mixture = lists.iter().all(|list| **list != own && list.symmetric_difference(&own).all(is_possible));
+        let is_exempt = m.h.exempts("MODEL: pages of system accounts", is_mixture);
+        if is_exempt { Ok(()) } else { expect("the accounts", &own, &*m.get::<SystemAccounts>(())) }
     }
 }
