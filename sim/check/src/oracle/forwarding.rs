@@ -30,7 +30,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         let outcome = h.cluster.not_accepted.get(&(previous.attempt, previous.position));
         let was_returned = after_gap || outcome == Some(&SendOutcome::QueueFull);
         if previous.attempt == forward.attempt || !(was_returned || has_retry_cause(h, &faults, previous, forward.at)) {
-            let message = format!("SEND was forwarded again without cause: {previous:?}, {forward:?}");
+            let message = format!("SEND was forwarded again without cause: {previous:?} {outcome:?}, {forward:?}");
             return violation(INVARIANT, forward.at, message);
         }
     }
