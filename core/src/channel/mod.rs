@@ -211,10 +211,6 @@ impl Channels {
             return 0;
         };
         channel.scheduled = false;
-        if channel.lifecycle.is_stopped() {
-            self.refuse_sends(ctx, index);
-            return 1;
-        }
         if !channel.is_serving() {
             return 0;
         }

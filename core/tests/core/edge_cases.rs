@@ -297,6 +297,32 @@ fn channel_of_stopped_slot_rejects_sends_and_is_evicted() {
 }
 
 #[test]
+fn stopped_channel_is_loaded_again_despite_continuous_sends() {
+    let mut config = config(2);
+    config.page_sizes.turn = 1;
+    let mut n = Node::new(config);
+    let key = ChannelKey { id: compose("alice", "bob"), kind: 1 };
+    let channel_shard = n.shard_for_key(&key.id);
+    n.log_in(1 - channel_shard, 1, "alice");
+    n.log_in(channel_shard, 2, "carol");
+    n.unreadable_prefix = Some((Family::Raft, keys::head(slot_of(&key.id, 64), &key).to_vec()));
+    n.send(1, "bob", "first", "x");
+    assert_eq!(n.take_acks(1)[0].0, ReasonCode::SYSTEM_ERROR);
+    n.unreadable_prefix = None;
+    // On a busy shard, a SEND has arrived and is not handled yet whenever the channel's timer fires.
+    for round in 0..5 {
+        n.hold_shard_msgs = true;
+        n.send(1, "bob", &round.to_string(), "x");
+        let other_work = Vec::from_iter((0..4).flat_map(|i| send_frame(&format!("user{i}"), "", "x")));
+        n.feed(channel_shard, Input::ConnReceived { conn: ConnId(2), bytes: other_work.into() });
+        while n.feed_shard_msg(1 - channel_shard, channel_shard) {}
+        n.hold_shard_msgs = false;
+        n.advance(SECOND);
+    }
+    assert_eq!(count_successes(&n.take_acks(1)), 4);
+}
+
+#[test]
 fn non_voter_replica_does_not_write_forever() {
     let mut n = Node::new(config(1));
     n.log_in(0, 1, "alice");

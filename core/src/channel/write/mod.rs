@@ -232,6 +232,12 @@ impl Channel {
         let caught_up = |g: &RaftGroup| !self.write.admission.was_follower() || g.has_stored_earlier_epochs();
         self.lifecycle.is_running() && self.replica.is_leader() && self.replica.group().is_some_and(caught_up)
     }
+
+    /// Returns the outcome of a SEND that the channel cannot serve. After a storage fault, it is a rejection. Otherwise
+    /// it is `Moved`, which tells the shard that owns the sender's connection to retry the SEND.
+    fn unserved_outcome(&self) -> SendOutcome {
+        self.lifecycle.fault().map_or(SendOutcome::Moved, |_| SendOutcome::Refused(ReasonCode::SYSTEM_ERROR))
+    }
 }
 
 impl Channels {
@@ -313,6 +319,10 @@ impl Channels {
             return Err(SendOutcome::QueueFull);
         };
         let channel = &self.slab[index as usize];
+        // A stopped channel serves again only after its eviction, which a queued SEND would postpone.
+        if channel.lifecycle.is_stopped() {
+            return Err(channel.unserved_outcome());
+        }
         let pending_acks = channel.write.directory.pending_ack_count() + channel.write.append.duplicate_ack_count();
         // The SENDACKs that the channel is holding back count toward the limit of its queue.
         let waiting = channel.write.admission.len() + pending_acks;
@@ -330,10 +340,11 @@ impl Channels {
         Ok(index)
     }
 
-    /// Rejects the SENDs that are not appended yet, with the fault that stopped the channel if there is one.
+    /// Fails the SENDs that are not appended yet.
     pub(super) fn refuse_sends(&mut self, ctx: &mut Router, index: u32) {
         let channel = &mut self.slab[index as usize];
-        channel.write.admission.refuse_all(ctx, &mut self.writes.dedup, channel.lifecycle.fault());
+        let outcome = channel.unserved_outcome();
+        channel.write.admission.refuse_all(ctx, &mut self.writes.dedup, outcome);
     }
 
     /// Ends all SENDs, because the replica no longer leads the channel. Those that are appended but not acked yet end

@@ -13,7 +13,6 @@ use super::intercept::InterceptQueue;
 use crate::channel::ChannelRun;
 use crate::channel::limits;
 use crate::ctx::Ctx;
-use crate::error::StoreFault;
 use crate::router::{Router, ack_unstored};
 use crate::shard_msg::{SendEvent, SendOutcome};
 use crate::store::QueryResult;
@@ -315,11 +314,7 @@ impl Admission {
     }
 
     /// Fails every waiting SEND because the channel cannot serve it.
-    ///
-    /// If there is a storage `fault`, the SENDs are rejected. Otherwise their outcome is `Moved`, which tells the shard
-    /// that owns the sender's connection to retry the SEND.
-    pub fn refuse_all(&mut self, ctx: &mut Router, dedup: &mut DedupCache, fault: Option<StoreFault>) {
-        let outcome = fault.map_or(SendOutcome::Moved, |_| SendOutcome::Refused(ReasonCode::SYSTEM_ERROR));
+    pub fn refuse_all(&mut self, ctx: &mut Router, dedup: &mut DedupCache, outcome: SendOutcome) {
         let parked = self.parked.drain(..).map(|p| p.admitted);
         for admitted in parked.chain(self.intercepting.take_all()).chain(self.ready.drain(..)) {
             if let Some(key) = admitted.key {
