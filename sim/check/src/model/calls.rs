@@ -60,11 +60,7 @@ impl<'a> Operation<'a> {
             is_retry,
             outcome,
             window: (call.started, ended),
-            deferred_until: if may_defer {
-                faults.deadline(ended, DEFERRED_CHANGE_TIMEOUT)
-            } else {
-                ended + background_time
-            },
+            deferred_until: faults.deadline(ended, if may_defer { DEFERRED_CHANGE_TIMEOUT } else { background_time }),
             has_ended: false,
             evaluated_at: None,
             read: BTreeSet::new(),
