@@ -250,9 +250,9 @@ impl Connection {
     fn must_get(&self, oracle: &Oracle<'_>, key: &ChannelKey, stored: &StoredMessage, window: Window) -> bool {
         let record = &stored.record;
         let end = (u64::MAX - 1, u64::MAX);
-        // A ban stops the pushes before the SUBACK that reports it.
-        let is_subscriber = self.subscriptions.covers(key, window)
-            && oracle.always(window, |m| m.authorize_user(&self.uid, key, Action::Subscribe).is_ok());
+        // A ban stops the pushes before the SUBACK that reports it, which must arrive before the run ends.
+        let is_allowed = || oracle.always(window, |m| m.authorize_user(&self.uid, key, Action::Subscribe).is_ok());
+        let is_subscriber = self.subscriptions.covers(key, window) && (window.1 == u64::MAX || is_allowed());
         let is_addressed = match record.audience() {
             [] => is_subscriber || oracle.always(window, |m| m.is_recipient(&self.uid, key, record.seq)),
             audience => {
