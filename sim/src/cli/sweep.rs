@@ -39,8 +39,8 @@ struct Totals {
 /// A sweep of at least this many seeds must reach the required coverage.
 const COVERAGE_SEEDS_MIN: u64 = 200;
 /// If required coverage is still missing after the requested seeds, the sweep runs more seeds, up to this multiple of
-/// the requested number. A sweep can miss a state by chance.
-const SEEDS_FACTOR_MAX: u64 = 4;
+/// the requested number. A sweep can miss a state by chance: only one cluster seed in 250 has a SEND on a full disk.
+const SEEDS_FACTOR_MAX: u64 = 10;
 /// Number of seeds between two progress lines.
 const PROGRESS_INTERVAL: u64 = 250;
 
