@@ -138,14 +138,8 @@ impl<M: SimStateMachine> World<M> {
             .map(|count| format!("{count} obsolete lists on disk"))
     }
 
-    /// Returns the highest number of outbox rows on any member. Each outbox row is a change to a channel's members
-    /// that has not been applied to the affected users' membership rows yet.
-    pub(super) fn outbox_row_count(&self) -> usize {
-        self.max_row_count(keys::table::OUTBOX)
-    }
-
     /// Returns the highest number of rows that any member has in `table`.
-    fn max_row_count(&self, table: u8) -> usize {
+    pub(super) fn max_row_count(&self, table: u8) -> usize {
         let count_on_disk = |disk: &Disk| {
             let count_in_slot = |[a, b]: [u8; 2]| disk.rows(Family::Meta, &[a, b, table], &[a, b, table + 1]).count();
             (0..=self.scenario.node.slots).map(u16::to_be_bytes).map(count_in_slot).sum()

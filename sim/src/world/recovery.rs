@@ -241,7 +241,7 @@ impl<M: SimStateMachine> World<M> {
         let shards = self.nodes.iter().flat_map(|node| &node.process.shards);
         let catching_up: usize = shards.map(|s| s.machine.catching_up()).sum();
         let is_healthy = self.is_cluster_healthy();
-        let outbox_rows = self.outbox_row_count();
+        let outbox_rows = self.max_row_count(wukong_core::store::keys::table::OUTBOX);
         let pending_change = self.pending_membership_work();
         let is_served =
             waiting == 0 && pending_calls == 0 && outbox_rows == 0 && is_healthy && pending_change.is_none();

@@ -236,9 +236,13 @@ impl Connection {
                 // A subscription can overtake a push, and the connection can close before that arrives.
                 let needs_push = !self.subscriptions.covers(key, window) || !stored.record.audience().is_empty();
                 let is_late = !is_final && needs_push && self.subscriptions.overlaps(key, window);
+                // The push of a message with an audience can overtake a subscription that ends before it catches up.
+                let is_overtaken = log.range(seq + 1..).any(|(_, copies)| !copies[0].record.audience().is_empty())
+                    && !needs_push
+                    && !(is_final && self.subscriptions.covers(key, (sent_at, u64::MAX)));
                 if connected_at < sent_at
                     && self.must_get(oracle, key, stored, window)
-                    && !oracle.h.exempts("MODEL: KI-544", is_late)
+                    && !oracle.h.exempts("MODEL: KI-544", is_late || is_overtaken)
                 {
                     return Some(format!("seq {seq} of {}, which was sent at {:.6} s", key.id, sent_at as f64 / 1e9));
                 }
