@@ -54,7 +54,7 @@ pub struct Storage {
     pub read_stall_until: u64,
     /// `true` once `read_stall_until` has delayed a load.
     pub has_stalled_read: bool,
-    /// Syncs that start before this time take `extra_sync_latency` longer.
+    /// Syncs that start, or whose stall ends, before this time take `extra_sync_latency` longer.
     pub slow_until: u64,
     /// Additional latency of each sync while the disk is slow.
     pub extra_sync_latency: u64,
@@ -225,9 +225,9 @@ impl<M: SimStateMachine> World<M> {
 
     fn sync_latency(&mut self, n: usize) -> u64 {
         let (from, to) = self.scenario.time.sync;
-        let extra =
-            if self.now < self.nodes[n].storage.slow_until { self.nodes[n].storage.extra_sync_latency } else { 0 };
-        self.rng.disk.between(from, to) + extra
+        let storage = &self.nodes[n].storage;
+        let is_slow = self.now.max(storage.stall_until) < storage.slow_until;
+        self.rng.disk.between(from, to) + if is_slow { storage.extra_sync_latency } else { 0 }
     }
 
     pub(super) fn on_sync_done(&mut self, n: usize) {
