@@ -182,12 +182,14 @@ impl Rule for ChangeList {
         let (ListChange::Add(uids) | ListChange::Remove(uids) | ListChange::Set(uids)) = &self.change;
         let uids = Vec::from_iter(BTreeSet::from_iter(uids.iter().filter(|uid| !uid.trim().is_empty())));
         uids.iter().try_for_each(|uid| limit(uid.len(), 120))?;
+        let batches = Vec::from_iter(uids.chunks(m.h.page_sizes.command_uids as usize));
+        // Only a replacement is atomic, except that its first batch creates the channel.
         if let ListChange::Set(_) = self.change {
-            return change_list(m, self, &uids);
+            let create = || m.modify(&self.channel, |channel: &mut Channel| Ok(channel.exists = true));
+            let steps = &[true, false][..batches.len().clamp(1, 2)];
+            return m.for_each(steps, |is_last| if *is_last { change_list(m, self, &uids) } else { create() });
         }
         require(!uids.is_empty(), INVALID)?;
-        // Only a replacement is atomic.
-        let batches = Vec::from_iter(uids.chunks(m.h.page_sizes.command_uids as usize));
         m.for_each(&batches, |uids| change_list(m, self, uids))
     }
 }
