@@ -8,7 +8,7 @@
 //! they missed.
 
 use super::limits;
-use super::{ConnState, ConnTimer, Conns};
+use super::{ConnRun, ConnState, ConnTimer, Conns};
 use crate::config::TokenSource;
 use crate::ctx::{Ctx, TimerState};
 use crate::error::CloseReason;
@@ -171,10 +171,11 @@ impl Conns {
         slot_conns.resync_acked.then_some(slot_conns.resync_target.leader)
     }
 
-    /// Repeats an undecided login if its retry is due. During a resync, [`Self::on_registered`] repeats it instead.
-    pub(super) fn retry_login_if_due(&mut self, ctx: &mut Router, id: ConnId) {
+    /// Repeats an undecided login if its retry is due by `due_by`. During a resync, [`Self::on_registered`] repeats it
+    /// instead.
+    pub(super) fn retry_login(&mut self, ctx: &mut Router, id: ConnId, due_by: Instant) {
         let Some(conn) = self.map.get_mut(&id) else { return };
-        if conn.handshake.as_mut().and_then(|h| h.retry_at.take_if(|at| *at <= ctx.now.mono)).is_none() {
+        if conn.handshake.as_mut().and_then(|h| h.retry_at.take_if(|at| *at <= due_by)).is_none() {
             return;
         }
         let event = self.presence.for_user(ctx, &conn.uid).pending_logins.get(&id).map(|(event, _)| event.clone());
@@ -184,8 +185,8 @@ impl Conns {
         }
     }
 
-    /// Sends a CONNECT to the user authority `to`. The login is undecided if flow control (credit) does not allow that
-    /// now.
+    /// Sends a CONNECT to the user authority `to`. If flow control does not allow that now, the login is undecided, and
+    /// is repeated when it gets credit or its retry is due.
     fn forward_login(&mut self, ctx: &mut Router, to: ShardAddr, event: Box<ConnectEvent>) {
         let id = event.conn.id;
         if let Some(handshake) = self.map.get_mut(&id).and_then(|conn| conn.handshake.as_mut()) {
@@ -193,9 +194,9 @@ impl Conns {
         }
         if !ctx.has_credit(to, WorkClass::Admit) {
             if !self.schedule_login_retry(ctx, id) {
-                self.close(ctx, id, CloseReason::ConnectUnavailable);
+                return self.close(ctx, id, CloseReason::ConnectUnavailable);
             }
-            return;
+            return ctx.wait_for_credit(to, WorkClass::Admit, ConnRun::Login(id));
         }
         ctx.counters.conn.connects_forwarded += u64::from(!ctx.is_local(to));
         ctx.send_work(to, Work::Connect(event));

@@ -67,7 +67,7 @@ impl Conns {
         if conn.pause.is_some() {
             self.resume_if_due(ctx, id);
         }
-        self.retry_login_if_due(ctx, id);
+        self.retry_login(ctx, id, now);
         let Some(conn) = self.map.get_mut(&id) else { return };
         if matches!(conn.state, ConnState::Active | ConnState::Draining(_))
             && conn.last_active + limits::IDLE_TIMEOUT <= now

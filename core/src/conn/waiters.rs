@@ -7,6 +7,7 @@ use crate::error::StoreFault;
 use crate::ids::ConnId;
 use crate::router::Router;
 use crate::store::QueryResult;
+use crate::time::Instant;
 use alloc::vec::Vec;
 
 /// A timer of the connections.
@@ -93,6 +94,8 @@ impl ConnPersist {
 pub enum ConnRun {
     /// A connection with input to process.
     Input(ConnId),
+    /// A login that waits for credit.
+    Login(ConnId),
     /// The waiting SENDs of a connection.
     Sends(ConnId),
     /// Retransmission of unacked RECVs.
@@ -107,6 +110,10 @@ impl ConnRun {
         match self {
             Self::Input(id) => {
                 conns.run(ctx, id);
+                1
+            }
+            Self::Login(id) => {
+                conns.retry_login(ctx, id, Instant::NEVER);
                 1
             }
             Self::Sends(id) => conns.run_sends(ctx, id),

@@ -327,3 +327,17 @@ fn online_after_abandoned_login(config: ShardConfig) -> usize {
 fn client_disconnecting_during_login_is_not_online() {
     assert_eq!(online_after_abandoned_login(config(1)), 0);
 }
+
+#[test]
+fn logins_beyond_credit_proceed_when_it_returns() {
+    let mut n = Node::new(ShardConfig { shard_msg_credit: 1, ..config(2) });
+    n.hold_shard_msgs = true;
+    for conn in 1..=6 {
+        let uid = n.uid_on_shard(1, &format!("user{conn}-"));
+        assert_eq!(try_log_in(&mut n, conn, &uid, "token"), None);
+    }
+    n.close(3);
+    n.hold_shard_msgs = false;
+    n.run_until_idle();
+    assert_eq!([1, 2, 4, 5, 6].map(|conn| take_connack(&mut n, conn)), [ACCEPTED; 5]);
+}
