@@ -75,6 +75,10 @@ pub const TRANSIENT_PUSH_TIMEOUT: Duration = Duration::from_secs(10);
 pub const PUSH_ACK_GRACE: Duration = Duration::from_millis(200);
 /// Time without a push after which a cached large member list may be evicted for another one.
 pub const MEMBER_LIST_IDLE: Duration = Duration::from_secs(10);
+
+/// Maximum number of consecutive loads of members that are discarded because the list was edited. The next page is used
+/// without being cached, so that frequent edits do not starve the pushes.
+pub(super) const DISCARDED_MEMBER_LOADS_MAX: u8 = 3;
 /// Maximum number of bytes per shard of command messages that are addressed to a list of users instead of a channel,
 /// and that wait to be pushed. The user lists count toward the limit. Above it, such a command is rejected with
 /// `RateLimit`.

@@ -3,6 +3,7 @@
 //! sender cannot make an interceptor slow or unavailable for other users.
 
 use crate::jwt::connack;
+use crate::list_churn::{change_members, load_during_joins};
 use crate::support::{Node, SECOND, config, connect_frame, flutter_connect_frame, group_send};
 use std::time::Duration;
 use wukong_core::api::hooks::HookResult;
@@ -213,6 +214,20 @@ fn ban_stops_message_that_waits_for_interceptor() {
     assert_eq!(result_after(&|n| set_flags(n, send_ban)), (Some(ReasonCode::SEND_BAN), 0));
     let deny = ChangeList { channel: user("bob"), list: ListKind::Denied, change };
     assert_eq!(result_after(&|n| n.request(deny.clone())), (Some(ReasonCode::IN_BLACKLIST), 0));
+}
+
+#[test]
+fn joins_do_not_starve_second_authorization() {
+    let mut n = intercepted_node();
+    n.request(change_members(ListChange::Add(vec!["ann".into()])));
+    for msg_no in ["1", "2", "3"] {
+        n.send_bytes(1, &group_send("g", msg_no));
+    }
+    n.request(change_members(ListChange::Add(vec!["bob".into()])));
+    n.hold_loads = true;
+    allow_all(&mut n);
+    load_during_joins(&mut n, 1);
+    assert_eq!(count_successful_acks(&mut n, 1), 3);
 }
 
 #[test]

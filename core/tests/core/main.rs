@@ -28,6 +28,7 @@ mod jwt;
 mod lagging_clients;
 mod large_responses;
 mod limits;
+mod list_churn;
 mod list_order;
 mod list_replacement;
 mod logins;

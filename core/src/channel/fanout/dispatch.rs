@@ -292,7 +292,7 @@ impl Channel {
         // A message with an *audience* (an explicit list of the users who may see it) goes to all these users, whether
         // or not they are members (semantics 4.11.7).
         let audience = first.filter(|d| !d.audience().is_empty()).map(|d| group_by_slot(ctx, d.viewers()));
-        let may_be_large = matches!(self.fanout.members.recipients(), Recipients::TooMany | Recipients::Unknown);
+        let may_be_large = !matches!(self.fanout.members.recipients(), Recipients::Cached(..) | Recipients::Loading);
         let mut large = None;
         if may_be_large
             && audience.is_none()
@@ -306,7 +306,7 @@ impl Channel {
         let (large_targets, large_floors) = large.unzip();
         let all_targets = match (audience.as_ref().or(large_targets), self.fanout.members.recipients()) {
             (Some(targets), _) | (None, Recipients::Cached(targets, _)) => Some(targets),
-            (None, Recipients::TooMany) => None,
+            (None, Recipients::TooMany | Recipients::Changing) => None,
             (None, Recipients::Loading) => return false,
             (None, Recipients::Unknown) => {
                 self.fanout.members.load(ctx, (self.slot, &self.key), index, self.write.policy());

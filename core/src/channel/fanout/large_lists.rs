@@ -147,7 +147,8 @@ impl LargeLists {
         let head = record.list(ListKind::Members);
         if self.0.get(key).is_none_or(|list| list.version != record.version) {
             self.remove(ctx, key);
-            if !page.after.is_empty() || head.count > (ctx.config.member_lists_bytes() / size_of::<Text>()) as u64 {
+            let starts_large_list = page.after.is_empty() && page.has_more;
+            if !starts_large_list || head.count > (ctx.config.member_lists_bytes() / size_of::<Text>()) as u64 {
                 return;
             }
             let version = record.version;

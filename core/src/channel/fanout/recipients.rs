@@ -39,6 +39,8 @@ pub(super) enum Recipients {
     Unknown,
     /// The recipients exceed one page.
     TooMany,
+    /// The members changed during each of the last loads. The next push scans them, because a scan tolerates changes.
+    Changing,
 }
 
 /// The state of a push whose recipients are read page by page.
@@ -54,6 +56,8 @@ pub(super) struct MemberScan {
     generation: u64,
     /// The id of the page load in flight.
     load_id: u64,
+    /// Whether the members may have changed since the latest load started, so that its page must not be cached.
+    is_stale: bool,
     /// Whether more pages follow the most recently loaded one.
     has_more: bool,
 }
@@ -105,6 +109,8 @@ pub(super) struct MemberCache {
     load_id: u64,
     /// The time at which to retry a failed load, unless another load starts first.
     retry_at: Instant,
+    /// The number of consecutive loads that were discarded because the members changed.
+    discarded_loads: u8,
 }
 
 impl MemberCache {
@@ -113,7 +119,8 @@ impl MemberCache {
         // `activation` is unique each time a channel is loaded into memory. Deriving the load ids from it prevents this
         // channel from accepting a load result of an earlier channel with the same slab index. The low 24 bits count
         // the loads of this activation.
-        Self { recipients, scan: None, floors: None, load_id: activation << 24, retry_at: Instant::NEVER }
+        let load_id = activation << 24;
+        Self { recipients, scan: None, floors: None, load_id, retry_at: Instant::NEVER, discarded_loads: 0 }
     }
 
     pub const fn recipients(&self) -> &Recipients {
@@ -157,11 +164,25 @@ impl MemberCache {
     /// Invalidates the cached recipients after the channel's [`ChannelRecord`] or one of its user lists changed. The
     /// next push reloads them.
     pub fn on_record_changed(&mut self, record: &ChannelRecord) {
-        // A scan in progress continues in the new member list, starting after the last uid that the scan loaded.
+        let generation = record.list(ListKind::Members).generation;
+        let mut is_loading = matches!(self.recipients, Recipients::Loading);
         if let Some(scan) = &mut self.scan {
-            scan.generation = record.list(ListKind::Members).generation;
+            // The page in flight is newer than the messages of the scan, so it may address them. A reload is preferred,
+            // because only a current page can be cached.
+            if scan.generation == generation && self.discarded_loads >= limits::DISCARDED_MEMBER_LOADS_MAX {
+                scan.is_stale = true;
+                self.recipients = Recipients::Unknown;
+                return;
+            }
+            // A scan in progress continues in the new member list, starting after the last uid that the scan loaded.
+            scan.generation = generation;
+            is_loading = scan.page.is_none() && scan.load_id == self.load_id;
         }
         self.invalidate();
+        self.discarded_loads = self.discarded_loads.saturating_add(is_loading.into());
+        if self.scan.is_none() && self.discarded_loads >= limits::DISCARDED_MEMBER_LOADS_MAX {
+            self.recipients = Recipients::Changing;
+        }
     }
 
     /// Starts loading the recipients. If `policy` has not cached the [`ChannelRecord`], loads the record first, because
@@ -180,6 +201,9 @@ impl MemberCache {
 
     /// Starts a push whose recipients are read page by page with [`Self::load_next_page`].
     pub fn start_scan(&mut self, policy: &PolicyCache) {
+        if matches!(self.recipients, Recipients::Changing) {
+            self.recipients = Recipients::Unknown;
+        }
         let generation = policy.list(ListKind::Members).generation;
         self.scan = Some(Box::new(MemberScan { generation, has_more: true, ..MemberScan::default() }));
     }
@@ -191,6 +215,7 @@ impl MemberCache {
         self.load_id += 1;
         self.retry_at = Instant::NEVER;
         scan.load_id = self.load_id;
+        scan.is_stale = false;
         let query = members_query(ctx, slot, key, scan.generation, &scan.last_uid);
         ctx.load(ChannelLoad::Members { index, load_id: self.load_id }, [query]);
     }
@@ -230,7 +255,7 @@ impl Channels {
                 (Some(scan), _) if scan.load_id == load_id => {
                     channel.fanout.members.load_next_page(ctx, (channel.slot, &channel.key), index)
                 }
-                (None, Recipients::Unknown) => self.dispatch(ctx, index),
+                (None, Recipients::Unknown | Recipients::Changing) => self.dispatch(ctx, index),
                 (None, Recipients::TooMany) => cover!(ctx, "page of members loaded after its scan"),
                 _ => {}
             }
@@ -262,7 +287,9 @@ impl Channels {
                     channel.fanout.members.floors = floors;
                 }
                 ctx.counters.channel.member_pages_read += 1;
+                channel.fanout.members.discarded_loads = 0;
                 if let Some(scan) = &channel.fanout.members.scan
+                    && !scan.is_stale
                     && let Some(Some(record)) = channel.write.policy().record()
                     && scan.generation == record.list(ListKind::Members).generation
                 {

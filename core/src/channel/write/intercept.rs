@@ -239,7 +239,9 @@ impl Channel {
                 return SendDecision::Reject(reason);
             }
         }
-        self.write.policy.authorize(ctx, (self.slot, &self.key), channel_ref, event, core::iter::empty())
+        let waiting = self.write.admission.intercepting.sends.iter();
+        let allowed = waiting.filter(|(_, result)| matches!(result, Some(Ok(_)))).map(|(other, _)| &*other.event);
+        self.write.policy.authorize(ctx, (self.slot, &self.key), channel_ref, event, allowed)
     }
 
     /// Handles the response to the request for the bans of the sender `uid`.

@@ -7,6 +7,9 @@
 //!
 //! A change invalidates the cached data before the change is acknowledged. Cached data may be used only
 //! under a valid *lease*, which is a time-limited permission from the node that leads the data's slot.
+//!
+//! The result of a load that overlaps a change is not cached. It still authorizes the SENDs that arrived before the load
+//! started, because frequent changes would otherwise starve them.
 
 use crate::channel::access_rows::ListGenerations;
 use crate::channel::{ChannelLoad, ChannelRun, Channels};
@@ -48,6 +51,27 @@ pub(super) enum SendDecision {
     WaitForSystemUids,
 }
 
+/// A load or a contact check in flight.
+#[derive(Clone, Debug, Default)]
+struct PendingLoad {
+    /// The senders whose list entries are read, in query order. Empty for a load of the record and a contact check.
+    senders: Vec<Text>,
+    /// The message ID of each SEND that may use the result despite a change, and the index of its sender in `senders`.
+    sends: Vec<(i64, usize)>,
+    /// The generations in the keys of the list entries.
+    generations: ListGenerations,
+    /// Whether the cache was invalidated after the load started.
+    is_stale: bool,
+}
+
+/// The result of a load that overlapped a change.
+#[derive(Clone, Debug)]
+struct StaleRows {
+    record: Option<ChannelRecord>,
+    /// The list entries for each SEND that arrived before the load started and is still undecided, by message ID.
+    entries: BTreeMap<i64, ListEntries>,
+}
+
 /// The cached data that one channel needs to authorize SENDs.
 #[derive(Clone, Debug, Default)]
 pub(in crate::channel) struct PolicyCache {
@@ -59,13 +83,8 @@ pub(in crate::channel) struct PolicyCache {
     senders: BTreeMap<Text, SenderMetadata>,
     /// The contact checks of a channel of two users, indexed by [`party`].
     contacts: [Option<CachedContact>; 2],
-    /// `Some` while a load or contact check is in flight. Holds the senders whose list entries are being loaded, in
-    /// query order. The vector is empty for a load of the record and for a contact check.
-    loading: Option<Vec<Text>>,
-    /// Incremented on every change, so that the results of older loads are discarded.
-    version: u64,
-    /// The value of `version` when the current load started.
-    load_version: u64,
+    loading: Option<Box<PendingLoad>>,
+    stale_rows: Option<Box<StaleRows>>,
 }
 
 impl PolicyCache {
@@ -78,14 +97,21 @@ impl PolicyCache {
     pub(super) fn on_record_changed(&mut self, record: &ChannelRecord) {
         self.set_record(Some(record));
         self.senders.clear();
-        self.version += 1;
+        if let Some(load) = &mut self.loading {
+            load.is_stale = true;
+        }
     }
 
-    /// Invalidates the cached record and senders.
+    /// Invalidates the cached record and senders after a snapshot replaced the slot's rows. Unlike a single change, the
+    /// snapshot can contain changes from before the waiting SENDs, so no earlier load may authorize them.
     pub(super) fn invalidate(&mut self) {
         self.loaded = false;
         self.senders.clear();
-        self.version += 1;
+        self.stale_rows = None;
+        if let Some(load) = &mut self.loading {
+            load.is_stale = true;
+            load.sends.clear();
+        }
     }
 
     pub const fn is_loaded(&self) -> bool {
@@ -147,7 +173,7 @@ impl PolicyCache {
         ctx: &mut Router,
         (slot, key): (SlotId, &ChannelKey),
         channel_ref: ChannelRef,
-        event: &SendEvent,
+        event: &'a SendEvent,
         queued: impl Iterator<Item = &'a SendEvent>,
     ) -> SendDecision {
         let sender = &event.from_uid;
@@ -164,7 +190,7 @@ impl PolicyCache {
         let result = if is_system {
             authorize(&Actor::Backend, &input, Action::Send)
         } else {
-            authorize_user(sender, &input, Action::Send)
+            self.authorize_sender(event, &input)
         };
         ctx.finish_handler(call);
         // Check the leases even if data is missing, so that the lease renewal and the request for the data run in
@@ -173,10 +199,11 @@ impl PolicyCache {
         let uses_system_uids = is_exempt || matches!(result, Err(AccessError::Rejected(_)));
         let lease_wait = check_leases(ctx, slot, event, recipient.filter(|_| !is_exempt), uses_system_uids);
         match (result, lease_wait) {
-            (Err(AccessError::NeedsRecord), _) => self.load(ctx, key, channel_ref, core::iter::empty()),
+            (Err(AccessError::NeedsRecord), _) => self.load(ctx, key, channel_ref, core::iter::empty(), false),
             (Err(AccessError::NeedsEntries), _) => {
-                let queued = queued.take(ctx.config.page_sizes.drain as usize).map(|event| event.from_uid.clone());
-                self.load(ctx, key, channel_ref, [sender.clone()].into_iter().chain(queued));
+                let queued = queued.take(ctx.config.page_sizes.drain as usize);
+                let has_lease = lease_wait != Some(SendDecision::Wait);
+                self.load(ctx, key, channel_ref, [event].into_iter().chain(queued), has_lease);
             }
             (Err(AccessError::NeedsContact), _) => {
                 let recipient = recipient.unwrap_or_default();
@@ -191,30 +218,65 @@ impl PolicyCache {
                 ctx.wait_for_lease(ChannelRun::Ready { index: channel_ref.index });
                 return wait;
             }
-            (Ok(_), None) => return SendDecision::Allow,
+            (Ok(_), None) => {
+                self.drop_stale_entries(event);
+                return SendDecision::Allow;
+            }
             (Err(AccessError::Rejected(reason)), None) => {
                 ctx.count_error(Handler::ChannelAuthorize);
+                self.drop_stale_entries(event);
                 return SendDecision::Reject(reason);
             }
         }
         SendDecision::Wait
     }
 
-    /// Starts loading the record and the missing list entries of `senders`. Does nothing if a load is in flight.
-    fn load(&mut self, ctx: &mut Ctx, key: &ChannelKey, channel_ref: ChannelRef, senders: impl Iterator<Item = Text>) {
+    /// Applies the channel's rules to the user who sent `event`. Uses the stale rows only if `input` does not suffice.
+    fn authorize_sender(&self, event: &SendEvent, input: &AccessInput<'_>) -> Result<u64, AccessError> {
+        let result = authorize_user(&event.from_uid, input, Action::Send);
+        if matches!(result, Err(AccessError::NeedsEntries))
+            && let Some(rows) = &self.stale_rows
+            && let Some(entries) = rows.entries.get(&event.message_id)
+        {
+            let input = AccessInput { record: Some(rows.record.as_ref()), entries: Some(*entries), ..*input };
+            return authorize_user(&event.from_uid, &input, Action::Send);
+        }
+        result
+    }
+
+    /// Ensures that the second authorization of `event`, after its interceptors, uses newer rows.
+    fn drop_stale_entries(&mut self, event: &SendEvent) {
+        if let Some(load) = &mut self.loading {
+            load.sends.retain(|(message_id, _)| *message_id != event.message_id);
+        }
+        self.stale_rows.take_if(|rows| rows.entries.remove(&event.message_id).is_some() && rows.entries.is_empty());
+    }
+
+    /// Starts loading the record and the missing list entries for `sends`. Does nothing if a load is in flight.
+    ///
+    /// Without a lease, the rows may lack a change that another leader has acknowledged, so a stale result is not used.
+    fn load<'a>(
+        &mut self,
+        ctx: &mut Ctx,
+        key: &ChannelKey,
+        channel_ref: ChannelRef,
+        sends: impl Iterator<Item = &'a SendEvent>,
+        has_lease: bool,
+    ) {
         if self.loading.is_some() {
             return;
         }
-        let mut missing = Vec::new();
-        for uid in senders {
-            if self.senders.get(&uid).is_none_or(|sender| sender.entries.is_none()) && !missing.contains(&uid) {
-                missing.push(uid);
+        let mut load = PendingLoad { generations: ListGenerations::of(self.record.as_deref()), ..Default::default() };
+        for event in sends.filter(|event| self.senders.get(&event.from_uid).is_none_or(|s| s.entries.is_none())) {
+            let index = load.senders.iter().position(|uid| *uid == event.from_uid).unwrap_or(load.senders.len());
+            if index == load.senders.len() {
+                load.senders.push(event.from_uid.clone());
             }
+            load.sends.extend(has_lease.then_some((event.message_id, index)));
         }
-        let queries = ListGenerations::of(self.record.as_deref()).queries(ctx, key, &missing);
+        let queries = load.generations.queries(ctx, key, &load.senders);
         ctx.load(ChannelLoad::Senders { index: channel_ref.index, activation: channel_ref.activation }, queries);
-        self.loading = Some(missing);
-        self.load_version = self.version;
+        self.loading = Some(Box::new(load));
     }
 
     /// Starts a contact check. Does nothing if a load or another check is in flight.
@@ -230,24 +292,27 @@ impl PolicyCache {
             is_ban_check: false,
             invitations: 0,
         };
-        self.loading = Some(Vec::new());
+        self.loading = Some(Box::default());
         ctx.send_to_leader(ctx.leader_for_key(recipient), ShardRequest::ContactCheck(Box::new(request)));
     }
 
-    /// Caches the loaded record or list entries.
+    /// Caches the loaded record or list entries. If they are stale, keeps them only for the SENDs of this load.
     ///
     /// # Errors
     ///
     /// Fails if the load failed or the record is corrupt. The caller then rejects the queued SENDs, and the next SEND
     /// starts a new load.
     pub(super) fn on_loaded(&mut self, ctx: &Ctx, results: Option<Vec<QueryResult>>) -> Result<(), ()> {
-        let Some(senders) = self.loading.take() else { return Ok(()) };
+        let Some(load) = self.loading.take() else { return Ok(()) };
+        let PendingLoad { senders, sends, generations, is_stale } = *load;
         let results = results.filter(|results| results.iter().all(QueryResult::is_readable)).ok_or(())?;
-        if self.load_version != self.version {
-            // The cache was invalidated during the load. The waiting SEND starts a new load.
+        let rows = generations.decode(senders.len(), results).map_err(drop)?;
+        self.stale_rows = None;
+        if is_stale {
+            let entries = BTreeMap::from_iter(sends.iter().filter_map(|(id, at)| Some((*id, *rows.entries.get(*at)?))));
+            self.stale_rows = (!entries.is_empty()).then(|| Box::new(StaleRows { record: rows.record, entries }));
             return Ok(());
         }
-        let rows = ListGenerations::of(self.record.as_deref()).decode(senders.len(), results).map_err(drop)?;
         if !self.loaded || rows.entries.len() < senders.len() {
             self.set_record(rows.record.as_ref());
             self.senders.clear();
