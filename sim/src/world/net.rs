@@ -145,9 +145,9 @@ pub struct ClientConn {
     /// Markers that the server has not reached yet, each with its end offset in the client's stream.
     markers: VecDeque<(u64, InputMarker)>,
     /// Total bytes that the client has sent.
-    client_written: u64,
+    pub(super) client_written: u64,
     /// Total bytes that the shard has read.
-    server_read: u64,
+    pub(super) server_read: u64,
     client_buffer: BytesMut,
 }
 
@@ -155,11 +155,6 @@ impl ClientConn {
     /// Returns the bytes that the shard has read, has written, and still has in its output buffer.
     pub(super) fn byte_counts(&self) -> [u64; 3] {
         [self.server_read, self.server_written, self.buffered_bytes()]
-    }
-
-    /// Returns whether the shard has read all bytes of the client.
-    pub(super) const fn is_fully_read(&self) -> bool {
-        self.server_read == self.client_written
     }
 
     /// Returns the number of written bytes that have not been reported to the shard as drained.

@@ -116,11 +116,6 @@ impl<M> SimShard<M> {
             monitoring: <_>::default(),
         }
     }
-
-    /// Allows another turn to be scheduled even if one is already in the event heap. The extra turn is harmless.
-    pub(super) const fn allow_turn(&mut self) {
-        self.turn_scheduled = false;
-    }
 }
 
 impl<M: SimStateMachine> SimShard<M> {

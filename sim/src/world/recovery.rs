@@ -568,6 +568,6 @@ impl<M> super::process::SimShard<M> {
     /// run without waiting for the turn that was scheduled for the end of the pause.
     pub(super) fn force_turn(&mut self, now: u64) {
         self.inbox.push_back((now, Input::Deadline));
-        self.allow_turn();
+        self.turn_scheduled = false;
     }
 }

@@ -110,7 +110,9 @@ impl<M: SimStateMachine> World<M> {
         let problem = match (reason, c.expected_refusal) {
             (CloseReason::Violation, Some(_)) => return self.check_reaction(conn, Refusal::Close),
             (CloseReason::Violation, None) if c.logged_in && !c.has_sent_end => "has not violated the protocol",
-            (CloseReason::FirstFrameTimeout, Some(_)) if c.is_fully_read() => "got no reaction to its handshake",
+            (CloseReason::FirstFrameTimeout, Some(_)) if c.server_read == c.client_written => {
+                "got no reaction to its handshake"
+            }
             _ => return,
         };
         let message = format!("{} is closed with {reason:?}, but {problem}", self.history.show_conn(conn));
