@@ -139,10 +139,17 @@ pub(super) fn counts_attempts(request: &ApiRequest) -> bool {
     }
 }
 
-/// Returns whether the rate limit of new chats was so low during `call` that the generated requests can exceed it.
-fn has_low_limits(h: &History, call: &RequestCall) -> bool {
-    let mut faults = h.faults.iter().filter(|(kind, ..)| *kind == FaultKind::LowLimits);
-    h.rate_limits.new_chats < 100 || faults.any(|(_, from, to)| *from <= call.ended && call.started <= *to)
+/// Returns whether the generated invitations may have exceeded the rate limit of new chats by the end of `call`.
+fn may_exceed_limit(h: &History, call: &RequestCall) -> bool {
+    let count = |other: &RequestCall| match &other.request {
+        ApiRequest::ChangeGroup(change) if other.started <= call.ended => change.uids.len() as u32,
+        ApiRequest::CreateGroup(create) if other.started <= call.ended => create.uids.len() as u32,
+        _ => 0,
+    };
+    let (limits, mut faults) = (h.rate_limits, h.faults.iter().filter(|(kind, ..)| *kind == FaultKind::LowLimits));
+    limits.new_chats < 100
+        || h.requests.calls.iter().map(count).sum::<u32>() > limits.new_chats.saturating_mul(limits.burst)
+        || faults.any(|(_, from, to)| *from <= call.ended && call.started <= *to)
 }
 
 /// Returns the outcome of a call for the model, which differs from that of its response in a few cases.
@@ -154,7 +161,7 @@ pub(super) fn effective_outcome(h: &History, call: &RequestCall) -> CallOutcome 
         {
             CallOutcome::Unavailable
         }
-        (CallOutcome::Rejected(Refusal::Coded(ErrorCode::TooManyInvitations)), _) if has_low_limits(h, call) => {
+        (CallOutcome::Rejected(Refusal::Coded(ErrorCode::TooManyInvitations)), _) if may_exceed_limit(h, call) => {
             CallOutcome::Unavailable
         }
         // A registration may already have removed the address from its previous user, a deletion some messages, and
