@@ -237,7 +237,8 @@ impl Connection {
                 let needs_push = !self.subscriptions.covers(key, window) || !stored.record.audience().is_empty();
                 let is_late = !is_final && needs_push && self.subscriptions.overlaps(key, window);
                 // The push of a message with an audience can overtake a subscription that ends before it catches up.
-                let is_overtaken = log.range(seq + 1..).any(|(_, copies)| !copies[0].record.audience().is_empty())
+                let has_audience = |seq| log.get(seq).is_some_and(|copies| !copies[0].record.audience().is_empty());
+                let is_overtaken = received.is_some_and(|seqs| seqs.range(seq..).any(|(seq, _)| has_audience(seq)))
                     && !needs_push
                     && !(is_final && self.subscriptions.covers(key, (sent_at, u64::MAX)));
                 if connected_at < sent_at
