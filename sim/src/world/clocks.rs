@@ -128,10 +128,11 @@ impl<M: SimStateMachine> World<M> {
         // A cluster node uses the time of the majority, which it measures with some error and some delay.
         let error_ms = if behind_ms == ahead_ms { 2 * CLOCK_ROUNDING_MS } else { CLOCK_PROBE_ROUND_TRIP_MAX_MS } as i64;
         // Without a confirmed time, it uses its steady clock, which loses the downtime or gains a second per restart.
-        let restart_ms = |(from, to): (u64, u64)| ((to.min(self.now) - from) / 1_000_000 + 1_000) as i64;
-        let steady_errors = self.history.cluster.nodes.values().map(|node| node.offline.since(0).map(restart_ms).sum());
         let is_unconfirmed = self.nodes.iter().any(|node| node.has_been_unconfirmed);
-        let error_ms = error_ms + steady_errors.max().filter(|_| is_unconfirmed).unwrap_or(0);
+        let outages = || self.history.cluster.nodes.values().filter(|_| is_unconfirmed).map(|n| n.offline.since(0));
+        let restart_ms = |(from, to): (u64, u64)| ((to.min(self.now) - from) / 1_000_000 + 1_000) as i64;
+        let behind_ms = behind_ms - outages().map(|spans| spans.map(restart_ms).sum::<i64>()).max().unwrap_or(0);
+        let ahead_ms = ahead_ms + outages().map(|spans| 1_000 * spans.count() as i64).max().unwrap_or(0);
         let without_jumps = |n: usize| self.wall_ms(n) as i64 - self.nodes[n].clock.offset_ms();
         let (low, high) = (0..self.nodes.len()).map(without_jumps).map(|at| (at, at)).fold((i64::MAX, 0), widen);
         ((low + behind_ms - error_ms) as u64, (high + ahead_ms + error_ms) as u64)
