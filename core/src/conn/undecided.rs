@@ -20,10 +20,15 @@ pub(super) fn is_flutter(connect: &Connect) -> bool {
 impl Conns {
     /// Schedules another attempt of a login. Returns `false` if too little time is left for one.
     pub(super) fn schedule_login_retry(&mut self, ctx: &mut Router, id: ConnId) -> bool {
+        let decided_at = ctx.now.mono + 2 * limits::LOGIN_RETRY_INTERVAL;
+        self.map.get(&id).is_some_and(|conn| decided_at < conn.deadline) && self.set_login_retry(ctx, id)
+    }
+
+    /// Schedules another attempt of a login, even after its deadline. Returns `false` if the login has ended.
+    pub(super) fn set_login_retry(&mut self, ctx: &mut Router, id: ConnId) -> bool {
         let retry_at = ctx.now.mono + limits::LOGIN_RETRY_INTERVAL;
-        let Some(conn) = self.map.get_mut(&id).filter(|c| c.state == ConnState::Authenticating) else { return false };
-        let has_time = retry_at + limits::LOGIN_RETRY_INTERVAL < conn.deadline;
-        let Some(handshake) = conn.handshake.as_mut().filter(|_| has_time) else { return false };
+        let conn = self.map.get_mut(&id).filter(|conn| conn.state == ConnState::Authenticating);
+        let Some(handshake) = conn.and_then(|conn| conn.handshake.as_mut()) else { return false };
         handshake.retry_at = Some(retry_at);
         self.arm_if_earlier(ctx, id, retry_at);
         true

@@ -337,6 +337,7 @@ fn logins_beyond_credit_proceed_when_it_returns() {
         assert_eq!(try_log_in(&mut n, conn, &uid, "token"), None);
     }
     n.close(3);
+    (0..4).for_each(|_| n.advance(SECOND));
     n.hold_shard_msgs = false;
     n.run_until_idle();
     assert_eq!([1, 2, 4, 5, 6].map(|conn| take_connack(&mut n, conn)), [ACCEPTED; 5]);
