@@ -231,6 +231,22 @@ fn joins_do_not_starve_second_authorization() {
 }
 
 #[test]
+fn stale_load_does_not_decide_second_authorization() {
+    let mut n = intercepted_node();
+    n.request(change_members(ListChange::Add(vec!["ann".into(), "bob".into()])));
+    n.send_bytes(2, &group_send("g", "activates the group"));
+    allow_all(&mut n);
+    n.hold_loads = true;
+    n.send_bytes(1, &group_send("g", "1"));
+    load_during_joins(&mut n, 1);
+    n.hold_loads = false;
+    assert_eq!(n.hook_calls.len(), 1);
+    n.request(change_members(ListChange::Remove(vec!["ann".into()])));
+    allow_all(&mut n);
+    assert_eq!(n.take_acks(1)[0].0, ReasonCode::SUBSCRIBER_NOT_EXIST);
+}
+
+#[test]
 fn unsuccessful_token_checks_are_limited_per_address() {
     let hooks = HookConfig { token_check: Some(Duration::from_secs(3)), ..HookConfig::default() };
     let mut config = ShardConfig { hooks, ..config(1) };

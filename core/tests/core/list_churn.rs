@@ -8,7 +8,9 @@ use wukong_core::store::lists::ListKind;
 use wukong_proto::{ReasonCode, Text};
 
 const ALICE: u64 = 1;
-const ZOE: u64 = 2;
+/// The connections of the first and the last member in uid order.
+const ABE: u64 = 2;
+const ZOE: u64 = 3;
 
 pub fn change_members(change: ListChange) -> ChangeList {
     ChangeList { channel: ChannelKey { id: "g".into(), kind: 2 }, list: ListKind::Members, change }
@@ -20,11 +22,12 @@ fn node_with_group(page_size: u32) -> Node {
     config.page_sizes.members = page_size;
     let mut n = Node::new(config);
     n.log_in(0, ALICE, "alice");
+    n.log_in(0, ABE, "Abe");
     n.log_in(0, ZOE, "zoe");
     n.request(change_members(ListChange::Add(["alice", "bob", "carol"].map(Text::from).into())));
     send(&mut n, "first");
     assert_eq!(take_reasons(&mut n), [ReasonCode::SUCCESS]);
-    n.request(change_members(ListChange::Set(["alice", "bob", "zoe"].map(Text::from).into())));
+    n.request(change_members(ListChange::Set(["Abe", "alice", "zoe"].map(Text::from).into())));
     n.hold_loads = true;
     n.evaluate_loads_early = true;
     n
@@ -92,11 +95,11 @@ fn page_from_before_removal_does_not_address_later_message() {
         let mut n = node_with_group(2);
         send(&mut n, "before");
         load_during_joins(&mut n, rounds);
-        change_during_loads(&mut n, ListChange::Remove(vec!["zoe".into()]));
+        change_during_loads(&mut n, ListChange::Remove(vec!["Abe".into()]));
         send(&mut n, "after");
         n.hold_loads = false;
         n.run_until_idle();
         assert_eq!(take_reasons(&mut n), [ReasonCode::SUCCESS; 2]);
-        assert!(!n.take_recvs(ZOE).contains(&(3, false)), "after {rounds} joins");
+        assert!(!n.take_recvs(ABE).contains(&(3, false)), "after {rounds} joins");
     }
 }
