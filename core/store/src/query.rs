@@ -75,7 +75,8 @@ impl Load {
     /// Returns `true` if the load does not need to see writes that are still in flight.
     ///
     /// This is the case for a load that consists only of point reads in [`Family::Index`]. Such a load need not wait
-    /// for those writes, because the core keeps the index keys of uncommitted log entries in memory.
+    /// for those writes, because the core keeps the index keys of uncommitted log entries in memory, and a new leader
+    /// starts no such load until the truncation of its log is durable.
     ///
     /// However, a quorum can commit a log entry before the entry is durable on this node. If a load must see the index
     /// rows of such an entry, the core adds a query for another column family, so that this method returns `false`.

@@ -329,7 +329,7 @@ impl<O: Observer> Node<O> {
     }
 
     /// Completes the oldest load. Returns false if there is none. A load sees every write that started before it, even
-    /// a write that is still held.
+    /// a write that is still held, unless [`Load::needs_only_durable`] holds.
     pub fn complete_next_load(&mut self) -> bool {
         self.complete_load_at(0)
     }
@@ -364,7 +364,7 @@ impl<O: Observer> Node<O> {
 
     fn evaluate_load(&mut self, load: &Load) -> Completion {
         let mut disk = Cow::Borrowed(&self.disk);
-        if self.hold_writes {
+        if self.hold_writes && !load.needs_only_durable() {
             self.held_writes.iter().for_each(|(_, _, b)| disk.to_mut().write(b));
         }
         let held = match self.snapshots.select(load, |slot| MemoryStore::copy_meta_rows(&*disk, slot)) {

@@ -192,7 +192,7 @@ impl WriteState {
 
     /// Records that the replica has stored an entry of another leader, whose dedup key is not in the cache.
     pub const fn on_entry_replicated(&mut self) {
-        self.admission.mark_follower();
+        self.admission.mark_keys_incomplete();
     }
 
     /// Returns the timestamp of the last message in the log in Unix milliseconds, or 0 if it is unknown.
@@ -226,11 +226,11 @@ impl Channel {
 
     /// Returns whether the channel can admit SENDs.
     ///
-    /// If this replica was a follower before it became leader, the entries from earlier leaders must first be on its
-    /// disk, because the duplicate check reads the dedup keys of those entries from disk.
+    /// The appends and truncations from before this leadership must first be durable, because the duplicate check reads
+    /// only durable dedup rows. It could otherwise miss an entry, or acknowledge a resend with a truncated one.
     pub(super) fn is_serving(&self) -> bool {
-        let caught_up = |g: &RaftGroup| !self.write.admission.was_follower() || g.has_stored_earlier_epochs();
-        self.lifecycle.is_running() && self.replica.is_leader() && self.replica.group().is_some_and(caught_up)
+        let is_durable = self.replica.group().is_some_and(RaftGroup::has_stored_earlier_epochs);
+        self.lifecycle.is_running() && self.replica.is_leader() && is_durable
     }
 
     /// Returns the outcome of a SEND that the channel cannot serve. After a storage fault, it is a rejection. Otherwise

@@ -8,8 +8,8 @@
 //! A change invalidates the cached data before the change is acknowledged. Cached data may be used only
 //! under a valid *lease*, which is a time-limited permission from the node that leads the data's slot.
 //!
-//! The result of a load that overlaps a change is not cached. It still authorizes the SENDs that arrived before the load
-//! started, because frequent changes would otherwise starve them.
+//! The result of a load that overlaps a change is not cached. It still authorizes the SENDs that arrived before the
+//! load started, because frequent changes would otherwise starve them.
 
 use crate::channel::access_rows::ListGenerations;
 use crate::channel::{ChannelLoad, ChannelRun, Channels};

@@ -89,9 +89,6 @@ pub(super) struct Admission {
     /// `true` if every dedup key of the log is known to be in the dedup cache, or in the cache's Bloom filter of
     /// evicted keys.
     keys_complete: bool,
-    /// `true` if this replica has received entries from another leader since the channel was loaded. The keys of those
-    /// entries are not in the dedup cache.
-    was_follower: bool,
     /// Number of deferred SENDs at the front of `queue`. Each one waits either for the list of system accounts, or for
     /// an earlier deferred SEND from the same sender.
     deferred: u32,
@@ -333,17 +330,6 @@ impl Admission {
     /// Records that a new, empty log starts. Every key of this log will pass through the dedup cache.
     pub const fn on_new_log(&mut self) {
         self.keys_complete = true;
-        self.was_follower = false;
-    }
-
-    /// Records that the log received an entry from another leader.
-    pub const fn mark_follower(&mut self) {
-        self.was_follower = true;
-        self.keys_complete = false;
-    }
-
-    pub const fn was_follower(&self) -> bool {
-        self.was_follower
     }
 
     /// Records that the dedup cache may no longer cover all keys of the log.

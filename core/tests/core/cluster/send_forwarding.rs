@@ -4,14 +4,14 @@
 //! In these tests, `owner` is the index of the node that holds Alice's connection.
 
 use super::bulk_sync::transfer;
-use super::hidden_channels::hide_channels;
+use super::hidden_channels::{hide_channels, hide_channels_from_follower};
 use super::leases::{slot_leader, sum_counter, three_node_cluster};
 use super::{Cluster, Family, Record, SlotId, TICK};
 use crate::support::{SECOND, send_frame};
 use wukong_core::Input;
-use wukong_core::api::{ApiRequest, ApiResponse, SendBatch};
+use wukong_core::api::{ApiRequest, ApiResponse, SendBatch, TransferSlot};
 use wukong_core::config::UserLimits;
-use wukong_core::ids::CallId;
+use wukong_core::ids::{CallId, NodeId};
 use wukong_core::limits::CHANNEL_QUEUE_MAX;
 use wukong_proto::{Flags, Frame, ReasonCode};
 
@@ -278,6 +278,37 @@ fn payloads_acked_after_truncation() -> Vec<String> {
 #[test]
 fn resend_is_not_acked_with_truncated_entry() {
     assert_eq!(payloads_acked_after_truncation(), ["x"]);
+}
+
+/// Node 0 stores "x" without replicating it, and truncates it when it leads again. Its disk stalls at each step of that
+/// leader change in turn, and "x" is then resent.
+#[test]
+fn resend_waits_until_truncation_is_durable() {
+    let call = |c: &mut Cluster, n: usize, id, request| c.node(n).feed(0, Input::Call { call: CallId(id), request });
+    for steps in 0..40 {
+        let mut c = three_node_cluster(1, 1);
+        c.log_in(0, 1, "alice");
+        assert_eq!(c.send_acked(0, 1, "bob", "before").1, 1);
+        c.freeze(0);
+        call(&mut c, 0, 1, super::calls::send_request("x", "x"));
+        c.advance(15 * SECOND);
+        // Background repairs would truncate "x" earlier.
+        c.frame_filter = Some(hide_channels_from_follower);
+        c.heal();
+        c.advance(SECOND);
+        assert_eq!(c.log_rows(0).len(), 2, "node 0 must still have the uncommitted entry");
+        let leader = slot_leader(&c, SlotId(0)).expect("the slot has a leader");
+        call(&mut c, leader, 2, TransferSlot { slot: SlotId(0), to: NodeId(1) }.into());
+        (0..steps).for_each(|step| _ = c.forward_frames(step % 3));
+        c.node(0).responses.clear();
+        c.node(0).hold_writes = true;
+        call(&mut c, 0, 3, super::calls::send_request("x", "x"));
+        c.advance(5 * TICK);
+        c.node(0).release_writes();
+        c.advance(5 * SECOND);
+        let Some(ApiResponse::Sent(ack)) = c.node(0).responses.pop() else { panic!("no ack after {steps} steps") };
+        assert!(c.log_rows(0).contains(&(ack.seq, ack.message_id, "x".to_owned())), "{ack:?} after {steps} steps");
+    }
 }
 
 #[test]
