@@ -215,6 +215,10 @@ impl Router {
 
     /// Like [`Self::send_work`], for a waiter that was served earlier and could not send then.
     pub fn send_reserved_work(&mut self, to: ShardAddr, work: Work) {
+        // A waiter that is being served again also uses that turn.
+        if self.has_credit(to, work.class()) {
+            return self.send_work(to, work);
+        }
         let cost = self.credit_cost(&work);
         self.deduct_credit(to, work.class(), cost);
         self.send_msg(to, ShardMsg::Work(work));
