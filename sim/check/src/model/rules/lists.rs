@@ -185,9 +185,9 @@ impl Rule for ChangeList {
         let batches = Vec::from_iter(uids.chunks(m.h.page_sizes.command_uids as usize));
         // Only a replacement is atomic, except that its first batch creates the channel.
         if let ListChange::Set(_) = self.change {
-            let create = || m.modify(&self.channel, |channel: &mut Channel| Ok(channel.exists = true));
-            let steps = &[true, false][..batches.len().clamp(1, 2)];
-            return m.for_each(steps, |is_last| if *is_last { change_list(m, self, &uids) } else { create() });
+            let create = ChangeList { list: ListKind::Denied, change: ListChange::Add(Vec::new()), ..self.clone() };
+            let steps = [(self, &uids[..]), (&create, &[])];
+            return m.for_each(&steps[..batches.len().clamp(1, 2)], |(change, uids)| change_list(m, change, uids));
         }
         require(!uids.is_empty(), INVALID)?;
         m.for_each(&batches, |uids| change_list(m, self, uids))
