@@ -146,9 +146,9 @@ fn may_exceed_limit(h: &History, call: &RequestCall) -> bool {
         ApiRequest::CreateGroup(create) if other.started <= call.ended => create.uids.len() as u32,
         _ => 0,
     };
-    let (limits, mut faults) = (h.rate_limits, h.faults.iter().filter(|(kind, ..)| *kind == FaultKind::LowLimits));
-    limits.new_chats < 100
-        || h.requests.calls.iter().map(count).sum::<u32>() > limits.new_chats.saturating_mul(limits.burst)
+    let mut faults = h.faults.iter().filter(|(kind, ..)| *kind == FaultKind::LowLimits);
+    h.rate_limits.new_chats < 100
+        || h.requests.calls.iter().map(count).sum::<u32>() > h.rate_limits.new_chats.saturating_mul(h.rate_limits.burst)
         || faults.any(|(_, from, to)| *from <= call.ended && call.started <= *to)
 }
 
