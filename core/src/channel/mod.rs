@@ -116,6 +116,8 @@ pub struct Channels {
     streams: Streams,
     gc: GarbageCollector,
     copies: Copies,
+    /// The number of times that a channel of this shard has become the leader.
+    leaderships: u64,
     pub(crate) changes: ChangeFilter,
 }
 
@@ -136,6 +138,7 @@ impl Channels {
             streams: Streams::default(),
             gc: GarbageCollector::default(),
             copies: Copies::default(),
+            leaderships: 0,
             changes: ChangeFilter::default(),
         }
     }

@@ -24,9 +24,9 @@ pub(super) struct ShutdownFlush {
     next_channel: u32,
     /// Whether the current pass has found unfinished work.
     has_pending: bool,
-    /// Value of `counters.channel.appended_entries` when the current pass started. If the counter has changed since,
-    /// another pass is needed for the new entries.
-    appended_at_start: u64,
+    /// Value of `Channels::distribution_version` when the current pass started. If it has changed since, another pass
+    /// is needed.
+    version: u64,
     /// Whether the pass has ended and found no unfinished work.
     done: bool,
     /// Earliest start of the next pass.
@@ -59,7 +59,7 @@ impl Shard {
 
     /// Returns whether the distribution progress of all channels has been written.
     pub(super) fn is_flushed(&self) -> bool {
-        self.shutdown_flush.done && self.shutdown_flush.appended_at_start == self.ctx.counters.channel.appended_entries
+        self.shutdown_flush.done && self.shutdown_flush.version == self.channels.distribution_version(&self.ctx)
     }
 
     /// Returns whether all writes that started within the grace period have completed. Shutdown does not wait for later
@@ -76,8 +76,8 @@ impl Shard {
         self.channels.close_streams(&mut self.ctx, &mut self.slots);
         while !self.is_flushed() && now < deadline && now >= self.shutdown_flush.next_pass_at && self.ctx.io.is_idle() {
             if self.shutdown_flush.next_channel == 0 {
-                let appended_at_start = self.ctx.counters.channel.appended_entries;
-                self.shutdown_flush = ShutdownFlush { appended_at_start, ..ShutdownFlush::default() };
+                let version = self.channels.distribution_version(&self.ctx);
+                self.shutdown_flush = ShutdownFlush { version, ..ShutdownFlush::default() };
             }
             let (next_channel, has_pending) =
                 self.channels.flush_for_shutdown(&mut self.ctx, &mut self.slots, self.shutdown_flush.next_channel);

@@ -194,6 +194,33 @@ fn shutdown_after_crash_quiesces_channel_that_starts_loading_during_shutdown() {
 }
 
 #[test]
+fn shutdown_flushes_channel_that_becomes_leader_after_the_last_pass() {
+    let mut n = Node::new(ShardConfig { slots: 1, ..config(1) });
+    n.log_in(0, ALICE, "alice");
+    n.send(ALICE, "bob", "hello", "hello");
+    let mut n = Node::unstarted(n.disk, n.incarnation + 1, n.config, n.now.wall.0);
+    n.hold_loads = true;
+    n.boot_all();
+    while n.channel_count() == 0 {
+        assert!(n.complete_next_load());
+        n.run_until_idle();
+    }
+    // The channel stops, and is activated again later.
+    n.fail_loads();
+    n.hold_loads = false;
+    shut_down_and_wait(&mut n);
+    let activated = n.counter("channels_activated");
+    for _ in 0..800 {
+        n.advance(SECOND / 100);
+        let is_flushed = n.shards.iter().flatten().all(|shard| shard.view().is_flushed());
+        if is_flushed && n.counter("channels_activated") > activated {
+            return assert_eq!(dirty_rows(&n), 0);
+        }
+    }
+    panic!("the channel was not activated and flushed");
+}
+
+#[test]
 fn shutdown_waits_for_in_flight_pushes_until_grace_period_ends() {
     // A *push* carries messages from the channel's shard to the recipient's shard. While shard messages are held, a
     // push to another shard stays in flight.

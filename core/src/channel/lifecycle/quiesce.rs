@@ -94,6 +94,12 @@ impl Channels {
         (None, has_pending)
     }
 
+    /// Returns a number that increases whenever a channel gets messages to distribute: it has appended them, or it has
+    /// become the leader and may redeliver them.
+    pub const fn distribution_version(&self, ctx: &Ctx) -> u64 {
+        ctx.counters.channel.appended_entries + self.leaderships
+    }
+
     /// Removes the channel from memory.
     pub(super) fn evict(&mut self, ctx: &mut Ctx, index: u32) {
         let mut channel = self.slab.remove(index as usize);

@@ -300,6 +300,7 @@ impl Channels {
         if core::mem::replace(&mut channel.replica.leading, true) {
             return;
         }
+        self.leaderships += 1;
         channel.last_active = ctx.now.mono;
         channel.replica.lag_check = LagCheck::default();
         cover!(ctx, "read waited for a new leader", channel.read_queue.has_waiting());
