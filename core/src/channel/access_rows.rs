@@ -2,7 +2,7 @@
 //!
 //! The key of a list entry contains the list's *generation*, which is stored in the record and changes when the list is
 //! replaced. Each load therefore reads the record together with the entries, from one snapshot. The first load assumes
-//! that all lists are empty. It is repeated with the right generations if a decision needs the entries.
+//! that there are no lists. It is repeated with the right generations if a decision needs the entries.
 
 use crate::ctx::Ctx;
 use crate::ids::{ChannelKey, channel, slot_of};
@@ -13,13 +13,14 @@ use crate::store::{Family, Query, QueryResult, keys};
 use alloc::vec::Vec;
 use wukong_proto::{Actor, ReasonCode, Text};
 
-/// The generation of each list, indexed by [`ListKind`]. An empty list has 0, and is not read.
+/// The generation of each list, indexed by [`ListKind`]. A list that was never created has 0, and is not read. An empty
+/// list is read, because a load would otherwise be repeated whenever the list gets its first entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ListGenerations([u64; 3]);
 
 impl ListGenerations {
     pub(super) fn of(record: Option<&ChannelRecord>) -> Self {
-        Self(record.map_or([0; 3], |record| record.lists.map(|list| if list.count > 0 { list.generation } else { 0 })))
+        Self(record.map_or([0; 3], |record| record.lists.map(|list| list.generation)))
     }
 
     /// Returns the queries for the record of the channel `key` and for the entries of `uids`.

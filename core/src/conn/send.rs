@@ -21,7 +21,7 @@ use crate::error::CloseReason;
 use crate::ids::ConnId;
 use crate::map::BTreeMap;
 use crate::pools::Queue;
-use crate::router::{Router, ack_unstored};
+use crate::router::{EarlierSends, Router, ack_unstored};
 use crate::shard_msg::{SendEvent, ShardRequest, WorkClass};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -45,24 +45,38 @@ impl CachedSendBan {
     pub fn pending(ctx: &Router, uid: &Text) -> Self {
         Self { cache_version: ctx.contact_version(uid), banned: None }
     }
+}
 
-    /// Returns whether the user has a send ban, or `None` if the SEND must wait for a lookup, a lease or a resync.
-    /// When that wait ends, `Conns::run_sends` retries the connection's queued SENDs.
-    fn get(
+/// The queued SENDs of one connection. The first SEND waits for a send ban lookup, a lease or credit (flow control
+/// permission), and the others wait behind it. The queue can outlive the connection.
+#[derive(Clone, Debug, Default)]
+struct SendQueue {
+    ban: CachedSendBan,
+    /// The SENDs that were queued when `ban` was requested.
+    earlier: EarlierSends,
+    events: VecDeque<Box<SendEvent>>,
+}
+
+impl SendQueue {
+    /// Returns whether the sender of `event`, which precedes the queued SENDs, has a send ban. Returns `None` if the
+    /// SEND must wait for a lookup, a lease or a resync. When that wait ends, `Conns::run_sends` retries it.
+    fn is_banned(
         &mut self,
         ctx: &mut Router,
         presence: &OwnerPresence,
-        id: ConnId,
-        uid: &Text,
+        event: &SendEvent,
     ) -> Result<Option<bool>, SessionEnded> {
-        let cached = self.banned.filter(|_| self.cache_version == ctx.contact_version(uid));
+        let (id, uid) = (event.conn.id, &event.from_uid);
+        let is_valid = self.ban.cache_version == ctx.contact_version(uid) || self.earlier.contains(ctx, uid, event);
+        let cached = self.ban.banned.filter(|_| is_valid);
         let leader = ctx.leader_for_key(uid);
         let lease_valid = ctx.check_lease(leader.shard);
         match cached.is_none().then(|| presence.registration(ctx, leader.slot, id)) {
             None if lease_valid => return Ok(cached),
             None | Some(Registration::Unconfirmed) => ctx.wait_for_lease(ConnRun::Sends(id)),
             Some(Registration::Confirmed) => {
-                *self = Self::pending(ctx, uid);
+                self.ban = CachedSendBan::pending(ctx, uid);
+                self.earlier = EarlierSends::new(ctx, uid, self.events.iter().map(Box::as_ref).chain([event]));
                 ctx.counters.conn.send_ban_lookups += 1;
                 ctx.send_to_leader(leader, ShardRequest::SendBan { reply_to: ctx.local_address(id), uid: uid.clone() });
             }
@@ -70,14 +84,6 @@ impl CachedSendBan {
         }
         Ok(None)
     }
-}
-
-/// The queued SENDs of one connection. The first SEND waits for a send ban lookup, a lease or credit (flow control
-/// permission), and the others wait behind it. The queue can outlive the connection.
-#[derive(Clone, Debug)]
-struct SendQueue {
-    ban: CachedSendBan,
-    events: VecDeque<Box<SendEvent>>,
 }
 
 /// The queued SENDs of all connections. These SENDs have not passed the chain yet.
@@ -123,16 +129,17 @@ impl Conns {
 
     /// Forwards a SEND, or queues it if it must wait or if earlier SENDs of its connection are waiting. If the shard's
     /// queues are full, rejects the SEND instead of queuing it.
-    pub(super) fn send(&mut self, ctx: &mut Router, mut ban: CachedSendBan, event: Box<SendEvent>) {
+    pub(super) fn send(&mut self, ctx: &mut Router, ban: CachedSendBan, event: Box<SendEvent>) {
         let id = event.conn.id;
         self.origins.record(event.message_id, id);
+        let mut queue = SendQueue { ban, ..SendQueue::default() };
         let blocked = if self.send_queues.queues.contains_key(&id) {
             Some(event)
         } else {
-            self.try_forward(ctx, &mut ban, event)
+            self.try_forward(ctx, &mut queue, event)
         };
         let Some(event) = blocked else { return };
-        let queue = self.send_queues.queues.entry(id).or_insert(SendQueue { ban, events: VecDeque::new() });
+        let queue = self.send_queues.queues.entry(id).or_insert(queue);
         ctx.record_queue(Queue::SendBytes, self.send_queues.bytes, None);
         if self.send_queues.bytes >= ctx.queue_capacity(Queue::SendBytes) {
             ctx.counters.overload.queue_refusals += 1;
@@ -147,11 +154,11 @@ impl Conns {
     fn try_forward(
         &mut self,
         ctx: &mut Router,
-        ban: &mut CachedSendBan,
+        queue: &mut SendQueue,
         mut event: Box<SendEvent>,
     ) -> Option<Box<SendEvent>> {
         let id = event.conn.id;
-        let Ok(banned) = ban.get(ctx, &self.presence, id, &event.from_uid) else {
+        let Ok(banned) = queue.is_banned(ctx, &self.presence, &event) else {
             self.discard_send(ctx, &event);
             return None;
         };
@@ -200,7 +207,7 @@ impl Conns {
             if event.deadline <= ctx.now.mono {
                 // The SEND has timed out. Drop it here: the connection's timer sends its SENDACK.
                 ctx.on_unforwarded_send_failed(&event);
-            } else if let Some(event) = self.try_forward(ctx, &mut queue.ban, event) {
+            } else if let Some(event) = self.try_forward(ctx, &mut queue, event) {
                 queue.events.push_front(event);
                 break;
             }

@@ -5,9 +5,37 @@ use super::Router;
 use super::limits;
 use crate::ids::{Address, slot_of};
 use crate::instrument::Site;
+use crate::map::BTreeSet;
 use crate::route::Route;
-use crate::shard_msg::{ContactMetadata, Invalidation, ShardResponse};
+use crate::shard_msg::{ContactMetadata, Invalidation, SendEvent, ShardResponse};
 use wukong_proto::Text;
+
+/// The SENDs that had arrived when data about a user was requested. The response holds for them even if
+/// [`Router::contact_version`] has changed since (INV-46), because frequent changes would otherwise starve them.
+#[derive(Clone, Debug, Default)]
+pub struct EarlierSends {
+    /// The version of the route to the user's slot. A former leader may lack changes from before these SENDs.
+    route_version: u32,
+    message_ids: BTreeSet<i64>,
+}
+
+impl EarlierSends {
+    /// Records the `sends` that wait for a request about `uid`, which is about to be sent.
+    pub fn new<'a>(ctx: &Router, uid: &str, sends: impl Iterator<Item = &'a SendEvent>) -> Self {
+        Self { route_version: ctx.route_version(uid), message_ids: sends.map(|event| event.message_id).collect() }
+    }
+
+    /// Returns whether the response about `uid` holds for `event`. Like any cached data, it also needs a lease.
+    pub fn contains(&self, ctx: &Router, uid: &str, event: &SendEvent) -> bool {
+        self.message_ids.contains(&event.message_id) && self.route_version == ctx.route_version(uid)
+    }
+
+    /// Removes `event`, and returns whether no SEND remains.
+    pub fn remove(&mut self, event: &SendEvent) -> bool {
+        self.message_ids.remove(&event.message_id);
+        self.message_ids.is_empty()
+    }
+}
 
 impl Router {
     /// Returns the sorted uids of the system accounts, without the built-in one. `None` until they are received from
@@ -36,7 +64,11 @@ impl Router {
     pub fn contact_version(&self, uid: &str) -> u32 {
         let changes = self.contact_versions[Self::contact_bucket(crc32fast::hash(uid.as_bytes()))];
         // A change of the slot's leader also changes the version, because invalidations may have been lost.
-        changes.wrapping_add(self.routes.version(slot_of(uid, self.ctx.config.slots)))
+        changes.wrapping_add(self.route_version(uid))
+    }
+
+    fn route_version(&self, uid: &str) -> u32 {
+        self.routes.version(slot_of(uid, self.ctx.config.slots))
     }
 
     /// Returns the result of a contact check of any sender with the recipient `uid`, if `uid` is known to have no

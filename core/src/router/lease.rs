@@ -8,7 +8,8 @@
 //!
 //! Cached data about a user may be used only if both of these conditions hold:
 //!
-//! - [`Router::contact_version`] has not changed since the data was requested.
+//! - [`Router::contact_version`] has not changed since the data was requested, or the data decides one of the
+//!   [`EarlierSends`](super::EarlierSends).
 //! - [`Router::check_lease`] succeeds for the shard that leads the user's slot. If it fails, the caller waits with
 //!   [`Router::wait_for_lease`].
 

@@ -27,6 +27,7 @@ mod safety;
 mod shared_uids;
 mod waiters;
 
+pub(crate) use caches::EarlierSends;
 pub(crate) use counters::RouterCounters;
 pub(crate) use messaging::ack_unstored;
 pub use waiters::{CreditRun, RouterRun, RouterTimer};

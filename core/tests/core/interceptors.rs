@@ -3,7 +3,7 @@
 //! sender cannot make an interceptor slow or unavailable for other users.
 
 use crate::jwt::connack;
-use crate::list_churn::{change_members, load_during_joins};
+use crate::list_churn::{change_members, load_during_blocks, load_during_joins};
 use crate::support::{Node, SECOND, config, connect_frame, flutter_connect_frame, group_send};
 use std::time::Duration;
 use wukong_core::api::hooks::HookResult;
@@ -228,6 +228,17 @@ fn joins_do_not_starve_second_authorization() {
     allow_all(&mut n);
     load_during_joins(&mut n, 1);
     assert_eq!(count_successful_acks(&mut n, 1), 3);
+}
+
+#[test]
+fn changes_of_own_lists_do_not_starve_second_authorization() {
+    let mut n = intercepted_node();
+    n.send(1, "bob", "1", "x");
+    n.hold_loads = true;
+    load_during_blocks(&mut n, "ann", 1);
+    allow_all(&mut n);
+    load_during_blocks(&mut n, "ann", 3);
+    assert_eq!(count_successful_acks(&mut n, 1), 1);
 }
 
 #[test]

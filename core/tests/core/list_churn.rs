@@ -1,8 +1,9 @@
-//! Tests that a group accepts and pushes messages although a change of its members overlaps each of its loads.
+//! Tests that a channel accepts and pushes messages although a change of a list overlaps each of its loads.
 
 use crate::support::{Node, config, group_send};
 use wukong_core::Input;
-use wukong_core::api::{ApiResponse, ChangeList, ListChange};
+use wukong_core::api::{ApiRequest, ApiResponse, ChangeList, ListChange, SetSendBan};
+use wukong_core::ids::channel::person_key;
 use wukong_core::ids::{CallId, ChannelKey};
 use wukong_core::store::lists::ListKind;
 use wukong_proto::{ReasonCode, Text};
@@ -41,14 +42,44 @@ fn take_reasons(n: &mut Node) -> Vec<ReasonCode> {
     n.take_acks(ALICE).into_iter().map(|(reason, ..)| reason).collect()
 }
 
-/// Completes `change` while the earlier loads stay in flight.
-fn change_during_loads(n: &mut Node, change: ListChange) {
+/// Completes `request` while the earlier loads stay in flight.
+pub fn call_during_loads(n: &mut Node, request: impl Into<ApiRequest>) {
     let earlier = n.loads.len();
-    n.feed_and_run(0, Input::Call { call: CallId(1), request: change_members(change).into() });
+    n.feed_and_run(0, Input::Call { call: CallId(1), request: request.into() });
     while n.complete_load_at(earlier) {
         n.run_until_idle();
     }
-    assert_eq!(std::mem::take(&mut n.responses), [ApiResponse::Done]);
+    let response = n.responses.pop().expect("the call must have ended");
+    assert!(!matches!(response, ApiResponse::Refused(_)), "{response:?}");
+}
+
+fn change_during_loads(n: &mut Node, change: ListChange) {
+    call_during_loads(n, change_members(change));
+}
+
+fn block(owner: &str, uid: &str) -> ChangeList {
+    ChangeList { channel: person_key(&owner.into()), list: ListKind::Denied, change: ListChange::Add(vec![uid.into()]) }
+}
+
+/// Lets `owner` block another user, and then completes the loads in flight. Does this `rounds` times.
+pub fn load_during_blocks(n: &mut Node, owner: &str, rounds: usize) {
+    for round in 0..rounds {
+        call_during_loads(n, block(owner, &format!("a{round}")));
+        while n.complete_next_load() {}
+        n.run_until_idle();
+    }
+}
+
+/// Returns a node on which Alice has sent a message to Zoe, `owner` has then blocked a user, and each load waits.
+fn node_with_chat(owner: &str) -> Node {
+    let mut n = Node::new(config(1));
+    n.log_in(0, ALICE, "alice");
+    n.send(ALICE, "zoe", "first", "x");
+    assert_eq!(take_reasons(&mut n), [ReasonCode::SUCCESS]);
+    n.request(block(owner, "eve"));
+    n.hold_loads = true;
+    n.evaluate_loads_early = true;
+    n
 }
 
 /// Completes the loads in flight `rounds` times, each time after another user has joined.
@@ -77,6 +108,56 @@ fn load_from_before_removal_does_not_authorize_later_send() {
     n.hold_loads = false;
     n.run_until_idle();
     assert_eq!(take_reasons(&mut n), [ReasonCode::SUCCESS, ReasonCode::SUBSCRIBER_NOT_EXIST]);
+}
+
+#[test]
+fn changes_of_own_lists_do_not_starve_sends() {
+    for owner in ["alice", "zoe"] {
+        let mut n = node_with_chat(owner);
+        n.send(ALICE, "zoe", "second", "x");
+        load_during_blocks(&mut n, owner, 4);
+        assert_eq!(take_reasons(&mut n), [ReasonCode::SUCCESS], "while {owner} blocks users");
+    }
+}
+
+#[test]
+fn lookup_from_before_change_of_user_does_not_authorize_later_send() {
+    let ban = SetSendBan { channel: person_key(&"alice".into()), send_ban: true, expected_version: None };
+    let cases: [(_, ApiRequest, _); 2] =
+        [("alice", ban.into(), ReasonCode::SEND_BAN), ("zoe", block("zoe", "alice").into(), ReasonCode::IN_BLACKLIST)];
+    for (owner, change, reason) in cases {
+        let mut n = node_with_chat(owner);
+        n.send(ALICE, "zoe", "before", "x");
+        // A contact check needs a second load for the list entries.
+        if owner == "zoe" {
+            n.complete_next_load();
+            n.run_until_idle();
+        }
+        call_during_loads(&mut n, change);
+        n.send(ALICE, "zoe", "after", "x");
+        n.hold_loads = false;
+        n.run_until_idle();
+        let mut reasons = take_reasons(&mut n);
+        reasons.sort_by_key(|reason| reason.0);
+        assert_eq!(reasons, [ReasonCode::SUCCESS, reason]);
+    }
+}
+
+#[test]
+fn list_that_becomes_empty_repeatedly_does_not_starve_sends() {
+    let mut n = node_with_group(1_000);
+    let deny = |change| ChangeList { list: ListKind::Denied, ..change_members(change) };
+    let changes = [ListChange::Add, ListChange::Remove].map(|change| deny(change(vec!["eve".into()])));
+    // Each load sees the change that follows its start.
+    n.evaluate_loads_early = false;
+    call_during_loads(&mut n, changes[0].clone());
+    send(&mut n, "second");
+    for change in changes.iter().cycle().skip(1).take(4) {
+        call_during_loads(&mut n, change.clone());
+        while n.complete_next_load() {}
+        n.run_until_idle();
+    }
+    assert_eq!(take_reasons(&mut n), [ReasonCode::SUCCESS]);
 }
 
 #[test]

@@ -15,7 +15,7 @@ use crate::channel::limits;
 use crate::channel::{Channel, ChannelRun, Channels};
 use crate::hook::intercept::{is_intercepted, is_trusted, to_send_check};
 use crate::map::BTreeMap;
-use crate::router::Router;
+use crate::router::{EarlierSends, Router};
 use crate::shard_msg::{
     ChannelRef, CheckRequester, ContactCheckRequest, ContactMetadata, InterceptJob, SendEvent, SendOutcome,
     ShardRequest,
@@ -31,14 +31,16 @@ use wukong_proto::{ReasonCode, Text};
 type InterceptResult = Result<Bytes, ReasonCode>;
 
 /// The state of a sender that has messages in an [`InterceptQueue`].
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct InterceptedSender {
     /// The value of [`Router::contact_version`] for which `ban` is known.
     cache_version: u32,
     /// The reason with which the sender's ban rejects messages. `None` if the sender is not banned.
     ban: Option<ReasonCode>,
-    /// Whether a request for the sender's bans is in flight.
-    is_loading: bool,
+    /// The messages that had their interceptors' result when `ban` was requested.
+    earlier: EarlierSends,
+    /// The value of `earlier` for the request for the sender's bans that is in flight.
+    loading: Option<EarlierSends>,
     /// Whether the sender's oldest message was allowed, and waits for the data that is needed to authorize it again.
     is_blocked: bool,
 }
@@ -212,11 +214,16 @@ impl Channel {
     fn reauthorize(&mut self, ctx: &mut Router, index: u32, event: &SendEvent) -> SendDecision {
         let uid = &event.from_uid;
         let channel_ref = self.to_ref(index);
-        if let Some(sender) = self.write.admission.intercepting.senders.get_mut(uid).filter(|_| !event.system) {
+        let InterceptQueue { sends, senders } = &mut self.write.admission.intercepting;
+        let waiting = sends.iter();
+        let allowed = waiting.filter(|(_, result)| matches!(result, Some(Ok(_)))).map(|(other, _)| &*other.event);
+        if let Some(sender) = senders.get_mut(uid).filter(|_| !event.system) {
             let leader = ctx.leader_for_key(uid);
             let cache_version = ctx.contact_version(uid);
-            if sender.cache_version != cache_version {
-                if !core::mem::replace(&mut sender.is_loading, true) {
+            if sender.cache_version != cache_version && !sender.earlier.contains(ctx, uid, event) {
+                if sender.loading.is_none() {
+                    let own = allowed.filter(|other| other.from_uid == *uid).chain([event]);
+                    sender.loading = Some(EarlierSends::new(ctx, uid, own));
                     let reply_to = ctx.local_address(CheckRequester::Channel(channel_ref));
                     let recipient = uid.clone();
                     let request = ContactCheckRequest {
@@ -239,8 +246,6 @@ impl Channel {
                 return SendDecision::Reject(reason);
             }
         }
-        let waiting = self.write.admission.intercepting.sends.iter();
-        let allowed = waiting.filter(|(_, result)| matches!(result, Some(Ok(_)))).map(|(other, _)| &*other.event);
         self.write.policy.authorize(ctx, (self.slot, &self.key), channel_ref, event, allowed)
     }
 
@@ -248,7 +253,7 @@ impl Channel {
     pub(super) fn on_ban_checked(&mut self, ctx: &mut Router, index: u32, uid: &Text, metadata: ContactMetadata) {
         let queue = &mut self.write.admission.intercepting;
         let Some(sender) = queue.senders.get_mut(uid) else { return };
-        sender.is_loading = false;
+        let earlier = sender.loading.take();
         if metadata.retry_later {
             return ctx.wait_for_lease(ChannelRun::Ready { index });
         }
@@ -257,6 +262,7 @@ impl Channel {
         } else {
             sender.cache_version = metadata.cache_version;
             sender.ban = metadata.ban_reason();
+            sender.earlier = earlier.unwrap_or_default();
         }
         self.schedule(ctx, index);
     }

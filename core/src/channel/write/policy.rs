@@ -8,8 +8,8 @@
 //! A change invalidates the cached data before the change is acknowledged. Cached data may be used only
 //! under a valid *lease*, which is a time-limited permission from the node that leads the data's slot.
 //!
-//! The result of a load that overlaps a change is not cached. It still authorizes the SENDs that arrived before the
-//! load started, because frequent changes would otherwise starve them.
+//! The result of a load or a contact check that overlaps a change is stale. It still authorizes the SENDs that arrived
+//! before it was requested, because frequent changes would otherwise starve them.
 
 use crate::channel::access_rows::ListGenerations;
 use crate::channel::{ChannelLoad, ChannelRun, Channels};
@@ -19,7 +19,7 @@ use crate::ids::channel::CMD_SUFFIX;
 use crate::ids::{ChannelKey, SlotId, kind};
 use crate::map::BTreeMap;
 use crate::pools::Handler;
-use crate::router::Router;
+use crate::router::{EarlierSends, Router};
 use crate::shard_msg::{ChannelRef, CheckRequester, ContactCheckRequest, ContactMetadata, SendEvent, ShardRequest};
 use crate::store::QueryResult;
 use crate::store::access::{AccessError, AccessInput, Action, Contact, ListEntries, authorize, authorize_user};
@@ -62,6 +62,8 @@ struct PendingLoad {
     generations: ListGenerations,
     /// Whether the cache was invalidated after the load started.
     is_stale: bool,
+    /// The SENDs that a contact check serves.
+    checked_sends: EarlierSends,
 }
 
 /// The result of a load that overlapped a change.
@@ -85,6 +87,8 @@ pub(in crate::channel) struct PolicyCache {
     contacts: [Option<CachedContact>; 2],
     loading: Option<Box<PendingLoad>>,
     stale_rows: Option<Box<StaleRows>>,
+    /// The result of the latest contact check, and the undecided SENDs that it serves even if it is stale.
+    last_check: Option<Box<(Contact, EarlierSends)>>,
 }
 
 impl PolicyCache {
@@ -137,11 +141,18 @@ impl PolicyCache {
         self.senders.len()
     }
 
-    /// Returns the cached lookup of `sender` in the lists of `recipient`, unless those lists may have changed since.
-    fn contact(&self, ctx: &Router, key: &ChannelKey, sender: &Text, recipient: &str) -> Option<Contact> {
+    /// Returns the lookup of the sender in the lists of `recipient`, unless they may have changed before `event`.
+    fn contact(&self, ctx: &Router, key: &ChannelKey, event: &SendEvent, recipient: &str) -> Option<Contact> {
         if ctx.is_system_uid(recipient) {
             return Some(Contact::SystemAccount);
         }
+        self.current_contact(ctx, key, &event.from_uid, recipient).or_else(|| {
+            let (contact, sends) = self.last_check.as_deref()?;
+            sends.contains(ctx, recipient, event).then_some(*contact)
+        })
+    }
+
+    fn current_contact(&self, ctx: &Router, key: &ChannelKey, sender: &Text, recipient: &str) -> Option<Contact> {
         let cached =
             party(key, sender, recipient).map_or_else(|| self.senders.get(sender)?.contact, |at| self.contacts[at]);
         cached.filter(|(_, version)| *version == ctx.contact_version(recipient)).map(|(contact, _)| contact)
@@ -180,7 +191,7 @@ impl PolicyCache {
         let call = ctx.start_handler(Handler::ChannelAuthorize);
         let is_system = event.system || ctx.is_system_uid(sender);
         let recipient = if is_system { None } else { kind::counterpart(key, sender) };
-        let contact = recipient.and_then(|recipient| self.contact(ctx, key, sender, recipient));
+        let contact = recipient.and_then(|recipient| self.contact(ctx, key, event, recipient));
         let input = AccessInput {
             record: self.record(),
             entries: self.senders.get(sender).and_then(|sender| sender.entries),
@@ -212,7 +223,7 @@ impl PolicyCache {
                     self.set_contact(ctx, key, sender, recipient, found);
                     return self.authorize(ctx, (slot, key), channel_ref, event, queued);
                 }
-                self.request_contact_check(ctx, channel_ref, sender, recipient);
+                self.request_contact_check(ctx, channel_ref, recipient, event, queued);
             }
             (_, Some(wait)) => {
                 ctx.wait_for_lease(ChannelRun::Ready { index: channel_ref.index });
@@ -248,7 +259,9 @@ impl PolicyCache {
     fn drop_stale_entries(&mut self, event: &SendEvent) {
         if let Some(load) = &mut self.loading {
             load.sends.retain(|(message_id, _)| *message_id != event.message_id);
+            load.checked_sends.remove(event);
         }
+        self.last_check.take_if(|check| check.1.remove(event));
         self.stale_rows.take_if(|rows| rows.entries.remove(&event.message_id).is_some() && rows.entries.is_empty());
     }
 
@@ -279,11 +292,21 @@ impl PolicyCache {
         self.loading = Some(Box::new(load));
     }
 
-    /// Starts a contact check. Does nothing if a load or another check is in flight.
-    fn request_contact_check(&mut self, ctx: &mut Router, channel_ref: ChannelRef, sender: &Text, recipient: &str) {
+    /// Starts a contact check for the sender of `event`. Does nothing if a load or another check is in flight.
+    fn request_contact_check<'a>(
+        &mut self,
+        ctx: &mut Router,
+        channel_ref: ChannelRef,
+        recipient: &str,
+        event: &'a SendEvent,
+        queued: impl Iterator<Item = &'a SendEvent>,
+    ) {
         if self.loading.is_some() {
             return;
         }
+        let sender = &event.from_uid;
+        let queued = queued.take(ctx.config.page_sizes.drain as usize).filter(|other| other.from_uid == *sender);
+        let checked_sends = EarlierSends::new(ctx, recipient, queued.chain([event]));
         let request = ContactCheckRequest {
             reply_to: ctx.local_address(CheckRequester::Channel(channel_ref)),
             recipient: Text::from(recipient),
@@ -292,7 +315,7 @@ impl PolicyCache {
             is_ban_check: false,
             invitations: 0,
         };
-        self.loading = Some(Box::default());
+        self.loading = Some(Box::new(PendingLoad { checked_sends, ..PendingLoad::default() }));
         ctx.send_to_leader(ctx.leader_for_key(recipient), ShardRequest::ContactCheck(Box::new(request)));
     }
 
@@ -304,7 +327,7 @@ impl PolicyCache {
     /// starts a new load.
     pub(super) fn on_loaded(&mut self, ctx: &Ctx, results: Option<Vec<QueryResult>>) -> Result<(), ()> {
         let Some(load) = self.loading.take() else { return Ok(()) };
-        let PendingLoad { senders, sends, generations, is_stale } = *load;
+        let PendingLoad { senders, sends, generations, is_stale, .. } = *load;
         let results = results.filter(|results| results.iter().all(QueryResult::is_readable)).ok_or(())?;
         let rows = generations.decode(senders.len(), results).map_err(drop)?;
         self.stale_rows = None;
@@ -336,13 +359,14 @@ impl PolicyCache {
         sender: &Text,
         contact: ContactMetadata,
     ) -> Result<(), ()> {
-        self.loading = None;
+        let load = self.loading.take();
         if contact.unreadable {
             return Err(());
         }
         if let Some(recipient) = kind::counterpart(key, sender).filter(|_| !contact.retry_later) {
             self.set_contact(ctx, key, sender, recipient, contact);
             ctx.cache_contact(recipient, contact);
+            self.last_check = load.map(|load| Box::new((contact.contact(), load.checked_sends)));
         }
         Ok(())
     }
