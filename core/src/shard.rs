@@ -612,7 +612,8 @@ impl Shard {
                 channels.on_messages_deleted(ctx, &channel, (slot, generation));
             }
             AppliedChange::Update(update) => {
-                system::broadcast_deleted_ids(ctx, update.is_recall.then_some(update.message_id).into_iter().collect());
+                let recalled_id = update.revision.is_recalled.then_some(update.message_id);
+                system::broadcast_deleted_ids(ctx, recalled_id.into_iter().collect());
                 channels.on_message_updated(ctx, &update);
                 self.feeds.on_message_updated(ctx, slot, (&update.channel, update.seq), update.tasks);
             }

@@ -392,6 +392,9 @@ pub struct ReadJob {
     pub floor: u64,
     /// The value for [`ReadResponse::mark`], which the channel authority sets.
     pub mark: Option<ChangeMark>,
+    /// Whether a recall has restarted the read at the channel authority.
+    #[serde(skip)]
+    pub overlapped_recall: bool,
 }
 
 impl ReadJob {
@@ -407,6 +410,7 @@ impl ReadJob {
             access: Access::Granted,
             floor: 0,
             mark: None,
+            overlapped_recall: false,
         }
     }
 

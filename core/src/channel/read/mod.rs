@@ -39,6 +39,7 @@ use crate::shard_msg::{Access, ReadJob, ReadKind, ReadResponse, ShardResponse};
 use crate::slot::Slots;
 use crate::store::retention::Deletions;
 use crate::store::rows::{ChannelHead, Counter};
+use crate::store::updates::UpdateRow;
 use crate::store::{Family, Query, QueryResult, keys};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -109,6 +110,22 @@ impl Reads {
         for (job, stage) in self.in_flight.values_mut() {
             if job.channel == *key && matches!(stage, ReadStage::Deletions(..) | ReadStage::Log(_)) {
                 *stage = ReadStage::Outdated;
+            }
+        }
+    }
+
+    /// Prevents the reads in flight from returning the content that `recall` has replaced. A read restarts only for its
+    /// first recall, so that frequent recalls cannot starve it. Its unread count may include the later ones.
+    fn on_recalled(&mut self, key: &ChannelKey, recall: &UpdateRow) {
+        self.quiesced.record_deletions(key);
+        for (job, stage) in self.in_flight.values_mut().filter(|(job, _)| job.channel == *key) {
+            match stage {
+                ReadStage::Deletions(..) | ReadStage::Log(_) if !job.overlapped_recall => {
+                    job.overlapped_recall = true;
+                    *stage = ReadStage::Outdated;
+                }
+                ReadStage::Log(read) => read.response.records.iter_mut().for_each(|record| recall.apply_to(record)),
+                _ => {}
             }
         }
     }
@@ -292,6 +309,8 @@ impl Channels {
             }
         };
         let id = LogId { slot: slot_of(&job.channel.id, ctx.config.slots), channel_no: head.channel_no };
+        // Further recalls do not restart the read, so it must look for updates of all the messages that it loads.
+        let updated_to = if job.overlapped_recall { last_seq } else { updated_to };
         let updates = UpdateRead::new(ctx, &job.kind, head.generation, updated_to);
         let read = LogRead { log: LogReader { id, last_seq, deleted }, selection, updates, response };
         self.continue_read(ctx, slots, job, Box::new(read));

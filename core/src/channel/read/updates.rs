@@ -59,7 +59,8 @@ impl UpdateRead {
     fn advance(&mut self, response: &mut ReadResponse, row: Option<UpdateRow>) {
         let Some(index) = self.next_index(response) else { return };
         let records = &mut response.records;
-        if let Some(row) = row {
+        // A recall is final, and may be newer than `row`.
+        if let Some(row) = row.filter(|_| !records[index].is_recalled()) {
             row.apply_to(&mut records[index]);
         }
         let size = records[index].size();
@@ -143,8 +144,9 @@ impl Channels {
         let slot = slot_of(&update.channel.id, ctx.config.slots);
         self.gc.schedule_pruning(ctx, (slot, update.generation));
         // A read that overlaps an edit may return either version. If it restarted, frequent edits could starve it.
-        if update.is_recall {
-            self.reads.invalidate(&update.channel);
+        if update.revision.is_recalled {
+            let recall = UpdateRow { message_id: update.message_id, revision: update.revision, ..UpdateRow::default() };
+            self.reads.on_recalled(&update.channel, &recall);
             let seqs = SeqSet::from_iter([update.seq]);
             self.remove_deleted_streams(ctx, &update.channel, &seqs);
         }

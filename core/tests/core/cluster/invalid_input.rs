@@ -217,6 +217,7 @@ impl FakePeer {
             access: wukong_core::shard_msg::Access::Granted,
             floor: 0,
             mark: None,
+            overlapped_recall: false,
         })))
     }
 

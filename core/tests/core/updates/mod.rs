@@ -10,6 +10,7 @@ mod streams;
 
 use crate::erasure::delete;
 use crate::events::{Producer, delta, event};
+use crate::list_churn::call_during_loads;
 use crate::support::{Node, config};
 use bytes::Bytes;
 use wukong_core::api::retention::Selection;
@@ -204,6 +205,28 @@ fn stream_cannot_be_edited_and_loses_its_text_when_recalled() {
     let page = n.request(MessageSync { actor: Actor::from_login_uid("bot"), ..history_query(0, false) });
     assert_eq!((texts(&page.messages), page.events.len()), (vec!["recalled"], 0));
     assert_eq!((n.sync_lanes(EventSync::new(Actor::Backend)).0, row_count(&n, table::EVENTS)), (vec![], 0));
+}
+
+#[test]
+fn recalls_neither_starve_a_read_nor_leave_content_in_it() {
+    for evaluate_loads_early in [false, true] {
+        let mut config = config(1);
+        config.page_sizes.log = 4;
+        let mut n = Node::new(config);
+        let ids = send(&mut n, 20);
+        (n.hold_loads, n.evaluate_loads_early) = (true, evaluate_loads_early);
+        start(&mut n, history_query(1, true));
+        let mut recalled = 0;
+        while n.responses.is_empty() {
+            call_during_loads(&mut n, recall(*ids.get(recalled).expect("the read must end")));
+            recalled += 1;
+            while n.complete_next_load() {}
+            n.run_until_idle();
+        }
+        let Some(ApiResponse::Messages(page)) = n.responses.pop() else { panic!("the read has failed") };
+        let is_recalled = Vec::from_iter(page.messages.iter().map(Record::is_recalled));
+        assert_eq!(is_recalled, Vec::from_iter((0..20).map(|index| index < recalled)));
+    }
 }
 
 #[test]

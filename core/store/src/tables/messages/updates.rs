@@ -55,8 +55,8 @@ pub struct AppliedUpdate {
     pub seq: u64,
     /// The id of the message.
     pub message_id: i64,
-    /// Whether the message was recalled.
-    pub is_recall: bool,
+    /// The new revision of the message.
+    pub revision: Revision,
     /// The new hook tasks.
     pub tasks: Vec<ChangedHookTask>,
 }
@@ -136,9 +136,10 @@ impl SetAttribute for Box<UpdateCommand> {
             written.push((keys::events(slot, channel, seq), None));
         }
         let tasks = self.hooks.apply(at, (channel, generation, seq), &mut written);
-        let applied = AppliedUpdate { channel: channel.clone(), generation, seq, message_id, is_recall, tasks };
+        let revision = row.revision;
+        let applied = AppliedUpdate { channel: channel.clone(), generation, seq, message_id, revision, tasks };
         let applied_change = Some(AppliedChange::Update(Box::new(applied)));
-        Ok(ApplyResult { outcome: Outcome::Updated(Ok(row.revision)), written, applied_change })
+        Ok(ApplyResult { outcome: Outcome::Updated(Ok(revision)), written, applied_change })
     }
 }
 
