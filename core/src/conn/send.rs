@@ -9,8 +9,8 @@
 //! The cached flag may be used only while this shard holds a *lease*, a time-limited permission from the node of that
 //! leader (`router/lease.rs`).
 //!
-//! Only a registered connection may request the flag again. A kicked connection can therefore send only until the next
-//! invalidation, which is part of every logout and ban (semantics 3.4.3).
+//! Only a registered connection may request the flag again. The SENDs of a kicked connection are therefore rejected if
+//! they arrive after the next invalidation, which is part of every logout and ban (semantics 3.4.3).
 
 use super::chain::{StageResult, run_chain};
 use super::limits;

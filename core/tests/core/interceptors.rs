@@ -3,7 +3,7 @@
 //! sender cannot make an interceptor slow or unavailable for other users.
 
 use crate::jwt::connack;
-use crate::list_churn::{change_members, load_during_blocks, load_during_joins};
+use crate::list_churn::{call_during_loads, change_members, load_during_blocks, load_during_joins};
 use crate::support::{Node, SECOND, config, connect_frame, flutter_connect_frame, group_send};
 use std::time::Duration;
 use wukong_core::api::hooks::HookResult;
@@ -239,6 +239,20 @@ fn changes_of_own_lists_do_not_starve_second_authorization() {
     allow_all(&mut n);
     load_during_blocks(&mut n, "ann", 3);
     assert_eq!(count_successful_acks(&mut n, 1), 1);
+}
+
+#[test]
+fn ban_stops_message_that_was_forwarded_before_it_and_reaches_interceptor_after_it() {
+    let mut n = intercepted_node();
+    // The SEND waits for the activation of its channel.
+    n.hold_loads = true;
+    n.send(1, "bob", "1", "x");
+    let flags = ChannelFlags { send_ban: true, ..ChannelFlags::default() };
+    call_during_loads(&mut n, SetChannel { channel: ChannelKey { id: "ann".into(), kind: 1 }, flags });
+    n.hold_loads = false;
+    n.run_until_idle();
+    allow_all(&mut n);
+    assert_eq!(n.take_acks(1)[0].0, ReasonCode::SEND_BAN);
 }
 
 #[test]

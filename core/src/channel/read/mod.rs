@@ -114,8 +114,8 @@ impl Reads {
         }
     }
 
-    /// Prevents the reads in flight from returning the content that `recall` has replaced. A read restarts only for its
-    /// first recall, so that frequent recalls cannot starve it. Its unread count may include the later ones.
+    /// Prevents the reads that load messages from returning the content that `recall` has replaced. A read restarts
+    /// only for its first recall, so that frequent recalls cannot starve it. Its unread count may include later ones.
     fn on_recalled(&mut self, key: &ChannelKey, recall: &UpdateRow) {
         self.quiesced.record_deletions(key);
         for (job, stage) in self.in_flight.values_mut().filter(|(job, _)| job.channel == *key) {

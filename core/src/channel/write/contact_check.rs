@@ -15,6 +15,7 @@ use crate::router::Router;
 use crate::shard_msg::{ContactCheckRequest, ContactMetadata, ShardResponse};
 use crate::slot::Slots;
 use crate::store::QueryResult;
+use crate::store::access::ListEntries;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::slice;
@@ -85,7 +86,8 @@ impl ContactChecks {
         let Some(record) = rows.record else {
             return respond(ctx, &request, ContactMetadata { has_no_record: true, ..ContactMetadata::default() });
         };
-        let Some(entries) = rows.entries.first() else {
+        let has_entries = record.lists.iter().any(|list| list.count > 0);
+        let Some(entries) = rows.entries.first().copied().or((!has_entries).then(ListEntries::default)) else {
             return self.load(ctx, request, ListGenerations::of(Some(&record)));
         };
         let metadata = ContactMetadata {

@@ -33,14 +33,15 @@ type InterceptResult = Result<Bytes, ReasonCode>;
 /// The state of a sender that has messages in an [`InterceptQueue`].
 #[derive(Clone, Debug, Default)]
 struct InterceptedSender {
-    /// The value of [`Router::contact_version`] for which `ban` is known.
-    cache_version: u32,
+    /// The value of [`Router::contact_version`] for which `ban` is known. `None` before the first lookup, because the
+    /// sender may have been banned since the message was forwarded.
+    cache_version: Option<u32>,
     /// The reason with which the sender's ban rejects messages. `None` if the sender is not banned.
     ban: Option<ReasonCode>,
-    /// The messages that had their interceptors' result when `ban` was requested.
+    /// The messages that the interceptors had allowed when `ban` was requested.
     earlier: EarlierSends,
-    /// The value of `earlier` for the request for the sender's bans that is in flight.
-    loading: Option<EarlierSends>,
+    /// The values of `cache_version` and `earlier` for the request for the sender's bans that is in flight.
+    loading: Option<(u32, EarlierSends)>,
     /// Whether the sender's oldest message was allowed, and waits for the data that is needed to authorize it again.
     is_blocked: bool,
 }
@@ -119,11 +120,12 @@ impl Channels {
                 ctx.counters.overload.queue_refusals += 1;
                 return self.fail_send(ctx, index, admitted, SendOutcome::QueueFull);
             }
-            // The shard that forwarded the SEND has checked the sender's bans. Renew the lease that will show whether
-            // that result still holds.
+            // Renew the lease that the second authorization needs for the sender's bans.
             let uid = &admitted.event.from_uid;
             ctx.check_lease(ctx.leader_for_key(uid).shard);
-            let sender = InterceptedSender { cache_version: ctx.contact_version(uid), ..InterceptedSender::default() };
+            // A user without a record has no ban.
+            let cache_version = ctx.cached_contact(uid).map(|contact| contact.cache_version);
+            let sender = InterceptedSender { cache_version, ..InterceptedSender::default() };
             channel.write.admission.intercepting.senders.entry(uid.clone()).or_insert(sender);
             let job = InterceptJob {
                 reply_to: ctx.local_address(CheckRequester::Channel(channel.to_ref(index))),
@@ -220,10 +222,10 @@ impl Channel {
         if let Some(sender) = senders.get_mut(uid).filter(|_| !event.system) {
             let leader = ctx.leader_for_key(uid);
             let cache_version = ctx.contact_version(uid);
-            if sender.cache_version != cache_version && !sender.earlier.contains(ctx, uid, event) {
+            if sender.cache_version != Some(cache_version) && !sender.earlier.contains(ctx, uid, event) {
                 if sender.loading.is_none() {
                     let own = allowed.filter(|other| other.from_uid == *uid).chain([event]);
-                    sender.loading = Some(EarlierSends::new(ctx, uid, own));
+                    sender.loading = Some((cache_version, EarlierSends::new(ctx, uid, own)));
                     let reply_to = ctx.local_address(CheckRequester::Channel(channel_ref));
                     let recipient = uid.clone();
                     let request = ContactCheckRequest {
@@ -253,16 +255,20 @@ impl Channel {
     pub(super) fn on_ban_checked(&mut self, ctx: &mut Router, index: u32, uid: &Text, metadata: ContactMetadata) {
         let queue = &mut self.write.admission.intercepting;
         let Some(sender) = queue.senders.get_mut(uid) else { return };
-        let earlier = sender.loading.take();
+        // A response with another version belongs to a message that has left the queue.
+        let has_failed = metadata.retry_later || metadata.unreadable;
+        let request = sender.loading.take_if(|(version, _)| has_failed || *version == metadata.cache_version);
+        let Some((_, earlier)) = request else { return };
         if metadata.retry_later {
             return ctx.wait_for_lease(ChannelRun::Ready { index });
         }
         if metadata.unreadable {
             queue.fail_blocked();
         } else {
-            sender.cache_version = metadata.cache_version;
+            ctx.cache_contact(uid, metadata);
+            sender.cache_version = Some(metadata.cache_version);
             sender.ban = metadata.ban_reason();
-            sender.earlier = earlier.unwrap_or_default();
+            sender.earlier = earlier;
         }
         self.schedule(ctx, index);
     }

@@ -63,7 +63,7 @@ struct PendingLoad {
     /// Whether the cache was invalidated after the load started.
     is_stale: bool,
     /// The SENDs that a contact check serves.
-    checked_sends: EarlierSends,
+    earlier: EarlierSends,
 }
 
 /// The result of a load that overlapped a change.
@@ -259,7 +259,7 @@ impl PolicyCache {
     fn drop_stale_entries(&mut self, event: &SendEvent) {
         if let Some(load) = &mut self.loading {
             load.sends.retain(|(message_id, _)| *message_id != event.message_id);
-            load.checked_sends.remove(event);
+            load.earlier.remove(event);
         }
         self.last_check.take_if(|check| check.1.remove(event));
         self.stale_rows.take_if(|rows| rows.entries.remove(&event.message_id).is_some() && rows.entries.is_empty());
@@ -306,7 +306,7 @@ impl PolicyCache {
         }
         let sender = &event.from_uid;
         let queued = queued.take(ctx.config.page_sizes.drain as usize).filter(|other| other.from_uid == *sender);
-        let checked_sends = EarlierSends::new(ctx, recipient, queued.chain([event]));
+        let earlier = EarlierSends::new(ctx, recipient, queued.chain([event]));
         let request = ContactCheckRequest {
             reply_to: ctx.local_address(CheckRequester::Channel(channel_ref)),
             recipient: Text::from(recipient),
@@ -315,7 +315,7 @@ impl PolicyCache {
             is_ban_check: false,
             invitations: 0,
         };
-        self.loading = Some(Box::new(PendingLoad { checked_sends, ..PendingLoad::default() }));
+        self.loading = Some(Box::new(PendingLoad { earlier, ..PendingLoad::default() }));
         ctx.send_to_leader(ctx.leader_for_key(recipient), ShardRequest::ContactCheck(Box::new(request)));
     }
 
@@ -366,7 +366,7 @@ impl PolicyCache {
         if let Some(recipient) = kind::counterpart(key, sender).filter(|_| !contact.retry_later) {
             self.set_contact(ctx, key, sender, recipient, contact);
             ctx.cache_contact(recipient, contact);
-            self.last_check = load.map(|load| Box::new((contact.contact(), load.checked_sends)));
+            self.last_check = load.map(|load| Box::new((contact.contact(), load.earlier)));
         }
         Ok(())
     }
