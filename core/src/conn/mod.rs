@@ -584,7 +584,7 @@ impl Conns {
     pub fn on_connect_verdict(&mut self, ctx: &mut Router, from: ShardAddr, id: ConnId, verdict: ConnectVerdict) {
         // If `from` no longer leads, the resync with the next leader repeats the login.
         if matches!(verdict, ConnectVerdict::Unavailable)
-            && (self.synced_leader(ctx, id) != Some(from) || self.schedule_login_retry(ctx, id))
+            && (self.synced_leader(ctx, id) != Some(from) || self.retry_login_if_time_remains(ctx, id))
         {
             return;
         }

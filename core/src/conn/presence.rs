@@ -193,7 +193,7 @@ impl Conns {
             handshake.retry_at = None;
         }
         if !ctx.has_credit(to, WorkClass::Admit) {
-            self.set_login_retry(ctx, id);
+            self.schedule_login_retry(ctx, id);
             return ctx.wait_for_credit(to, WorkClass::Admit, ConnRun::Login(id));
         }
         ctx.counters.conn.connects_forwarded += u64::from(!ctx.is_local(to));

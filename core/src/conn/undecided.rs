@@ -19,13 +19,13 @@ pub(super) fn is_flutter(connect: &Connect) -> bool {
 
 impl Conns {
     /// Schedules another attempt of a login. Returns `false` if too little time is left for one.
-    pub(super) fn schedule_login_retry(&mut self, ctx: &mut Router, id: ConnId) -> bool {
+    pub(super) fn retry_login_if_time_remains(&mut self, ctx: &mut Router, id: ConnId) -> bool {
         let decided_at = ctx.now.mono + 2 * limits::LOGIN_RETRY_INTERVAL;
-        self.map.get(&id).is_some_and(|conn| decided_at < conn.deadline) && self.set_login_retry(ctx, id)
+        self.map.get(&id).is_some_and(|conn| decided_at < conn.deadline) && self.schedule_login_retry(ctx, id)
     }
 
     /// Schedules another attempt of a login, even after its deadline. Returns `false` if the login has ended.
-    pub(super) fn set_login_retry(&mut self, ctx: &mut Router, id: ConnId) -> bool {
+    pub(super) fn schedule_login_retry(&mut self, ctx: &mut Router, id: ConnId) -> bool {
         let retry_at = ctx.now.mono + limits::LOGIN_RETRY_INTERVAL;
         let conn = self.map.get_mut(&id).filter(|conn| conn.state == ConnState::Authenticating);
         let Some(handshake) = conn.and_then(|conn| conn.handshake.as_mut()) else { return false };
