@@ -226,7 +226,8 @@ fn joins_do_not_starve_second_authorization() {
     n.request(change_members(ListChange::Add(vec!["bob".into()])));
     n.hold_loads = true;
     allow_all(&mut n);
-    load_during_joins(&mut n, 1);
+    // One load reads the sender's bans, and one the list entries for all three messages.
+    load_during_joins(&mut n, 2);
     assert_eq!(count_successful_acks(&mut n, 1), 3);
 }
 
