@@ -257,6 +257,22 @@ fn ban_stops_message_that_was_forwarded_before_it_and_reaches_interceptor_after_
 }
 
 #[test]
+fn failed_lookup_of_bans_fails_no_other_sender() {
+    let mut n = intercepted_node();
+    n.request(change_members(ListChange::Add(vec!["ann".into(), "bob".into()])));
+    n.send_bytes(1, &group_send("g", "1"));
+    n.send_bytes(2, &group_send("g", "2"));
+    n.hold_loads = true;
+    allow_all(&mut n);
+    let other_lookup = n.loads.pop_back().expect("each sender needs a lookup");
+    n.fail_loads();
+    n.loads.push_back(other_lookup);
+    n.hold_loads = false;
+    n.run_until_idle();
+    assert_eq!((n.take_acks(1)[0].0, n.take_acks(2)[0].0), (ReasonCode::SUCCESS, ReasonCode::SYSTEM_ERROR));
+}
+
+#[test]
 fn stale_load_does_not_decide_second_authorization() {
     let mut n = intercepted_node();
     n.request(change_members(ListChange::Add(vec!["ann".into(), "bob".into()])));

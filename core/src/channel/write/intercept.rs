@@ -7,7 +7,8 @@
 //! messages of other senders.
 //!
 //! An interceptor can take seconds, and the sender may be banned or removed from the channel in the meantime. An
-//! allowed message is therefore authorized again. That normally needs only cached data.
+//! allowed message is therefore authorized again. That needs a lookup of the sender's bans, unless the shard knows that
+//! the sender has no record.
 
 use super::policy::SendDecision;
 use super::queues::AdmittedSend;
@@ -30,18 +31,18 @@ use wukong_proto::{ReasonCode, Text};
 /// The interceptors' decision: the payload to send, which they may have modified, or the reason for the rejection.
 type InterceptResult = Result<Bytes, ReasonCode>;
 
-/// The state of a sender that has messages in an [`InterceptQueue`].
+/// The state of a sender that has messages in an [`InterceptQueue`], or a request for its bans in flight.
 #[derive(Clone, Debug, Default)]
 struct InterceptedSender {
-    /// The value of [`Router::contact_version`] for which `ban` is known. `None` before the first lookup, because the
-    /// sender may have been banned since the message was forwarded.
+    /// The value of [`Router::contact_version`] for which `ban` is known. The check by the forwarding shard does not
+    /// count, because the sender may have been banned since.
     cache_version: Option<u32>,
     /// The reason with which the sender's ban rejects messages. `None` if the sender is not banned.
     ban: Option<ReasonCode>,
     /// The messages that the interceptors had allowed when `ban` was requested.
     earlier: EarlierSends,
-    /// The values of `cache_version` and `earlier` for the request for the sender's bans that is in flight.
-    loading: Option<(u32, EarlierSends)>,
+    /// The value of `earlier` for the request for the sender's bans that is in flight.
+    loading: Option<EarlierSends>,
     /// Whether the sender's oldest message was allowed, and waits for the data that is needed to authorize it again.
     is_blocked: bool,
 }
@@ -64,21 +65,33 @@ impl InterceptQueue {
     }
 
     pub fn take_all(&mut self) -> impl Iterator<Item = AdmittedSend> {
-        self.senders.clear();
+        self.senders.retain(|_, sender| sender.loading.is_some());
+        self.senders.values_mut().for_each(|sender| sender.is_blocked = false);
         self.sends.drain(..).map(|(a, _)| a)
     }
 
     /// Fails the oldest message of each blocked sender, because the data to authorize it could not be read.
     pub fn fail_blocked(&mut self) {
-        for sender in self.blocked_senders() {
-            if let Some(position) = self.first_position_of(&sender) {
-                self.sends[position].1 = Some(Err(ReasonCode::SYSTEM_ERROR));
-            }
+        self.blocked_senders().iter().for_each(|sender| self.fail_oldest(sender));
+    }
+
+    fn fail_oldest(&mut self, sender: &Text) {
+        if let Some(position) = self.first_position_of(sender) {
+            self.sends[position].1 = Some(Err(ReasonCode::SYSTEM_ERROR));
         }
     }
 
+    /// Returns the blocked senders, except those that wait for the response to a request for their bans.
     fn blocked_senders(&self) -> Vec<Text> {
-        self.senders.iter().filter(|(_, sender)| sender.is_blocked).map(|(uid, _)| uid.clone()).collect()
+        let blocked = self.senders.iter().filter(|(_, sender)| sender.is_blocked && sender.loading.is_none());
+        blocked.map(|(uid, _)| uid.clone()).collect()
+    }
+
+    /// Removes the state of `sender` if it has neither messages nor a request in flight.
+    fn remove_if_unused(&mut self, sender: &Text) {
+        if self.first_position_of(sender).is_none() && self.senders.get(sender).is_some_and(|s| s.loading.is_none()) {
+            self.senders.remove(sender);
+        }
     }
 
     /// Returns whether `sender` has at least `INTERCEPT_PER_CHANNEL_MAX` messages in this queue. The limit applies to
@@ -126,7 +139,11 @@ impl Channels {
             // A user without a record has no ban.
             let cache_version = ctx.cached_contact(uid).map(|contact| contact.cache_version);
             let sender = InterceptedSender { cache_version, ..InterceptedSender::default() };
-            channel.write.admission.intercepting.senders.entry(uid.clone()).or_insert(sender);
+            let sender = channel.write.admission.intercepting.senders.entry(uid.clone()).or_insert(sender);
+            // A retried SEND keeps its message ID, but needs a lookup from after its new interceptor call.
+            for earlier in sender.loading.iter_mut().chain([&mut sender.earlier]) {
+                earlier.remove(&admitted.event);
+            }
             let job = InterceptJob {
                 reply_to: ctx.local_address(CheckRequester::Channel(channel.to_ref(index))),
                 deadline: admitted.event.deadline,
@@ -202,11 +219,10 @@ impl Channels {
             }
         }
         let queue = &mut self.slab[index as usize].write.admission.intercepting;
-        if queue.first_position_of(sender).is_none() {
-            queue.senders.remove(sender);
-        } else if let Some(state) = queue.senders.get_mut(sender) {
+        if let Some(state) = queue.senders.get_mut(sender) {
             state.is_blocked = is_blocked;
         }
+        queue.remove_if_unused(sender);
     }
 }
 
@@ -225,7 +241,7 @@ impl Channel {
             if sender.cache_version != Some(cache_version) && !sender.earlier.contains(ctx, uid, event) {
                 if sender.loading.is_none() {
                     let own = allowed.filter(|other| other.from_uid == *uid).chain([event]);
-                    sender.loading = Some((cache_version, EarlierSends::new(ctx, uid, own)));
+                    sender.loading = Some(EarlierSends::new(ctx, uid, own));
                     let reply_to = ctx.local_address(CheckRequester::Channel(channel_ref));
                     let recipient = uid.clone();
                     let request = ContactCheckRequest {
@@ -255,21 +271,20 @@ impl Channel {
     pub(super) fn on_ban_checked(&mut self, ctx: &mut Router, index: u32, uid: &Text, metadata: ContactMetadata) {
         let queue = &mut self.write.admission.intercepting;
         let Some(sender) = queue.senders.get_mut(uid) else { return };
-        // A response with another version belongs to a message that has left the queue.
-        let has_failed = metadata.retry_later || metadata.unreadable;
-        let request = sender.loading.take_if(|(version, _)| has_failed || *version == metadata.cache_version);
-        let Some((_, earlier)) = request else { return };
+        let Some(earlier) = sender.loading.take() else { return };
         if metadata.retry_later {
-            return ctx.wait_for_lease(ChannelRun::Ready { index });
+            ctx.wait_for_lease(ChannelRun::Ready { index });
+            return queue.remove_if_unused(uid);
         }
-        if metadata.unreadable {
-            queue.fail_blocked();
-        } else {
+        if !metadata.unreadable {
             ctx.cache_contact(uid, metadata);
             sender.cache_version = Some(metadata.cache_version);
             sender.ban = metadata.ban_reason();
             sender.earlier = earlier;
+        } else if sender.is_blocked {
+            queue.fail_oldest(uid);
         }
+        queue.remove_if_unused(uid);
         self.schedule(ctx, index);
     }
 }
