@@ -324,14 +324,16 @@ fn block_cancels_a_pending_notification() {
 
 #[test]
 fn block_keeps_the_notification_of_a_system_message_in_the_chat() {
-    let mut n = node();
-    let chat = ("bob@agent", 11);
-    n.request(SetChannel { channel: key(chat), flags: ChannelFlags::default() });
-    for from in ["agent", ""] {
-        send(&mut n, SendRequest { flags: Flags::RED_DOT, check: true, ..message(from, chat) });
+    for senders in [&["agent", ""][..], &["agent", "", "agent"]] {
+        let mut n = node();
+        let chat = ("bob@agent", 11);
+        n.request(SetChannel { channel: key(chat), flags: ChannelFlags::default() });
+        for from in senders {
+            send(&mut n, SendRequest { flags: Flags::RED_DOT, check: true, ..message(from, chat) });
+        }
+        n.request(BlockUsers { uid: "bob".into(), uids: vec!["agent".into()] });
+        assert_eq!(notify_after(&mut n, 6), "bob/phone:2", "after messages from {senders:?}");
     }
-    n.request(BlockUsers { uid: "bob".into(), uids: vec!["agent".into()] });
-    assert_eq!(notify_after(&mut n, 6), "bob/phone:2");
 }
 
 #[test]

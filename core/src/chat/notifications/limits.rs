@@ -12,7 +12,7 @@ pub const LISTED_MENTIONS_MAX: usize = 200;
 pub const TARGET_LIFETIME_MS: u64 = 60 * 86_400_000;
 /// Number of other targets whose expiry a registration checks.
 pub const TARGET_SAMPLE_ROWS: u32 = 4;
-/// Number of messages before a recalled one that are searched for another notification or mention.
+/// Number of messages before a recalled or blocked one that are searched for another notification or mention.
 pub const NOTIFICATION_FALLBACK_SCAN: u64 = 50;
 /// Maximum number of messages before recalled mentions that one call searches. Each conversation gets an equal share.
 pub const MENTIONS_FALLBACK_SCAN: u64 = 1_000;

@@ -109,7 +109,7 @@ fn replace_missing(env: &mut CallEnv<'_>, mut rest: Vec<Mention>, mut unread: Ve
         let channel = candidates.channel.clone();
         let recorded_seq = candidates.seqs[0];
         if !exists {
-            return candidates.read_unread(env, move |env, messages| {
+            return candidates.read_unread(env, None, move |env, messages| {
                 unread.extend(newest_mention(&uid, recorded_seq, &messages).map(|seq| (channel, seq)));
                 replace_missing(env, rest, unread)
             });

@@ -39,9 +39,15 @@ pub(super) struct Candidates {
 }
 
 impl Candidates {
-    /// Passes the messages to `next` that the user may see and has not read, newest first. A message that is recalled
-    /// or gone is replaced by those before it.
-    pub fn read_unread(mut self, env: &mut CallEnv<'_>, next: impl Step<Vec<Record>>) -> StepResult {
+    /// Passes the messages to `next` that the user may see and has not read, newest first. A message that is recalled,
+    /// gone or from the `blocked` sender is replaced by those before it. Blocks do not apply to the backend.
+    pub fn read_unread(
+        mut self,
+        env: &mut CallEnv<'_>,
+        blocked: Option<Text>,
+        next: impl Step<Vec<Record>>,
+    ) -> StepResult {
+        let is_allowed = move |message: &Record| message.by_backend || blocked.as_ref() != Some(&message.from_uid);
         self.seqs.retain(|seq| *seq > self.membership.read_seq);
         let Some(from) = self.seqs.iter().copied().min() else { return next(env, Vec::new()) };
         let kind = newest_read(&self.membership, from, 1, 0);
@@ -50,12 +56,14 @@ impl Candidates {
             let read_to = read_position(&uid, &membership, &newest);
             seqs.retain(|seq| *seq > read_to);
             find(env, uid.clone(), channel.clone(), seqs.clone(), move |env, mut messages: Vec<Record>| {
+                messages.retain(&is_allowed);
                 let missing = seqs.iter().filter(|seq| messages.iter().all(|message| message.seq != **seq));
                 let earlier = missing.flat_map(|&seq| seq.saturating_sub(limits::NOTIFICATION_FALLBACK_SCAN)..seq);
                 let earlier = BTreeSet::from_iter(earlier.filter(|seq| *seq > read_to.max(done_seq)));
                 let earlier = Vec::from_iter(earlier.into_iter().rev().filter(|seq| !seqs.contains(seq)));
                 find(env, uid.clone(), channel, earlier, move |env, others: Vec<Record>| {
-                    messages.extend(others.into_iter().filter(|other| !other.is_silent && other.from_uid != uid));
+                    let others = others.into_iter().filter(is_allowed);
+                    messages.extend(others.filter(|other| !other.is_silent && other.from_uid != uid));
                     messages.sort_by_key(|message| Reverse(message.seq));
                     next(env, messages)
                 })
@@ -124,18 +132,22 @@ impl Execute for PrepareNotification {
             // Waiting as long again doubles the backoff.
             let backoff_ms = overdue_ms;
             let attempt = NotificationAttempt { entry: self.entry, seq: state.last_seq, backoff_ms, ..<_>::default() };
-            Candidates { uid, channel, membership: membership.unwrap_or_default(), seqs, done_seq: state.done_seq }
-                .read_unread(env, move |env, messages| drop_blocked(env, attempt, state, messages))
+            let membership = membership.unwrap_or_default();
+            let candidates = Candidates { uid, channel, membership, seqs, done_seq: state.done_seq };
+            candidates
+                .clone()
+                .read_unread(env, None, move |env, messages| drop_blocked(env, attempt, state, candidates, messages))
         })
     }
 }
 
-/// Drops the direct messages of a sender whom the user has blocked since. Blocks do not apply to the backend.
+/// Drops the direct messages of a sender whom the user has blocked since.
 fn drop_blocked(
     env: &mut CallEnv<'_>,
     attempt: NotificationAttempt,
     state: NotificationState,
-    mut messages: Vec<Record>,
+    candidates: Candidates,
+    messages: Vec<Record>,
 ) -> StepResult {
     let is_direct = kind::is_two_party(attempt.entry.channel.kind);
     let blockable = messages.iter().find(|m| is_direct && !m.by_backend && !env.ctx.is_system_uid(&m.from_uid));
@@ -143,9 +155,10 @@ fn drop_blocked(
     env.check_contact(&attempt.entry.uid, &message.from_uid, false);
     wait::CONTACT.then(move |env, (sender, found)| {
         require_lookup_ok(&found)?;
-        messages
-            .retain(|message| message.by_backend || message.from_uid != sender || found.contact() != Contact::Denied);
-        select_devices(env, attempt, state, messages)
+        if found.contact() != Contact::Denied {
+            return select_devices(env, attempt, state, messages);
+        }
+        candidates.read_unread(env, Some(sender), move |env, messages| select_devices(env, attempt, state, messages))
     })
 }
 
