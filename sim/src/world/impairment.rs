@@ -196,7 +196,7 @@ impl<M: SimStateMachine> World<M> {
         let node = &self.nodes[check.affected[0]];
         match check.reason {
             _ if self.now >= check.fault_end => false,
-            Impairment::WritesHung => node.storage.is_syncing(),
+            Impairment::WritesHung => node.storage.syncing.is_some(),
             Impairment::ReadsHung => node.storage.has_stalled_read,
             _ => check.kind != FaultKind::DropLarge || check.stalled_links > 0,
         }

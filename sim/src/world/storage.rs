@@ -25,7 +25,7 @@ const LOAD_RETRY_INTERVAL: u64 = wukong_core::limits::READ_RETRY_INTERVAL.as_nan
 
 /// A persist whose batch is written but not synced yet.
 #[derive(Clone, Copy, Debug)]
-struct PendingPersist {
+pub(super) struct PendingPersist {
     shard: u8,
     op: OpId,
     batch_no: u64,
@@ -45,7 +45,7 @@ pub struct Storage {
     /// `true` if a persist in `queue` needs a sync as soon as possible.
     sync_requested: bool,
     /// The persists that the sync in progress covers. `None` if no sync is in progress.
-    syncing: Option<Vec<PendingPersist>>,
+    pub(super) syncing: Option<Vec<PendingPersist>>,
     /// The error of the first failed write or sync. Once this is set, all writes of this process fail.
     pub(super) failed: Option<StoreFault>,
     /// No sync completes before this time.
@@ -102,12 +102,6 @@ impl Storage {
     /// Returns `true` if the process runs on an older copy of the disk.
     pub(super) const fn is_rolled_back(&self) -> bool {
         matches!(self.state, StoreState::RolledBack { .. })
-    }
-
-    /// Returns `true` if a sync is in progress.
-    #[must_use]
-    pub const fn is_syncing(&self) -> bool {
-        self.syncing.is_some()
     }
 }
 

@@ -23,17 +23,12 @@ pub(super) struct Deliveries {
     /// The time of the latest delivery of each seq, in nanoseconds.
     delivered_at: BTreeMap<u64, u64>,
     /// The last seq and the start time of the latest acknowledged replay. Both are 0 if there is none.
-    replay: (u64, u64),
+    pub replay: (u64, u64),
     /// The last seq that was sent before the feed was added again, or 0 if the feed was never removed.
     optional_to: u64,
 }
 
 impl Deliveries {
-    /// Records that the server has accepted a replay of the seqs up to `last_seq`.
-    pub fn expect_replay(&mut self, last_seq: u64, started_at: u64) {
-        self.replay = self.replay.max((last_seq, started_at));
-    }
-
     /// Returns the first seq that was not delivered although it is at most `last_seq`, or that was not replayed.
     pub fn first_missing(&self, last_seq: u64) -> Option<u64> {
         let (replayed_to, started_at) = self.replay;

@@ -32,7 +32,8 @@ impl<M: SimStateMachine> World<M> {
                 }
                 Purpose::Replay(last_seq, started_at) if *response == ApiResponse::Done => {
                     self.coverage.hit("channel replayed");
-                    self.registers.entries[pending.index].deliveries.expect_replay(last_seq, started_at);
+                    let replay = &mut self.registers.entries[pending.index].deliveries.replay;
+                    *replay = (last_seq, started_at).max(*replay);
                 }
                 Purpose::Replay(..) => {}
             }

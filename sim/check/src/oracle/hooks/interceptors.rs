@@ -19,6 +19,7 @@ use crate::history::model::Maybe;
 use crate::history::payloads::{payload, tag};
 use crate::history::scope::{Scope, ScopedFaults};
 use crate::history::{BACKEND, History, IntentIx, Violation};
+use crate::oracle::send_progress::EARLIEST_TIMEOUT;
 use crate::oracle::{Logs, first_read_times, violation};
 use crate::scenario::hooks::Interceptor;
 use bytes::Bytes;
@@ -50,6 +51,7 @@ pub struct InterceptorCalls<'a> {
     by_breaker: BTreeMap<(Receiver, u64, u8), Vec<&'a HookExchange>>,
     /// Periods in which a circuit breaker may have been open, as `(interceptor, from, to)`.
     breaker_open_spans: Vec<(Receiver, u64, u64)>,
+    first_read_at: Vec<u64>,
 }
 
 impl<'a> InterceptorCalls<'a> {
@@ -61,6 +63,7 @@ impl<'a> InterceptorCalls<'a> {
             by_message: BTreeMap::new(),
             by_breaker: BTreeMap::new(),
             breaker_open_spans: Vec::new(),
+            first_read_at: first_read_times(h),
         };
         for (exchange, check) in
             h.hooks.exchanges.iter().filter_map(|exchange| Some((exchange, exchange.send_check()?)))
@@ -100,12 +103,12 @@ impl<'a> InterceptorCalls<'a> {
     /// Returns whether the server may have skipped `interceptor` between the times `from` and `to`, because the
     /// interceptor's breaker was open or earlier interceptors used up the time budget.
     fn may_skip(&self, interceptor: &Interceptor, from: u64, to: u64) -> bool {
-        let breaker_open = self
-            .breaker_open_spans
-            .iter()
-            .any(|(receiver, a, b)| *receiver == interceptor.receiver() && *a <= to && from <= *b);
         // Allow for a clock that runs 0.1% fast.
-        breaker_open || to.saturating_sub(from) >= TIME_BUDGET / 1000 * 999
+        self.may_be_open(interceptor, from, to) || to.saturating_sub(from) >= TIME_BUDGET / 1000 * 999
+    }
+
+    fn may_be_open(&self, interceptor: &Interceptor, from: u64, to: u64) -> bool {
+        self.breaker_open_spans.iter().any(|&(r, a, b)| r == interceptor.receiver() && a <= to && from <= b)
     }
 
     /// Returns whether an interceptor denied the message with `reason`, in a call that was made no later than the time
@@ -125,11 +128,14 @@ impl<'a> InterceptorCalls<'a> {
             .calls_for_sender(intent)
             .filter(|exchange| exchange.at <= to && exchange.finished_at() >= from)
             .count();
+        // A resend shares the rejection of an earlier copy that has not timed out (semantics 4.8.3).
+        let earlier_copy_at = self.first_read_at[intent as usize].max(to.saturating_sub(EARLIEST_TIMEOUT));
         (to - from >= TIME_BUDGET && overlapping_calls >= intercept_concurrency(self.h.shards))
             || self.interceptors(intent).filter(|c| !c.fail_open).any(|c| {
                 self.calls_for_message(intent, to)
                     .any(|exchange| exchange.call.to == c.receiver() && !exchange.succeeded())
                     || self.may_skip(c, from, to)
+                    || (earlier_copy_at < from && self.may_be_open(c, earlier_copy_at, from))
             })
     }
 
@@ -359,7 +365,6 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         return Ok(0);
     }
     let interceptor_calls = InterceptorCalls::new(h);
-    let first_read_at = first_read_times(h);
     let faults = ScopedFaults::new(h);
     for calls in interceptor_calls.by_message.values() {
         // Each retry of a SEND has a new time budget, so any call may be the first of its attempt.
@@ -379,7 +384,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let check_requested: BTreeSet<IntentIx> = check_requested.filter_map(|c| c.intent).collect();
     for (id, passed) in h.hooks.passed.iter().chain(h.hooks.passed_again.iter().map(|((id, _), passed)| (id, passed))) {
         let i = &h.intents[passed.intent as usize];
-        let from = first_read_at[passed.intent as usize];
+        let from = interceptor_calls.first_read_at[passed.intent as usize];
         let system = h.model().is_system(&h.users[i.from as usize], from, passed.at);
         // Interceptors are not called for system accounts, nor for API sends that do not request a permission check.
         let intercepted =
