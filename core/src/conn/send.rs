@@ -66,7 +66,8 @@ impl SendQueue {
         presence: &OwnerPresence,
         event: &SendEvent,
     ) -> Result<Option<bool>, SessionEnded> {
-        let (id, uid) = (event.conn.id, &event.from_uid);
+        let id = event.conn.id;
+        let uid = &event.from_uid;
         let is_valid = self.ban.cache_version == ctx.contact_version(uid) || self.earlier.contains(ctx, uid, event);
         let cached = self.ban.banned.filter(|_| is_valid);
         let leader = ctx.leader_for_key(uid);
