@@ -54,6 +54,15 @@ impl FullDisk {
         self.rocks.db().flush_cf(self.rocks.cf_handle(self.family)).unwrap();
     }
 
+    /// Compacts all files into one file of level 0, and leaves the automatic compactions paused.
+    fn merge_within_level_zero(&self) {
+        // RocksDB retries its own compaction all the time, and would start it between the two changes of one call.
+        self.rocks.control_compactions(|control| control.paused = Family::ALL.to_vec()).unwrap();
+        self.rocks.control_compactions(|control| control.may_use_reserve = true).unwrap();
+        let files = Vec::from_iter(self.rocks.sst_files(self.family));
+        self.rocks.compact_files(self.family, &files, 0, FILE_BYTES).unwrap();
+    }
+
     fn file_sizes(&self) -> BTreeMap<OsString, u64> {
         let files = std::fs::read_dir(self.rocks.db().path()).unwrap().flatten();
         let files = files.filter(|file| file.path().extension().is_some_and(|kind| kind == "sst" || kind == "blob"));
@@ -177,8 +186,7 @@ fn large_file_leaves_level_zero_while_it_fits() {
     let mut disk = FullDisk::new(Family::Log, 1_024);
     disk.rocks.file_bytes = DATA_BYTES;
     let files = || Vec::from_iter(disk.rocks.sst_files(Family::Log));
-    disk.rocks.control_compactions(|c| (c.paused, c.may_use_reserve) = (Family::ALL.to_vec(), true)).unwrap();
-    disk.rocks.compact_files(Family::Log, &files(), 0, FILE_BYTES).unwrap();
+    disk.merge_within_level_zero();
     for (free, level) in [(10 * DATA_BYTES, 0), (6 * DATA_BYTES, 5)] {
         merge_level_zero(&disk.rocks, &|| free).unwrap();
         assert_eq!(files()[0].level, level);
@@ -189,8 +197,7 @@ fn large_file_leaves_level_zero_while_it_fits() {
 fn file_that_is_too_large_for_the_reserve_leaves_level_zero_of_an_empty_disk() {
     let disk = FullDisk::new(Family::Log, 1_024);
     let files = || Vec::from_iter(disk.rocks.sst_files(Family::Log));
-    disk.rocks.control_compactions(|c| (c.paused, c.may_use_reserve) = (Family::ALL.to_vec(), true)).unwrap();
-    disk.rocks.compact_files(Family::Log, &files(), 0, FILE_BYTES).unwrap();
+    disk.merge_within_level_zero();
     merge_level_zero(&disk.rocks, &|| 4 * RESERVE_BYTES).unwrap();
     assert!(files().iter().all(|file| file.level > 0 && (file.size as u64) < 2 * FILE_BYTES));
 }
