@@ -23,6 +23,7 @@ mod members;
 mod metrics;
 mod moves;
 mod peers;
+mod read_batches;
 mod replicas;
 mod settings;
 mod shutdown;
@@ -38,7 +39,7 @@ pub(crate) use levels::UpgradePersist;
 pub use view::ShardView;
 pub(crate) use waiters::ShardTimer;
 
-use crate::call::{CallEnv, CallInput, Calls};
+use crate::call::{CallEnv, CallInput, Calls, OutboundBatches};
 use crate::channel::Channels;
 use crate::channel::dirty;
 use crate::chat::ChatState;
@@ -99,6 +100,8 @@ pub struct Shard {
     link_gate: link_gate::LinkGate,
     health: HealthMonitor,
     calls: Calls,
+    outbound_batches: OutboundBatches,
+    inbound_batches: read_batches::InboundBatches,
     chat: ChatState,
     bulk_sync: BulkSync,
     mover: Mover,
@@ -190,6 +193,8 @@ impl Shard {
             channels,
             slots,
             calls: Calls::default(),
+            outbound_batches: OutboundBatches::default(),
+            inbound_batches: read_batches::InboundBatches::default(),
             chat: ChatState::default(),
             bulk_sync: BulkSync::default(),
             mover: Mover::default(),
@@ -293,7 +298,13 @@ impl Shard {
             self.slots.inject_resignation(&mut self.ctx);
             self.handle_slot_events();
             self.run_turn();
+            if self.outbound_batches.has_queued() {
+                // The batches for this shard then share the confirmations of this turn.
+                self.outbound_batches.flush(&mut self.ctx);
+                self.run_turn();
+            }
             self.confirm_leadership();
+            self.outbound_batches.flush(&mut self.ctx);
             self.ctx.run_queue.on_flush();
             self.pusher.flush(&mut self.ctx, &self.slots, &self.users);
             self.channels.flush(&mut self.ctx, &mut self.slots);
@@ -337,7 +348,8 @@ impl Shard {
         if self.ctx.halted {
             return None;
         }
-        if self.ctx.backlog() > 0 || self.ctx.routes().has_changed() || self.slots.needs_another_turn() {
+        let has_work = self.ctx.backlog() > 0 || self.outbound_batches.has_queued();
+        if has_work || self.ctx.routes().has_changed() || self.slots.needs_another_turn() {
             return Some((self.ctx.now.mono, TimerKind::Run));
         }
         self.ctx.next_timeout()
@@ -508,6 +520,7 @@ impl Shard {
                 }
                 SlotWaiter::LeaderRequest(number) => self.on_request_confirmed(number, &outcome),
                 SlotWaiter::Read { read_id } => channels.on_read_confirmed(ctx, slots, read_id, &outcome),
+                SlotWaiter::ReadBatch { batch, slot } => self.on_read_batch_confirmed(batch, slot, &outcome),
                 SlotWaiter::Event { proposal_id } => channels.on_event_applied(ctx, slots, proposal_id, outcome),
                 SlotWaiter::AppliedChange { slot, index, change } => self.on_applied_change(slot, index, change),
                 SlotWaiter::HookTasks { number } => channels.on_hook_tasks_applied(ctx, number, &outcome),
@@ -556,6 +569,8 @@ impl Shard {
             calls,
             &mut CallEnv {
                 call: 0,
+                read_group: 0,
+                batches: &mut self.outbound_batches,
                 ctx,
                 slots,
                 ids: &mut conns.ids,

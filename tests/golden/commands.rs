@@ -23,7 +23,7 @@ use wukong_api::tables::members::{ListCommand, ListEdit, ListOp};
 use wukong_api::tables::messages::events::{AppendEvent, EventCommand, EventTarget, LaneChange, LaneContent};
 use wukong_api::tables::messages::update_hooks::UpdateHookParams;
 use wukong_api::tables::messages::updates::{DeleteCommand, UpdateCommand};
-use wukong_api::tables::notifications::{QueueCommand, TargetCommand};
+use wukong_api::tables::notifications::{BatchCommand, QueueCommand, TargetCommand};
 use wukong_api::tables::pins::{MessagePin, SetPin};
 use wukong_api::tables::reactions::SetReaction;
 use wukong_api::tables::receipts::{AdvanceReceipt, ReceiptRow};
@@ -92,6 +92,9 @@ fn command(s: &Sampler<'_>) -> Command {
             channel, actor, pin: build!(s, MessagePin { message_id, pinned_at_ms }), is_pinned, replaced_ids,
             generation, seq,
         })) },
+        NotificationBatch { 0: variants!(s, BatchCommand {
+            Add { conversations, due_ms }, Finish { attempts, next_ms },
+        }) },
     }}
 }
 

@@ -27,7 +27,9 @@ use wukong_api::tables::conversations::settings::ConversationSettingsRow;
 use wukong_api::tables::files::{FileRow, UploadQuota};
 use wukong_api::tables::members::groups::GroupQuota;
 use wukong_api::tables::members::profiles::Profile;
-use wukong_api::tables::notifications::{DueNotification, NotificationState, TargetClaim, UserTargets};
+use wukong_api::tables::notifications::{
+    DueNotification, NotificationBatch, NotificationState, TargetClaim, UserTargets,
+};
 use wukong_api::tables::pins::{MessagePin, PinList};
 use wukong_api::tables::reactions::{Reaction, ReactionCounts};
 use wukong_api::tables::receipts::{CountRange, ReadCounts, ReceiptRow};
@@ -225,6 +227,7 @@ fn add_meta_rows(suite: &mut Suite) {
         "target-claim": keys::target_claim(SLOT, [6; 16]) => s.value::<TargetClaim>();
         "notification-state": keys::notification_state(SLOT, "u", &channel()) => s.value::<NotificationState>();
         "notification-queue": s.value::<DueNotification>().key(SLOT) => s.value::<DueNotification>();
+        "notification-batch": keys::notification_batch(SLOT, 6) => build!(s, NotificationBatch { conversations });
         "deleted-sender": keys::deleted_sender(SLOT, 6, "u") => build!(s, Counter { value });
         "updated-to": keys::updated_to(SLOT, 6) => build!(s, Counter { value });
         "recent-deletions": keys::recent_deletions(SLOT, 6) => s.value::<RecentDeletions>();

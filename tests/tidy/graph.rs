@@ -75,6 +75,7 @@ const CORE_ALLOWLIST: &[&str] = &[
     "crc32fast",
     "foldhash",
     "hashbrown",
+    "hashlink",
     "md-5",
     "postcard",
     "prost",

@@ -174,6 +174,9 @@ define_responses! {
     PreparedNotification(Box<notifications::PreparedNotification>),
     HookRows(Box<retention::HookRowPage>),
     Pins(Vec<PinnedMessage>),
+    ReceiptSeq(Option<u64>),
+    PreparedNotifications(Vec<Option<notifications::PreparedNotification>>),
+    Badges(Vec<Option<UnreadTotal>>),
 }
 
 fn page_size(page: &MessagePage) -> usize {

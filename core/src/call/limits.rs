@@ -7,5 +7,7 @@ use core::time::Duration;
 /// Minimum time that a list change must have left after its wait for conflicting changes. With less time, it is
 /// rejected with `Busy`. Otherwise a long queue would run only changes that time out with an unknown outcome.
 pub const LIST_CHANGE_TIME_MIN: Duration = Duration::from_secs(3);
+/// Timeout of an item of a page of subcalls. The other items wait for it, so it is far below [`CALL_TIMEOUT`].
+pub const PAGE_ITEM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of messages, or of rows of deleted seqs, in one load of that request. Each can exceed 500 KiB.
 pub const LARGE_ROWS_PER_LOAD_MAX: usize = 8;

@@ -9,14 +9,18 @@
 pub(crate) mod authorize;
 pub mod limits;
 pub(crate) mod list_order;
+mod read_batches;
 pub(crate) mod rows;
 pub(crate) mod step;
+mod subcalls;
 pub(crate) mod wait;
 mod waiters;
 
 pub(crate) use step::{Execute, StepResult, respond};
 pub(crate) use waiters::{CallLoad, CallTimer};
 
+pub use read_batches::OutboundBatches;
+pub use subcalls::Caller;
 pub use wait::{Ack, CallInput};
 
 use crate::api::hooks::SendCheck;
@@ -28,12 +32,11 @@ use crate::ctx::TimerState;
 use crate::error::{Refusal, StoreFault};
 use crate::hook::Feeds;
 use crate::hook::intercept::Interceptors;
-use crate::ids::{Address, CallId, ChannelKey, SlotId, access};
+use crate::ids::{ChannelKey, SlotId, access};
 use crate::map::BTreeMap;
-use crate::output::Output;
 use crate::router::Router;
 use crate::shard_msg::{
-    CheckRequester, InterceptJob, Invalidation, ReadJob, ReadKind, ReadResponse, ShardRequest, ShardResponse,
+    BatchedRead, CheckRequester, InterceptJob, Invalidation, ReadJob, ReadKind, ReadResponse, ShardRequest,
 };
 use crate::slot::grants::LeaseGrants;
 use crate::slot::outbox::Outbox;
@@ -48,12 +51,13 @@ use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use bytes::Bytes;
 use list_order::{ListHold, ListOrder, ordered_change};
+use read_batches::PendingRead;
 use step::{Continuation, NextAction, Pending};
 use wukong_proto::{Actor, ReasonCode, Text};
 
 #[derive(Clone, Debug)]
 struct PendingCall {
-    reply_to: Address<CallId>,
+    reply_to: Caller,
     next: Box<dyn Continuation>,
     /// `None` if the call delays no list change.
     list_hold: Option<ListHold>,
@@ -63,6 +67,9 @@ struct PendingCall {
 pub struct CallEnv<'a> {
     /// The number of the running call. [`Calls`] sets it before each step.
     pub call: u64,
+    /// The number of the call in whose batches the reads of the running call travel.
+    pub read_group: u64,
+    pub batches: &'a mut OutboundBatches,
     pub ctx: &'a mut Router,
     pub slots: &'a mut Slots,
     pub ids: &'a mut MessageIdAllocator,
@@ -88,17 +95,12 @@ pub struct Calls {
     /// fires.
     deadlines: VecDeque<(Instant, u64)>,
     timer: TimerState,
+    /// Like `deadlines`, for the items of pages, which have a shorter timeout.
+    page_item_deadlines: VecDeque<(Instant, u64)>,
+    page_items_timer: TimerState,
     /// The number of the latest call. Numbers start at 1.
     last_call: u64,
     list_order: ListOrder,
-}
-
-fn send_response(ctx: &mut Router, reply_to: Address<CallId>, response: ApiResponse) {
-    if reply_to.shard == ctx.me() {
-        ctx.push_output(Output::ApiResponse { call: reply_to.id, response });
-    } else {
-        ctx.respond(reply_to.shard, ShardResponse::Call { call: reply_to.id, response: Box::new(response) });
-    }
 }
 
 pub(crate) fn invalid_channel() -> Refusal {
@@ -138,15 +140,21 @@ impl CallEnv<'_> {
         self.led_slot(self.slot_of(key))
     }
 
+    /// Fails with `RATE_LIMIT` if the write queue is full.
+    pub(crate) fn require_write_capacity(&mut self) -> Result<(), Refusal> {
+        if self.ctx.is_write_queue_full() {
+            self.ctx.counters.overload.disk_refusals += 1;
+            return Err(Refusal::Reason(ReasonCode::RATE_LIMIT));
+        }
+        Ok(())
+    }
+
     /// Proposes `command` to `slot`.
     ///
     /// Fails with `RATE_LIMIT` if the write queue is full, and with `Busy` if the slot does not accept the proposal.
     pub(crate) fn propose(&mut self, slot: SlotId, command: Command) -> Result<Pending<Outcome>, Refusal> {
         self.ctx.require_level(command.min_level())?;
-        if self.ctx.is_write_queue_full() {
-            self.ctx.counters.overload.disk_refusals += 1;
-            return Err(Refusal::Reason(ReasonCode::RATE_LIMIT));
-        }
+        self.require_write_capacity()?;
         let accepted = self.slots.propose(self.ctx, slot, command, SlotWaiter::Call(self.call));
         if accepted { Ok(wait::APPLIED) } else { Err(Refusal::Busy) }
     }
@@ -196,25 +204,19 @@ impl CallEnv<'_> {
         self.send_read_by(job, Instant::NEVER);
     }
 
-    /// Like [`Self::send_read`], but waits for a missing leader only until `give_up_at`.
+    /// Like [`Self::send_read`], but waits for a missing leader only until `give_up_at`. A job that skips the
+    /// confirmation goes to this shard, and fails with `Busy` if it does not lead the channel's slot.
     pub(crate) fn send_read_by(&mut self, job: ReadJob, give_up_at: Instant) {
-        let leader = self.ctx.leader_for_key(&job.channel.id);
-        self.ctx.send_to_leader_by(leader, ShardRequest::Read(Box::new(job)), give_up_at);
+        if job.skips_confirmation {
+            return self.ctx.send_request(self.ctx.me(), ShardRequest::Read(Box::new(job)));
+        }
+        let slot = self.slot_of(&job.channel.id);
+        self.queue_read(slot, BatchedRead::Read(Box::new(job)), give_up_at);
     }
 
-    /// Like [`Self::send_read`], but saves the cost of a leader request if the channel's authority is in this process.
-    /// Returns `true` in that case. Such a read is not retried at the slot's next leader, so if it fails, the caller
-    /// must repeat it with `send_read`.
-    pub(crate) fn send_read_direct_if_local(&mut self, job: ReadJob, give_up_at: Instant) -> bool {
-        let leader = self.ctx.leader_for_key(&job.channel.id);
-        let request = ShardRequest::Read(Box::new(job));
-        let is_direct = self.ctx.is_local(leader.shard) && !request.reads_slot();
-        if is_direct {
-            self.ctx.send_request(leader.shard, request);
-        } else {
-            self.ctx.send_to_leader_by(leader, request, give_up_at);
-        }
-        is_direct
+    /// Sends `read` to the leader of `slot` at the end of the turn, if possible in a batch.
+    pub(crate) fn queue_read(&mut self, slot: SlotId, read: BatchedRead, give_up_at: Instant) {
+        self.batches.push(self.ctx, self.read_group, PendingRead { call: self.call, slot, read, give_up_at });
     }
 
     /// Invalidates cached data on all shards, and ends the call with `data` once no stale copy can be used.
@@ -273,18 +275,24 @@ impl Calls {
         self.pending.is_empty()
     }
 
+    /// Returns whether the call with this number has not ended.
+    pub fn is_pending(&self, call: u64) -> bool {
+        self.pending.contains_key(&call)
+    }
+
     /// Starts a call. Exactly one response is sent to `reply_to`, at the latest after `limits::CALL_TIMEOUT`.
-    pub fn start(&mut self, env: &mut CallEnv<'_>, reply_to: Address<CallId>, request: ApiRequest) {
+    pub fn start(&mut self, env: &mut CallEnv<'_>, reply_to: Caller, request: ApiRequest) {
         if self.pending.len() >= limits::CALLS_MAX {
-            return send_response(env.ctx, reply_to, ApiResponse::Refused(Refusal::Busy));
+            return reply_to.respond(env.ctx, ApiResponse::Refused(Refusal::Busy));
         }
         if env.ctx.disk.space_low && request.properties().is_write {
             env.ctx.counters.overload.space_refusals += 1;
-            return send_response(env.ctx, reply_to, ApiResponse::Refused(Refusal::Store(StoreFault::Full)));
+            return reply_to.respond(env.ctx, ApiResponse::Refused(Refusal::Store(StoreFault::Full)));
         }
         self.last_call += 1;
         let call = self.last_call;
         env.call = call;
+        env.read_group = reply_to.read_group(call);
         let result = match request {
             ApiRequest::ChangeList(change) if self.list_order.add(env, &change) => {
                 let unblocked = wait::UNBLOCKED.holding_list(ListHold::UntilDeadline);
@@ -295,7 +303,12 @@ impl Calls {
             }
             request => execute(env, request),
         };
-        if matches!(result, Ok(NextAction::Wait(..))) {
+        let is_pending = matches!(result, Ok(NextAction::Wait(..)));
+        if is_pending && matches!(reply_to, Caller::Page(_)) {
+            let deadline = env.ctx.now.mono + limits::PAGE_ITEM_TIMEOUT;
+            self.page_item_deadlines.push_back((deadline, call));
+            env.ctx.arm_by(CallTimer::PageItems, &mut self.page_items_timer, deadline);
+        } else if is_pending {
             let deadline = env.ctx.now.mono + limits::CALL_TIMEOUT;
             self.deadlines.push_back((deadline, call));
             env.ctx.arm_by(CallTimer::Deadlines, &mut self.timer, deadline);
@@ -304,7 +317,7 @@ impl Calls {
     }
 
     /// Keeps a call pending or responds to it, depending on the `result` of its step.
-    fn finish_step(&mut self, ctx: &mut Router, call: u64, reply_to: Address<CallId>, result: StepResult) {
+    fn finish_step(&mut self, ctx: &mut Router, call: u64, reply_to: Caller, result: StepResult) {
         if !matches!(result, Ok(NextAction::Wait(_, Some(_)))) {
             self.list_order.finish(call);
         }
@@ -312,8 +325,8 @@ impl Calls {
             Ok(NextAction::Wait(next, list_hold)) => {
                 self.pending.insert(call, PendingCall { reply_to, next, list_hold });
             }
-            Ok(NextAction::Respond(response)) => send_response(ctx, reply_to, response),
-            Err(refusal) => send_response(ctx, reply_to, ApiResponse::Refused(refusal)),
+            Ok(NextAction::Respond(response)) => reply_to.respond(ctx, response),
+            Err(refusal) => reply_to.respond(ctx, ApiResponse::Refused(refusal)),
         }
     }
 
@@ -341,9 +354,23 @@ impl Calls {
                 if expired.list_hold != Some(ListHold::UntilOutcome) {
                     self.list_order.finish(call);
                 }
-                send_response(ctx, expired.reply_to, ApiResponse::Refused(Refusal::Timeout));
+                expired.reply_to.respond(ctx, ApiResponse::Refused(Refusal::Timeout));
             }
             self.deadlines.pop_front();
+        }
+    }
+
+    /// Ends the overdue items of pages.
+    pub fn on_page_items_timer(&mut self, ctx: &mut Router) {
+        self.page_items_timer.mark_fired();
+        while let Some((deadline, call)) = self.page_item_deadlines.front().copied() {
+            if deadline > ctx.now.mono && self.is_pending(call) {
+                return ctx.arm(CallTimer::PageItems, &mut self.page_items_timer, deadline);
+            }
+            self.page_item_deadlines.pop_front();
+            if let Some(expired) = self.pending.remove(&call) {
+                expired.reply_to.respond(ctx, ApiResponse::Refused(Refusal::Timeout));
+            }
         }
     }
 
@@ -363,6 +390,7 @@ impl Calls {
     fn run_step(&mut self, env: &mut CallEnv<'_>, call: u64, input: CallInput) {
         let Some(PendingCall { reply_to, next, .. }) = self.pending.remove(&call) else { return };
         env.call = call;
+        env.read_group = reply_to.read_group(call);
         let is_load = matches!(input, CallInput::Rows(_));
         let result = match input {
             CallInput::Aborted(refusal) => Err(refusal),

@@ -1,7 +1,7 @@
 //! Typed loads from the local store. A failed query or a row that cannot be decoded ends the call with a store error.
 
-use super::step::Pending;
-use super::{CORRUPT, CallEnv, CallInput, CallLoad};
+use super::step::{Pending, Step};
+use super::{CORRUPT, CallEnv, CallInput, CallLoad, StepResult};
 use crate::error::{Refusal, StoreFault};
 use crate::store::rows::RowFormat;
 use crate::store::tables::changes::{FeedEntry, FeedHead, FeedRead, FeedRows};
@@ -35,6 +35,19 @@ impl CallEnv<'_> {
             CallInput::Rows(None) => Some(Err(Refusal::Store(StoreFault::Io))),
             _ => None,
         })
+    }
+
+    /// Passes a row that a command of this call has just read to `next`. Such a row is usually still in memory.
+    pub(crate) fn load_applied<R: RowFormat + 'static>(
+        &mut self,
+        row: Get<R>,
+        next: impl Step<Result<Option<R>, Refusal>>,
+    ) -> StepResult {
+        let (Query::Get { key, .. }, Some(slot)) = (&row.0, row.0.slot()) else { return Err(CORRUPT) };
+        match self.slots.cached_row(slot, key) {
+            Some(cached) => next(self, cached.as_ref().map(R::decode).transpose().map_err(|_| CORRUPT)),
+            None => self.load(row).then_result(next),
+        }
     }
 
     fn start_load(&mut self, queries: &mut dyn Iterator<Item = Query>) {

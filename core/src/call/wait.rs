@@ -5,7 +5,7 @@
 
 use super::check_outcome;
 use super::step::Pending;
-use crate::api::{EventResponse, OnlineDevice};
+use crate::api::{ApiResponse, EventResponse, OnlineDevice};
 use crate::error::Refusal;
 use crate::shard_msg::{ContactMetadata, Invalidation, ReadResponse};
 use crate::store::QueryResult;
@@ -53,6 +53,8 @@ pub enum CallInput {
     Event(Box<Result<EventResponse, Refusal>>),
     /// The ids of the channels that one slot leader reports as unchanged.
     Unchanged(Vec<u32>),
+    /// The response to the subcall with this part number.
+    Subcall(u32, Box<ApiResponse>),
     /// The earlier, conflicting changes of the call's list have ended.
     Unblocked,
     /// The operation cannot complete. The call ends with this refusal, whatever it waits for.

@@ -12,6 +12,8 @@ pub enum CallTimer {
     Deadlines,
     /// The end of the oldest pause between hints about reactions.
     ReactionHints,
+    /// The deadline of the oldest item of a page.
+    PageItems,
 }
 
 impl CallTimer {
@@ -19,6 +21,7 @@ impl CallTimer {
     pub fn dispatch(self, calls: &mut Calls, env: &mut CallEnv<'_>) {
         match self {
             Self::Deadlines => calls.on_timer(env.ctx, env.chat),
+            Self::PageItems => calls.on_page_items_timer(env.ctx),
             Self::ReactionHints => env.chat.reaction_hints.on_timer(env.ctx, env.slots),
         }
         calls.start_unblocked(env);

@@ -4,20 +4,28 @@
 //! keeps the count of the latest change for each *bucket* of channels. A change of another channel in the bucket, or a
 //! new epoch, only causes a needless read.
 
+use super::read::Summary;
+use crate::ctx::LruCache;
 use crate::ids::{ChannelKey, Epoch};
 use crate::store::record::payload_hash;
 use crate::store::rows::ChangeMark;
 use alloc::vec::Vec;
 
 /// The recent changes of a shard's channels.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct ChangeFilter {
     count: u64,
     /// The value of `count` after the latest change in each bucket. Empty until the first mark exists.
     buckets: Vec<u64>,
+    /// The summaries of channels that have not changed since they were read. Empty until the first mark exists.
+    pub(super) summaries: LruCache<ChannelKey, Summary>,
 }
 
 impl ChangeFilter {
+    pub fn new(hash_seed: u64) -> Self {
+        Self { count: 0, buckets: Vec::new(), summaries: LruCache::new(hash_seed) }
+    }
+
     /// Returns the bucket of a channel, which is the same on all nodes.
     pub fn bucket_of(channel: &ChannelKey) -> u16 {
         let hash = payload_hash(channel.id.as_bytes());
@@ -37,6 +45,7 @@ impl ChangeFilter {
         if !self.buckets.is_empty() {
             self.count += 1;
             self.buckets[usize::from(Self::bucket_of(channel))] = self.count;
+            self.summaries.remove(channel);
         }
     }
 

@@ -39,6 +39,8 @@ crate::counters! {
     activation_refusals,
     /// Reads of a quiesced channel served from storage without waking its Raft group.
     reads_quiesced,
+    /// Reads of conversations that the summary of their channel served without reading messages from storage.
+    reads_from_summaries,
     /// Requests that ask other voters where their logs of quiesced channels end. The responses confirm reads of these
     /// channels.
     head_requests,

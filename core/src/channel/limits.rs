@@ -213,6 +213,16 @@ pub const RECENT_CACHE_TTL: Duration = Duration::from_secs(10);
 pub const DELETIONS_CACHE_BYTES: usize = 2 * MIB;
 /// Size in bytes from which a `Deletions` row is cached.
 pub const DELETIONS_CACHE_ROW_BYTES_MIN: usize = 2_048;
+/// The summaries of a shard's channels take at most `ShardConfig::channel_bytes_max` divided by this.
+pub const SUMMARY_DIVISOR: usize = 16;
+/// Number of runs of deleted messages above which a log has no summary.
+pub const SUMMARY_DELETED_RUNS_MAX: usize = 64;
+/// Maximum number of users whose last message a summary has. It exceeds the members of a group that notifies them all.
+pub const SUMMARY_SENDERS_MAX: usize = 512;
+/// Size in bytes above which a summary does not keep the newest message.
+pub const SUMMARY_MESSAGE_BYTES_MAX: usize = 16 * KIB;
+/// Estimated memory in bytes of the owner and the admins in a summary.
+pub const SUMMARY_ROLES_BYTES: usize = KIB;
 /// Maximum number of lists of offline recipients per channel that are not stored as hook tasks yet. At the limit, the
 /// channel's pushes wait until the lists are stored.
 pub const OFFLINE_LISTS_MAX: usize = 1_024;

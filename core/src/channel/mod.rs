@@ -124,7 +124,7 @@ pub struct Channels {
 impl Channels {
     /// Creates an empty set of channels.
     ///
-    /// The first two `seeds` are for the dedup cache, and the third is for the hasher of the channel map.
+    /// The first two `seeds` are for the dedup cache, and the third is for the hashers of the channel maps.
     pub fn new(config: &ShardConfig, seeds: [u64; 3]) -> Self {
         Self {
             by_key: Map::with_hasher(hasher(seeds[2])),
@@ -139,7 +139,7 @@ impl Channels {
             gc: GarbageCollector::default(),
             copies: Copies::default(),
             leaderships: 0,
-            changes: ChangeFilter::default(),
+            changes: ChangeFilter::new(seeds[2]),
         }
     }
 

@@ -15,6 +15,11 @@ impl Ctx {
         self.feature_level
     }
 
+    /// Returns whether all shards that this one may reach understand batches of reads and `ReadKind::Count`.
+    pub fn can_batch_reads(&self) -> bool {
+        self.feature_level >= 2 || self.config.is_standalone()
+    }
+
     /// Fails with [`Refusal::FeatureLevelTooLow`] unless the level `required` is active.
     pub const fn require_level(&self, required: u16) -> Result<(), Refusal> {
         let active = self.feature_level;

@@ -12,6 +12,7 @@ mod hooks;
 mod keys;
 mod levels;
 pub mod limits;
+mod lru_cache;
 mod macros;
 mod members;
 mod pool_metrics;
@@ -23,6 +24,7 @@ mod wait_queue;
 mod waiters;
 
 pub use keys::{Counters, LoadWaiter, PersistWaiter, RunKey, Timer};
+pub use lru_cache::LruCache;
 pub use members::Members;
 pub use store_io::OpResult;
 pub use time::TimerState;

@@ -18,6 +18,8 @@ crate::counters! {
     /// Messages rejected because too many messages were buffered for the target slot, or because there was no credit to
     /// send them to the slot's leader.
     forwards_refused,
+    /// Reads of channels, and lookups of unchanged channels, that shared a leader request with others.
+    reads_batched,
     /// Shard messages sent to other shards of the same node.
     shard_msgs_out,
     /// SENDs, pushes, deliveries and responses to them that shared a shard message to another node with an earlier one.

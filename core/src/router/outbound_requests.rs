@@ -309,7 +309,9 @@ impl Router {
         }
         // An earlier attempt may have taken effect, so a failure of this attempt does not prove that the call had no
         // effect.
-        if outcome_unknown && let Ok(ShardResponse::Call { response, .. }) = &mut result {
+        if outcome_unknown
+            && let Ok(ShardResponse::Call { response, .. } | ShardResponse::Subcall { response, .. }) = &mut result
+        {
             response.mark_outcome_unknown();
         }
         match &result {

@@ -5,7 +5,7 @@
 //! which the target shard gives back after it has processed the work. This provides backpressure between shards.
 
 use super::Shard;
-use crate::call::{Ack, CallInput};
+use crate::call::{Ack, CallInput, Caller};
 use crate::channel::dirty;
 use crate::channel::limits::PREFETCH_CHANNELS;
 use crate::error::CloseReason;
@@ -198,17 +198,21 @@ impl Shard {
                 {
                     check.member = MemberHint::IsMember;
                 }
-                if matches!(job.kind, ReadKind::Newest { .. }) {
+                if let ReadKind::Count { from, read_to, marked_seq } = job.kind {
+                    job.kind = ReadKind::Newest { from, count: 1, read_to, marked_seq, bytes: 0 };
+                    job.is_count = true;
+                }
+                let is_for_user = !job.viewer.is_backend();
+                if matches!(job.kind, ReadKind::Newest { .. }) || (job.kind == ReadKind::END && is_for_user) {
                     let epoch = slots.leader_epoch(slot_of(&job.channel.id, ctx.config.slots));
                     job.mark = epoch.map(|epoch| channels.changes.mark(epoch));
                 }
                 channels.on_read(ctx, slots, job);
             }
-            ShardRequest::Unchanged { reply_to, slot, mut probes } => {
-                let epoch = slots.leader_epoch(slot);
-                probes.retain(|p| epoch.is_some_and(|epoch| channels.changes.is_unchanged(epoch, p.bucket, p.mark)));
-                let ids = probes.iter().map(|probe| probe.id).collect();
-                ctx.respond(reply_to.shard, ShardResponse::Unchanged { call: reply_to.id, ids });
+            ShardRequest::Reads(batch) => self.on_read_batch(batch),
+            ShardRequest::Unchanged { reply_to, slot, probes } => {
+                let ids = self.unchanged_channels(slot, &probes);
+                self.ctx.respond(reply_to.shard, ShardResponse::Unchanged { call: reply_to.id, ids });
             }
             ShardRequest::Heads { reply_to, channels: requested } => {
                 channels.on_heads_request(ctx, reply_to, &requested)
@@ -219,7 +223,10 @@ impl Shard {
             ShardRequest::Intercept(job) => self.interceptors.on_send(ctx, job),
             ShardRequest::Token { reply_to, check } => self.interceptors.on_token(ctx, reply_to, check),
             ShardRequest::Call { reply_to, request } => {
-                self.with_calls(|calls, env| calls.start(env, reply_to, *request))
+                self.with_calls(|calls, env| calls.start(env, Caller::Api(reply_to), *request))
+            }
+            ShardRequest::Subcall(subcall) => {
+                self.with_calls(|calls, env| calls.start(env, Caller::of(&subcall), subcall.request))
             }
             ShardRequest::Propose { reply_to, slot, command } => {
                 // `Register` belongs to a message that is already stored, so accept it even if the write queue is full.
@@ -302,6 +309,13 @@ impl Shard {
             }
             ShardResponse::Read { reader: Reader::Watcher { watcher }, response } => {
                 conns.on_watcher_read(ctx, watcher, *response)
+            }
+            ShardResponse::Read { reader: Reader::Batch { batch, index }, response } => {
+                self.on_batched_read_done(batch, index, response)
+            }
+            ShardResponse::Reads { batch, results } => self.on_read_batch_response(batch, results),
+            ShardResponse::Subcall { parent, response } => {
+                self.resume_call(parent.call, CallInput::Subcall(parent.part, response))
             }
             ShardResponse::Watch { watcher, response } => conns.on_watch_response(ctx, watcher, *response),
             ShardResponse::Heads { from, ends } => channels.on_heads_response(ctx, slots, from, ends),

@@ -8,6 +8,7 @@
 
 use super::Shard;
 use crate::api::{ApiRequest, ApiResponse, ClusterChange};
+use crate::call::Caller;
 use crate::error::Refusal;
 use crate::ids::{CallId, ShardAddr};
 use crate::instrument::Site;
@@ -44,7 +45,7 @@ impl Shard {
             Some(slot) => {
                 ctx.send_to_leader(ctx.slot_leader(slot), ShardRequest::Call { reply_to, request: Box::new(request) })
             }
-            None => self.with_calls(|calls, env| calls.start(env, reply_to, request)),
+            None => self.with_calls(|calls, env| calls.start(env, Caller::Api(reply_to), request)),
         }
     }
 

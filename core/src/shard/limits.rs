@@ -13,6 +13,10 @@ use core::time::Duration;
 /// Maximum total size of the frames that a shard holds for a link that is not open yet. Above it, the link is reset.
 /// The flow control windows of a link keep a correct peer below this size.
 pub const LINK_HELD_BYTES_MAX: usize = 64 * MIB;
+/// Time after which a batch of reads responds with the results that it has. It is below `PAGE_ITEM_TIMEOUT`.
+pub const READ_BATCH_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum size in bytes of the messages and events in the response to a batch of reads.
+pub const READ_BATCH_BYTES_MAX: usize = 8 * MIB;
 /// Time that connections closed at the end of `SHUTDOWN_GRACE` have to read their remaining output.
 pub const SHUTDOWN_CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Delay before the shutdown flush revisits channels that were still pushing messages to their recipients.

@@ -28,6 +28,8 @@ pub enum ShardTimer {
     Controller,
     /// Sends the topology to the nodes that have missed it.
     ResendTopology,
+    /// The deadline of the oldest batch of reads that this shard serves.
+    ReadBatches,
 }
 
 impl ShardTimer {
@@ -105,6 +107,7 @@ impl Shard {
             Timer::Shard(ShardTimer::Report) => self.on_report_timer(),
             Timer::Shard(ShardTimer::Controller) => self.on_controller_timer(),
             Timer::Shard(ShardTimer::ResendTopology) => self.on_resend_topology_timer(),
+            Timer::Shard(ShardTimer::ReadBatches) => self.on_read_batches_timer(),
         }
     }
 

@@ -9,6 +9,8 @@ crate::counters! {
     slot_confirmations,
     /// Conversation syncs that found the user's membership rows in memory.
     membership_cache_hits,
+    /// Totals of unread messages that found the user's conversations and their last counts in memory.
+    unread_cache_hits,
     /// Outbox entries completed. Each means that a change of a channel's member list was written to the membership rows
     /// of all affected users.
     outbox_completed,

@@ -56,3 +56,7 @@ pub const CACHED_USERS_MAX: usize = 16;
 pub const CACHED_MEMBERSHIP_BYTES: usize = 256;
 /// The cached membership rows of a shard take at most `ShardConfig::channel_bytes_max` divided by this.
 pub const MEMBERSHIP_CACHE_DIVISOR: usize = 8;
+/// The cached unread counts of a shard take at most `ShardConfig::channel_bytes_max` divided by this.
+pub const UNREAD_CACHE_DIVISOR: usize = 16;
+/// Estimated memory in bytes that a cloned text needs besides its characters.
+pub const SHARED_TEXT_BYTES: usize = 40;

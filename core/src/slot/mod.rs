@@ -27,10 +27,12 @@ mod snapshot;
 pub mod sweep;
 mod transfer;
 mod truncate;
+mod unread_cache;
 mod waiters;
 
 pub(crate) use counters::SlotCounters;
 pub(crate) use membership_cache::Memberships;
+pub(crate) use unread_cache::{CountedConversation, ReadPositions, UserConversations};
 pub(crate) use waiters::{SlotEnv, SlotLoad, SlotPersist, SlotTimer};
 
 pub use report::SlotReport;

@@ -9,6 +9,7 @@
 
 use super::limits;
 use super::membership_cache::MembershipCache;
+use super::unread_cache::UnreadCache;
 use crate::map::{EntryRef, Map, hasher};
 use alloc::collections::VecDeque;
 use bytes::Bytes;
@@ -34,6 +35,7 @@ pub struct Overlay {
     /// The maximum length of `idle`.
     rows_max: usize,
     pub(super) memberships: MembershipCache,
+    pub(super) unread: UnreadCache,
 }
 
 impl Overlay {
@@ -45,6 +47,7 @@ impl Overlay {
             idle: VecDeque::new(),
             rows_max,
             memberships: MembershipCache::default(),
+            unread: UnreadCache::new(hash_seed),
         }
     }
 
@@ -100,6 +103,7 @@ impl Overlay {
     /// [`Self::on_persisted`]. Returns the key for that call, which shares its buffer with the cached key.
     pub fn write(&mut self, key: Bytes, value: Option<Bytes>) -> Bytes {
         self.memberships.on_write(&key, value.as_ref());
+        self.unread.on_write(&key, value.as_ref());
         let entry = self.rows.entry(key);
         let key = entry.key().clone();
         let row = entry.or_default();
@@ -170,6 +174,7 @@ impl Overlay {
         self.rows.clear();
         self.idle.clear();
         self.memberships = MembershipCache::default();
+        self.unread.clear();
     }
 }
 

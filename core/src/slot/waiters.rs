@@ -39,6 +39,13 @@ pub enum SlotWaiter {
         /// The id that the channel layer assigned to the read.
         read_id: u64,
     },
+    /// The reads of one slot in a batch, which wait for a leadership confirmation.
+    ReadBatch {
+        /// The number of the batch on this shard.
+        batch: u64,
+        /// The slot of the reads.
+        slot: SlotId,
+    },
     /// A channel that waits to be created.
     Channel {
         /// The channel's index in the shard's table of active channels.

@@ -124,7 +124,43 @@ fn newest_message_is_notified_once_after_the_delay_and_a_crash() {
     assert_eq!(notify_after(&mut n, 10), "bob/phone:2");
     requests.into_iter().for_each(|request| n.request(request));
     n.idle_for_secs(5);
-    assert_eq!(row_count(&n, table::NOTIFICATION_QUEUE), 0);
+    assert_eq!([table::NOTIFICATION_QUEUE, table::NOTIFICATION_BATCH].map(|table| row_count(&n, table)), [0; 2]);
+}
+
+#[test]
+fn pages_list_each_entry_once_if_batches_are_full_or_numerous() {
+    let mut n = node();
+    let slot = slot_of("bob", n.config.slots);
+    let (_, requests) = send(&mut n, text("ann", "1"));
+    let conversation = |number: usize| NewMessages {
+        channel: key((&format!("g{number}"), 2)),
+        ..requests[0].conversations[0].clone()
+    };
+    let mut queued = 0;
+    for count in [300, 1, 70].into_iter().chain([1; 40]).chain([300]) {
+        let conversations = (queued..queued + count).map(conversation).collect();
+        n.request(QueueNotifications { slot, conversations, delay_ms: DELAY_MS });
+        n.advance(SECOND / 500);
+        queued += count;
+    }
+    n.idle_for_secs(6);
+    assert_eq!([table::NOTIFICATION_QUEUE, table::NOTIFICATION_BATCH].map(|table| row_count(&n, table)), [88, 45]);
+    let mut listed: Vec<DueNotification> = Vec::new();
+    loop {
+        let page = n.request(ListDueNotifications { slot, after: listed.last().cloned(), overdue_ms_max: u64::MAX });
+        if page.is_empty() {
+            break;
+        }
+        listed.extend(page);
+    }
+    assert!(listed.len() == queued + 1 && listed.is_sorted_by(|a, b| a.key(slot) < b.key(slot)), "{}", listed.len());
+    for entries in listed.chunks(NOTIFICATION_PAGE_MAX) {
+        let page = n.request(PrepareNotifications { entries: entries.into() }).into_iter().flatten();
+        let attempts = Vec::from_iter(page.map(|prepared| prepared.attempt));
+        n.request(FinishNotifications { attempts, delay_ms: DELAY_MS });
+    }
+    n.idle_for_secs(5);
+    assert_eq!([table::NOTIFICATION_QUEUE, table::NOTIFICATION_BATCH].map(|table| row_count(&n, table)), [0; 2]);
 }
 
 #[test]

@@ -2,11 +2,13 @@
 //! marked as read in a channel. Unlike the read cursor, it never moves back, and other users can see it.
 
 use super::ChannelLocator;
-use super::spec::{CheckResult, Validate, check_sender, check_uid, invalid};
+use super::spec::{CheckResult, Validate, check_sender, check_stored_id, check_uid, invalid};
 use crate::limits;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use wukong_base::error::{ErrorCode, Refusal};
+use wukong_base::ids::ChannelKey;
+use wukong_base::ids::channel::CMD_SUFFIX;
 use wukong_proto::Text;
 
 /// Advances a user's read cursor and receipt (`POST /conversations/read`, http-api 7.8).
@@ -26,6 +28,28 @@ impl Validate for MarkRead {
     fn check(&self) -> CheckResult {
         check_uid(&self.uid)?;
         if self.seq == 0 { invalid("message_seq is required: give the seq of the last read message") } else { Ok(()) }
+    }
+}
+
+/// Advances a user's receipt, and notifies the users whose messages were read. This is the part of [`MarkRead`] that
+/// runs in the channel's slot. The response is the seq up to which the user has now read the channel, or `None` if the
+/// user has no access to it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordReceipt {
+    /// The user who has read the messages.
+    pub uid: Text,
+    /// The channel, in stored form.
+    pub channel: ChannelKey,
+    /// See [`MarkRead::seq`].
+    pub seq: u64,
+}
+
+impl Validate for RecordReceipt {
+    fn check(&self) -> CheckResult {
+        if self.channel.id.ends_with(CMD_SUFFIX) {
+            return invalid("a command channel has no receipts");
+        }
+        check_uid(&self.uid).and(check_stored_id(&self.channel.id))
     }
 }
 

@@ -184,6 +184,18 @@ requests! { self:
     PinMessage(Box<PinMessage>) -> () =
         Properties { bytes_max: PIN_READ_BYTES, ..write(self.locator.target()).reading_slot() }, level 2;
     ReadPins(Box<ReadPins>) -> Vec<PinnedMessage> = read_slot(self.locator.target(), PIN_READ_BYTES), level 2;
+    // The call proves its leadership itself. Its parent has checked the disk space.
+    RecordReceipt(Box<RecordReceipt>) -> Option<u64> =
+        read_log(Key(&self.channel.id), NO_MESSAGES).with_retry(InOrder), level 2;
+    PrepareNotifications -> Vec<Option<PreparedNotification>> =
+        read_slot(first_user(&self.entries, |entry| &entry.uid), self.entries.len() * 3 * PAYLOAD_MAX), level 2;
+    CountBadges -> Vec<Option<UnreadTotal>> = read_slot(first_user(&self.uids, |uid| uid), CALL_READS_BYTES), level 2;
+    FinishNotifications -> () = removal(first_user(&self.attempts, |attempt| &attempt.entry.uid)), level 2;
+}
+
+/// Returns the slot of the user of the first item.
+fn first_user<T>(items: &[T], uid_of: fn(&T) -> &Text) -> Target<'_> {
+    items.first().map_or(Slot(SlotId(0)), |item| Key(uid_of(item)))
 }
 
 fn list_change(request: &ChangeList) -> Properties<'_> {

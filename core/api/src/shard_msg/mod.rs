@@ -20,6 +20,7 @@ mod leader_request;
 mod level;
 mod notification;
 mod push;
+mod read_batch;
 mod request;
 mod request_kinds;
 mod response;
@@ -27,6 +28,7 @@ mod run;
 mod session;
 mod spare;
 pub mod store_check;
+mod subcall;
 mod validate;
 pub mod watch;
 mod work;
@@ -37,6 +39,7 @@ pub use forward::{Forward, SendOutcome};
 pub use leader_request::{LeaderRequest, LeaderResponse, RejectReason, RequestId};
 pub use notification::{Notification, PresenceResync, ResyncEntry, ShardReport};
 pub use push::{Push, PushAck, PushId, PushOutcome, PushRecipients, PushSlots, SlotRecipients, Uids};
+pub use read_batch::{BatchedRead, BatchedResult, ReadBatch};
 pub use request::{
     ChangeProbe, CheckRequester, ContactCheckRequest, EventJob, InterceptJob, Invalidation, MembershipsRequest,
     MessageQuery, OutboxPartId, ReadJob, ReadKind, ReadResponse, Reader, ShardRequest,
@@ -45,6 +48,7 @@ pub use response::{ConnectVerdict, ContactMetadata, QuiescedEnd, ShardResponse};
 pub use run::{DeliveryTarget, MsgRun, RunKind};
 pub use session::{CredentialResync, CredentialUpdate, SessionCredential};
 pub use spare::SpareBoxes;
+pub use subcall::{CallPart, Subcall};
 pub use work::{ConnectEvent, SendEvent, Work, WorkClass};
 
 use alloc::boxed::Box;

@@ -131,6 +131,10 @@ pub enum ShardRequest {
         /// One entry per channel.
         probes: Vec<ChangeProbe>,
     },
+    /// Carries several reads of one API call to the shard that leads their slots.
+    Reads(super::ReadBatch),
+    /// Executes an API request as a step of another call.
+    Subcall(Box<super::Subcall>),
 }
 
 /// One channel of [`ShardRequest::Unchanged`].
@@ -301,6 +305,15 @@ pub enum ReadKind {
     /// or has expired, and with [`Refusal::Invalid`] if the query is ambiguous. [`ReadJob::events`] also returns the
     /// private lanes.
     Message(Box<MessageQuery>),
+    /// The unread count of [`Self::Newest`] with one message. A tombstone takes the place of that message.
+    Count {
+        /// The lowest seq to consider.
+        from: u64,
+        /// See [`Self::Newest::read_to`].
+        read_to: u64,
+        /// See [`Self::Newest::marked_seq`].
+        marked_seq: u64,
+    },
 }
 
 /// Identifies a message by the fields of an event request.
@@ -371,6 +384,13 @@ pub enum Reader {
         /// The id of the watcher.
         watcher: u64,
     },
+    /// A batch of reads that this shard serves for an API call.
+    Batch {
+        /// The number of the batch on this shard.
+        batch: u64,
+        /// The position of the read in the batch.
+        index: u32,
+    },
 }
 
 /// A request to read a channel's messages.
@@ -395,6 +415,13 @@ pub struct ReadJob {
     /// Whether a recall has restarted the read at the channel authority.
     #[serde(skip)]
     pub overlapped_recall: bool,
+    /// Whether the channel authority needs no confirmation of its leadership, because the requester is on the same
+    /// shard and obtains one itself.
+    #[serde(skip)]
+    pub skips_confirmation: bool,
+    /// Whether the channel authority has converted a [`ReadKind::Count`] into this job.
+    #[serde(skip)]
+    pub is_count: bool,
 }
 
 impl ReadJob {
@@ -411,7 +438,14 @@ impl ReadJob {
             floor: 0,
             mark: None,
             overlapped_recall: false,
+            skips_confirmation: false,
+            is_count: false,
         }
+    }
+
+    /// Returns the lowest feature level at which this read may be sent to another node.
+    pub(super) const fn min_level(&self) -> u16 {
+        if matches!(self.kind, ReadKind::Count { .. }) { 2 } else { wukong_store::levels::FIRST_LEVEL }
     }
 
     /// Notes that the viewer has a membership row for the channel. In an info channel, viewers have such rows too.
@@ -474,7 +508,7 @@ pub struct ReadResponse {
     pub recipient_floors: Vec<u64>,
     /// The generation of the log if its messages may have reactions, and otherwise 0.
     pub reactions_generation: u64,
-    /// The start of a [`ReadKind::Newest`] read. `None` if messages may expire, which changes the result unnoticed.
+    /// The start of a read of a conversation. `None` if messages may expire, which changes the result unnoticed.
     pub mark: Option<ChangeMark>,
 }
 

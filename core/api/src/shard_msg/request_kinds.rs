@@ -5,7 +5,7 @@
 use super::validate::{are_valid_names, is_valid_channel};
 use super::watch::{WatchOp, WatchResponse};
 use super::{Access, ContactMetadata, ReadResponse, ShardRequest, ShardResponse};
-use crate::api::{ApiResponse, RetryPolicy, Validate};
+use crate::api::{ApiRequest, ApiResponse, RetryPolicy, Validate};
 use crate::limits;
 use alloc::boxed::Box;
 use wukong_base::error::Refusal;
@@ -157,8 +157,28 @@ request_kinds! {
             retry_policy: RetryPolicy::AnyOrder,
             // Only the authorization of the viewer reads the slot. Any other read requests its own confirmation.
             reads_slot: matches!(job.access, Access::Unchecked(_)),
-            min_level: FIRST_LEVEL,
+            min_level: job.min_level(),
             is_valid: job.is_valid(),
+        }
+        Self::Reads(batch) => {
+            reply_to: batch.reply_to,
+            response: Reads { batch },
+            refused: { results: alloc::vec::Vec::new() },
+            retry_policy: RetryPolicy::AnyOrder,
+            // The batch requests a confirmation for each of its slots.
+            reads_slot: false,
+            min_level: 2,
+            is_valid: batch.is_valid(),
+        }
+        Self::Subcall(subcall) => {
+            reply_to: subcall.reply_to,
+            response: Subcall { parent },
+            refused: { response: Box::new(ApiResponse::Refused(refusal)) },
+            retry_policy: subcall.request.properties().retry_policy,
+            reads_slot: subcall.request.properties().reads_slot,
+            min_level: 2,
+            // Other requests rely on the order in which the leader starts forwarded calls.
+            is_valid: matches!(subcall.request, ApiRequest::RecordReceipt(_)),
         }
         Self::Event(job) => {
             reply_to: job.reply_to,

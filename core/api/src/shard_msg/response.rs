@@ -205,6 +205,20 @@ pub enum ShardResponse {
         /// The ids of the probes whose channels have certainly not changed.
         ids: Vec<u32>,
     },
+    /// The response to `ShardRequest::Reads`.
+    Reads {
+        /// The requester's number for the batch.
+        batch: u64,
+        /// The result of each read, in request order. Missing results count as unserved.
+        results: Vec<super::BatchedResult>,
+    },
+    /// The response to `ShardRequest::Subcall`.
+    Subcall {
+        /// The parent call.
+        parent: super::CallPart,
+        /// The response to the subcall's request.
+        response: Box<ApiResponse>,
+    },
 }
 
 /// The user authority's decision about a CONNECT.

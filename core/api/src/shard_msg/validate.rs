@@ -137,7 +137,9 @@ impl ReadJob {
                     && are_valid_names([from_uid])
             }
             ReadKind::Message(query) => are_valid_names([&query.client_msg_no, &query.from_uid]),
-            ReadKind::Newest { .. } | ReadKind::Unread { .. } | ReadKind::Latest { .. } => true,
+            ReadKind::Newest { .. } | ReadKind::Unread { .. } | ReadKind::Latest { .. } | ReadKind::Count { .. } => {
+                true
+            }
         };
         let recipients = if let super::Access::ForRecipients(_, uids) = &self.access { uids.as_slice() } else { &[] };
         kind_is_valid

@@ -225,8 +225,12 @@ impl ShardLinks {
     #[must_use]
     pub fn class_of(&self, msg: &ShardMsg) -> LinkClass {
         if let ShardMsg::LeaderResponse(response) = msg
-            && let Ok(ShardResponse::Read { .. } | ShardResponse::Call { .. } | ShardResponse::Online { .. }) =
-                &response.result
+            && let Ok(
+                ShardResponse::Read { .. }
+                | ShardResponse::Reads { .. }
+                | ShardResponse::Call { .. }
+                | ShardResponse::Online { .. },
+            ) = &response.result
             && codec::encoded_len(&response.result) > limits::LARGE_RESPONSE_BYTES.min(self.fragment_max)
         {
             return LinkClass::LargeResponse;

@@ -2,7 +2,7 @@
 
 use super::{CORRUPT, ReadStage, refuse};
 use crate::channel::Channels;
-use crate::channel::access_rows::ListGenerations;
+use crate::channel::access_rows::{AccessRows, ListGenerations};
 use crate::error::Refusal;
 use crate::ids::slot_of;
 use crate::router::Router;
@@ -29,14 +29,18 @@ fn is_row_sufficient(record: &ChannelRecord) -> bool {
 }
 
 impl Channels {
+    /// Starts the authorization of `job`, with the channel's record from its summary if possible.
+    pub(super) fn check_access(&mut self, ctx: &mut Router, slots: &mut Slots, job: Box<ReadJob>) {
+        match self.summarized_record(ctx, slots, &job.channel) {
+            Some(record) => {
+                self.decide_access(ctx, slots, job, AccessRows { record: Some(record), entries: Vec::new() })
+            }
+            None => self.load_access_rows(ctx, slots, job, ListGenerations::default()),
+        }
+    }
+
     /// Loads the channel's record, and the users' entries in these `generations` of its lists.
-    pub(super) fn load_access_rows(
-        &mut self,
-        ctx: &mut Router,
-        slots: &Slots,
-        job: Box<ReadJob>,
-        generations: ListGenerations,
-    ) {
+    fn load_access_rows(&mut self, ctx: &mut Router, slots: &Slots, job: Box<ReadJob>, generations: ListGenerations) {
         if !slots.leads(slot_of(&job.channel.id, ctx.config.slots)) {
             return refuse(ctx, &job, Refusal::Busy);
         }
@@ -44,16 +48,23 @@ impl Channels {
         self.reads.load(ctx, job, ReadStage::Access(generations), queries);
     }
 
-    /// Continues the read with the decision, or repeats the load.
     pub(super) fn on_access_rows_loaded(
         &mut self,
         ctx: &mut Router,
         slots: &mut Slots,
-        mut job: Box<ReadJob>,
+        job: Box<ReadJob>,
         generations: ListGenerations,
         results: Vec<QueryResult>,
     ) {
-        let Ok(mut rows) = generations.decode(uids_of(&job).len(), results) else { return refuse(ctx, &job, CORRUPT) };
+        let Ok(rows) = generations.decode(uids_of(&job).len(), results) else { return refuse(ctx, &job, CORRUPT) };
+        if let Some(record) = &rows.record {
+            self.summarize_record(ctx, slots, &job, record);
+        }
+        self.decide_access(ctx, slots, job, rows);
+    }
+
+    /// Continues the read with the decision, or loads the entries that `rows` lack.
+    fn decide_access(&mut self, ctx: &mut Router, slots: &mut Slots, mut job: Box<ReadJob>, mut rows: AccessRows) {
         let check = match job.access {
             // On a former leader, a snapshot of the slot may be replacing the rows.
             _ if !slots.leads(slot_of(&job.channel.id, ctx.config.slots)) => return refuse(ctx, &job, Refusal::Busy),

@@ -10,6 +10,8 @@
 //! 4. `range.rs`, `find.rs` or `find_message.rs` loads the messages through a [`LogReader`].
 //! 5. `updates.rs` applies the edits and recalls.
 //! 6. `event_summary.rs` adds the stream events of the messages.
+//!
+//! `summary.rs` replaces steps 2 to 6 for most reads of conversations.
 
 mod access_check;
 mod event_summary;
@@ -19,12 +21,14 @@ mod queue;
 mod quiesced;
 mod range;
 mod recent_cache;
+mod summary;
 mod uncounted;
 mod updates;
 
 pub(super) use queue::ReadQueue;
 pub(super) use quiesced::voter_shard;
 pub(super) use recent_cache::CachedRowIds;
+pub(super) use summary::Summary;
 
 use super::access_rows::ListGenerations;
 use super::deleted_seqs::{DeletedSeqs, DeletionsCache};
@@ -32,7 +36,7 @@ use super::log::{LogId, LogReader};
 use super::{ChannelLoad, Channels};
 use crate::ctx::Ctx;
 use crate::error::{Refusal, StoreFault};
-use crate::ids::{ChannelKey, SlotId, slot_of};
+use crate::ids::{ChannelKey, ChannelNo, SlotId, slot_of};
 use crate::map::BTreeMap;
 use crate::router::Router;
 use crate::shard_msg::{Access, ReadJob, ReadKind, ReadResponse, ShardResponse};
@@ -40,7 +44,7 @@ use crate::slot::Slots;
 use crate::store::retention::Deletions;
 use crate::store::rows::{ChannelHead, Counter};
 use crate::store::updates::UpdateRow;
-use crate::store::{Family, Query, QueryResult, keys};
+use crate::store::{Family, Query, QueryResult, Record, keys};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -50,6 +54,7 @@ use find_message::FindMessage;
 use quiesced::{QuiescedReads, config_version};
 use range::RangeRead;
 use recent_cache::RecentCache;
+use summary::{Miss, SenderLoad};
 use uncounted::UncountedSeqs;
 use updates::UpdateRead;
 
@@ -65,6 +70,8 @@ enum ReadStage {
     Head(u64),
     /// Loads the deleted seqs and the highest updated seq. Holds the log's head row and the last committed seq.
     Deletions(Box<ChannelHead>, u64),
+    /// Loads the seq of the viewer's last message, which the channel's summary lacks.
+    Sender(SenderLoad),
     /// Loads messages, or the index rows that select them.
     Log(Box<LogRead>),
     /// Loads the stream events of the messages.
@@ -164,6 +171,14 @@ fn respond(ctx: &mut Router, job: &ReadJob, mut response: ReadResponse) {
         Access::Granted | Access::Unchecked(_) | Access::ForRecipients(..) => response.floor = job.floor,
     }
     response.mark = job.mark;
+    if job.is_count
+        && let Some(newest) = response.records.last_mut()
+    {
+        if newest.seq == response.last && newest.from_uid == *job.viewer.login_uid() {
+            response.own_last = newest.seq;
+        }
+        *newest = Record::tombstone(newest.seq, newest.epoch);
+    }
     let reader = job.reply_to.id.clone();
     ctx.respond(job.reply_to.shard, ShardResponse::Read { reader, response: Box::new(response) });
 }
@@ -187,12 +202,14 @@ impl Channels {
     /// Handles a read that arrived at the channel's authority. The response is sent to `job.reply_to`.
     ///
     /// If the viewer is not authorized yet, a quorum must have confirmed the slot's leadership since the read arrived
-    /// (see `ShardRequest::reads_slot`).
+    /// (see `ShardRequest::reads_slot`), unless the job skips the confirmation.
     pub fn on_read(&mut self, ctx: &mut Router, slots: &mut Slots, job: Box<ReadJob>) {
         if let Some(response) = self.read_recent(ctx, &job) {
             respond(ctx, &job, response);
         } else if matches!(job.access, Access::Unchecked(_) | Access::ForRecipients(..)) {
-            self.load_access_rows(ctx, slots, job, ListGenerations::default());
+            self.check_access(ctx, slots, job);
+        } else if job.skips_confirmation {
+            self.read_confirmed(ctx, slots, job);
         } else if slots.is_sole_voter() && self.by_key.contains_key(&job.channel) {
             // No other node can lead the slot, so the read needs no confirmation.
             self.read_via_raft(ctx, slots, job);
@@ -249,6 +266,7 @@ impl Channels {
                 let updated_to = updated_to.unwrap_or_default().value;
                 self.read_messages(ctx, slots, job, &head, last_seq, (row, updated_to));
             }
+            ReadStage::Sender(load) => self.on_sender_loaded(ctx, slots, job, load, results),
             ReadStage::Log(read) => self.on_messages_loaded(ctx, slots, job, read, results),
             ReadStage::Outdated => self.on_read(ctx, slots, job),
         }
@@ -286,8 +304,16 @@ impl Channels {
         let has_reactions = deletions.as_ref().is_some_and(|row| row.has_reactions);
         let uncounted = UncountedSeqs::new(ctx, head, last_seq, deletions.as_deref());
         job.mark = job.mark.filter(|_| head.expiring_to == 0);
+        if matches!(job.kind, ReadKind::Newest { .. }) {
+            self.summarize_log((ctx, slots), &job, (head, last_seq), deletions.as_deref(), &uncounted);
+        }
         let last_seq = job.kind.last_visible_seq(head.generation, last_seq);
         let deleted = DeletedSeqs::new(deletions, job.floor.min(last_seq));
+        match self.respond_from_summary(ctx, slots, &job) {
+            Ok(()) => return,
+            Err(Miss::Sender) => return self.load_sender(ctx, job, head, &deleted),
+            Err(Miss::Log) => {}
+        }
         let mut response = ReadResponse { last: last_seq, ..ReadResponse::empty(Ok(())) };
         response.reactions_generation = if has_reactions { head.generation } else { 0 };
         let selection = match &job.kind {
@@ -299,11 +325,7 @@ impl Channels {
                 };
                 response.deleted_to = deleted.prefix_end();
                 if range.needs_sender_row() {
-                    // The channel in memory may know of a message that is newer than the stored sender row.
-                    response.own_last = self
-                        .find(&job.channel)
-                        .and_then(|c| c.replica.head().last_seq_of(job.viewer.login_uid()))
-                        .unwrap_or(0);
+                    response.own_last = self.unstored_own_seq(&job);
                 }
                 Selection::Range(range)
             }
@@ -316,6 +338,16 @@ impl Channels {
         self.continue_read(ctx, slots, job, Box::new(read));
     }
 
+    /// Returns the seq of the viewer's last message if it is newer than the stored sender row, and otherwise 0.
+    fn unstored_own_seq(&self, job: &ReadJob) -> u64 {
+        self.find(&job.channel).and_then(|c| c.replica.head().last_seq_of(job.viewer.login_uid())).unwrap_or(0)
+    }
+
+    /// Returns whether a repair has deleted the log `channel_no`. The results of a load may then be incomplete.
+    fn is_log_replaced(&self, key: &ChannelKey, channel_no: ChannelNo) -> bool {
+        self.find(key).is_some_and(|c| c.replica.head().is_loaded() && c.channel_no() != channel_no)
+    }
+
     fn on_messages_loaded(
         &mut self,
         ctx: &mut Router,
@@ -325,9 +357,7 @@ impl Channels {
         results: Vec<QueryResult>,
     ) {
         let LogRead { log, selection, updates, response } = &mut *read;
-        // If a repair deleted the log during the load, the results may be incomplete.
-        if self.find(&job.channel).is_some_and(|c| c.replica.head().is_loaded() && c.channel_no() != log.id.channel_no)
-        {
+        if self.is_log_replaced(&job.channel, log.id.channel_no) {
             return refuse(ctx, &job, Refusal::Busy);
         }
         let result = match selection {
@@ -388,6 +418,7 @@ impl Channels {
             channel.read_queue.defer(job);
             return channel.arm(ctx, index);
         }
+        self.summarize_response(ctx, slots, &job, &response);
         self.respond_with_events(ctx, slots, job, response);
     }
 }

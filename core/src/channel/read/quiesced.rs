@@ -186,6 +186,9 @@ impl Channels {
         if !slots.leads(slot) {
             return refuse(ctx, &job, Refusal::Busy);
         }
+        if self.respond_from_summary(ctx, slots, &job).is_ok() {
+            return;
+        }
         let uses_raft = |c: &Channel| c.replica.is_leader() || c.replica.head().is_dirty() || c.lifecycle.is_stopped();
         if self.find(&job.channel).is_some_and(uses_raft) {
             return self.read_via_raft(ctx, slots, job);

@@ -122,7 +122,7 @@ impl RangeRead {
                 limits::DELETE_PAGE as u64,
                 ctx.config.page_sizes.hook_read_bytes,
             ),
-            ReadKind::Find { .. } | ReadKind::Message(_) => return None,
+            ReadKind::Find { .. } | ReadKind::Message(_) | ReadKind::Count { .. } => return None,
         };
         // Audiences do not apply to the backend.
         let audience_to = if job.viewer.is_backend() { 0 } else { head.audience_to };

@@ -34,7 +34,7 @@ mod versions;
 use crate::api::{ApiResponse, Conversation, ConversationChannels, ConversationSync, SyncByChannels, UserChannels};
 use crate::call::rows::Page;
 use crate::call::{CallEnv, Execute, StepResult, resolve_channel, respond, wait};
-use crate::error::{Refusal, StoreFault};
+use crate::error::Refusal;
 use crate::ids::{ChannelKey, access, channel, channel_type, kind};
 use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
 use crate::slot::Memberships;
@@ -440,7 +440,7 @@ impl ConversationSyncCall {
     /// Starts the read of the channel of `rows[index]` that the current phase needs.
     fn start_read(&mut self, env: &mut CallEnv<'_>, index: usize) {
         let job = self.prepare_read(env, index);
-        self.rows[index].is_read_direct = env.send_read_direct_if_local(job, self.give_up_at);
+        env.send_read_by(job, self.give_up_at);
     }
 
     /// Builds the read of the channel of `rows[index]`, and reserves its byte budget in place of an earlier one.
@@ -544,14 +544,6 @@ impl ConversationSyncCall {
         let index = part as usize;
         let is_sync = self.query_kind != QueryKind::AllChannels;
         let row = self.rows.get_mut(index).ok_or_else(|| env.unexpected_result())?;
-        // A direct read is not retried automatically. Resend it as a leader request, which follows a leader change.
-        if matches!(response.result, Err(Refusal::Busy | Refusal::Store(StoreFault::Corrupt)))
-            && core::mem::take(&mut row.is_read_direct)
-        {
-            let job = self.prepare_read(env, index);
-            env.send_read_by(job, self.give_up_at);
-            return self.await_read();
-        }
         // The user has left. The membership row may not show that yet.
         let has_left = response.is_outsider() || !grants_access(&self.query.uid, &row.channel, &row.membership);
         if has_left && self.query_kind != QueryKind::ByChannels {

@@ -51,8 +51,6 @@ pub(super) struct ConversationRow {
     pub response: Option<Box<ReadResponse>>,
     /// The bytes reserved for the read of this channel, or 0 if no read is in flight.
     pub byte_budget: usize,
-    /// Whether the latest read of this channel was sent without a leader request.
-    pub is_read_direct: bool,
 }
 
 impl ConversationRow {
@@ -69,7 +67,6 @@ impl ConversationRow {
             newest_key: None,
             response: None,
             byte_budget: 0,
-            is_read_direct: false,
         }
     }
 

@@ -1,5 +1,6 @@
 //! The read position and the unread count of a conversation, for every route and filter (semantics 6.3.3).
 
+use crate::call::CallEnv;
 use crate::shard_msg::{ReadKind, ReadResponse};
 use crate::store::rows::Membership;
 use wukong_proto::Text;
@@ -9,6 +10,16 @@ use wukong_proto::Text;
 pub(crate) fn newest_read(membership: &Membership, from: u64, count: u64, bytes: u32) -> ReadKind {
     let read_to = membership.read_seq.max(membership.deleted_to);
     ReadKind::Newest { from, count, read_to, marked_seq: membership.marked_seq, bytes }
+}
+
+/// Like [`newest_read`] of one message, for a caller that does not need the content of that message.
+pub(crate) fn count_read(env: &CallEnv<'_>, membership: &Membership, from: u64) -> ReadKind {
+    match newest_read(membership, from, 1, 0) {
+        ReadKind::Newest { read_to, marked_seq, .. } if env.ctx.can_batch_reads() => {
+            ReadKind::Count { from, read_to, marked_seq }
+        }
+        newest => newest,
+    }
 }
 
 /// Returns the seq up to which `uid` has read a channel. Sending a message counts as reading all earlier ones, unless

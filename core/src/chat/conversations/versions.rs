@@ -14,7 +14,7 @@ use crate::call::{CallEnv, StepResult, wait};
 use crate::channel::ChangeFilter;
 use crate::ids::{ChannelKey, SlotId, slot_of};
 use crate::map::BTreeMap;
-use crate::shard_msg::{ChangeProbe, ReadResponse, ShardRequest};
+use crate::shard_msg::{BatchedRead, ChangeProbe, ReadResponse};
 use crate::store::rows::{ChangeMark, Membership, SyncStamp};
 use crate::tables::conversations::versions::StoreStamps;
 use crate::tables::{Command, Outcome};
@@ -170,14 +170,18 @@ impl Versions {
     }
 }
 
-/// Asks the leaders which channels are unchanged since their marks, with one request per slot.
+/// Asks the leaders which channels are unchanged since their marks.
 #[derive(Default)]
 pub(super) struct Probes(BTreeMap<SlotId, Vec<ChangeProbe>>);
 
 impl Probes {
     pub fn add(&mut self, env: &CallEnv<'_>, id: u32, channel: &ChannelKey, mark: ChangeMark) {
         let probe = ChangeProbe { id, bucket: ChangeFilter::bucket_of(channel), mark };
-        self.0.entry(slot_of(channel.id.as_bytes(), env.ctx.config.slots)).or_default().push(probe);
+        self.push(slot_of(channel.id.as_bytes(), env.ctx.config.slots), probe);
+    }
+
+    pub fn push(&mut self, slot: SlotId, probe: ChangeProbe) {
+        self.0.entry(slot).or_default().push(probe);
     }
 
     /// Passes the ids of the unchanged channels to `next`. Waits for a missing leader until `give_up_at`.
@@ -192,9 +196,7 @@ impl Probes {
                 continue;
             }
             pending += 1;
-            let leader = env.ctx.slot_leader(slot);
-            let reply_to = env.ctx.local_address(env.call);
-            env.ctx.send_to_leader_by(leader, ShardRequest::Unchanged { reply_to, slot, probes }, give_up_at);
+            env.queue_read(slot, BatchedRead::Unchanged { slot, probes }, give_up_at);
         }
         collect(env, pending, found, next)
     }

@@ -2,6 +2,7 @@
 
 pub mod limits;
 mod mentions;
+mod pages;
 mod prepare;
 mod queue;
 mod targets;

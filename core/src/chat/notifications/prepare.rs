@@ -55,7 +55,11 @@ impl Candidates {
             let Self { uid, channel, membership, mut seqs, done_seq } = self;
             let read_to = read_position(&uid, &membership, &newest);
             seqs.retain(|seq| *seq > read_to);
-            find(env, uid.clone(), channel.clone(), seqs.clone(), move |env, mut messages: Vec<Record>| {
+            // Usually only the newest message is pending, so no second read is needed.
+            let newest = newest.records.into_iter().next_back().filter(|record| seqs.contains(&record.seq));
+            let older = seqs.iter().copied().filter(|seq| newest.as_ref().is_none_or(|record| record.seq != *seq));
+            find(env, uid.clone(), channel.clone(), older.collect(), move |env, mut messages: Vec<Record>| {
+                messages.extend(newest.filter(|record| !record.is_recalled()));
                 messages.retain(&is_allowed);
                 let missing = seqs.iter().filter(|seq| messages.iter().all(|message| message.seq != **seq));
                 let earlier = missing.flat_map(|&seq| seq.saturating_sub(limits::NOTIFICATION_FALLBACK_SCAN)..seq);
@@ -152,7 +156,7 @@ fn drop_blocked(
     let is_direct = kind::is_two_party(attempt.entry.channel.kind);
     let blockable = messages.iter().find(|m| is_direct && !m.by_backend && !env.ctx.is_system_uid(&m.from_uid));
     let Some(message) = blockable else { return select_devices(env, attempt, state, messages) };
-    env.check_contact(&attempt.entry.uid, &message.from_uid, false);
+    env.check_contact_here(&attempt.entry.uid, &message.from_uid);
     wait::CONTACT.then(move |env, (sender, found)| {
         require_lookup_ok(&found)?;
         if found.contact() != Contact::Denied {

@@ -1,20 +1,24 @@
-//! Read receipts (http-api 7.8, 7.9). This file has the steps that follow the move of a user's read cursor. They run on
-//! the shard that leads the user's slot:
+//! Read receipts (http-api 7.8, 7.9), and the hints that follow the move of a user's read cursor.
 //!
-//! 1. Tell the user's own devices about the new position.
-//! 2. Store the receipt in the channel's slot. The call succeeds only if the receipt is committed.
-//! 3. Notify the users whose messages were read, if the slot's outcome asks for it (`notify.rs`).
+//! Marking a conversation as read takes two commands:
+//!
+//! 1. The channel's leader checks the access, stores the receipt, and notifies the users whose messages were read
+//!    (`notify.rs`). The commit of the receipt proves its leadership, so its reads need no confirmation.
+//! 2. The leader of the user's slot moves the cursor, and tells the user's own devices.
 
 mod limits;
 mod notify;
 mod query;
 
-use super::conversations::unread::{newest_read, unread_count};
-use crate::call::{CallEnv, StepResult, respond};
+use super::conversations::unread::{count_read, unread_count};
+use crate::api::RecordReceipt;
+use crate::call::step::Step;
+use crate::call::{CallEnv, Execute, StepResult, respond, wait};
 use crate::channel::hint_users;
-use crate::error::Refusal;
-use crate::ids::{ChannelKey, channel_type, kind};
-use crate::shard_msg::ReadResponse;
+use crate::error::{Refusal, StoreFault};
+use crate::ids::{ChannelKey, Epoch, channel, channel_type, kind};
+use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
+use crate::slot::SlotWaiter;
 use crate::store::access::Action;
 use crate::store::keys::table;
 use crate::store::rows::Membership;
@@ -36,39 +40,96 @@ crate::counters! {
     receipts_scanned,
 }
 
-/// Returns whether receipts are recorded in `channel`. An info channel is public, so it must not reveal its readers.
-const fn has_receipts(channel: &ChannelKey) -> bool {
-    !kind::is_short_lived(channel.kind) && channel.kind != channel_type::INFO
+/// Returns whether receipts are recorded in `key`. An info channel is public, so it must not reveal its readers.
+pub(super) fn records_receipts(env: &CallEnv<'_>, key: &ChannelKey) -> bool {
+    env.ctx.config.read_receipts
+        && !kind::is_short_lived(key.kind)
+        && key.kind != channel_type::INFO
+        && !key.id.ends_with(channel::CMD_SUFFIX)
 }
 
-/// Continues a call whose cursor move is applied. `receipt_seq` is the seq to store as the user's receipt, or 0 if the
-/// move does not mean that the user has read anything.
-pub(super) fn on_cursor_moved(env: &mut CallEnv<'_>, uid: Text, channel: ChannelKey, receipt_seq: u64) -> StepResult {
+/// Executes `request` from the user's slot, and passes its response to `next`.
+pub(super) fn record_receipt(
+    env: &mut CallEnv<'_>,
+    request: RecordReceipt,
+    next: impl Step<Option<u64>>,
+) -> StepResult {
+    if env.ctx.feature_level() < 2 {
+        return advance_receipt(env, request, None, next);
+    }
+    let slot = env.slot_of(&request.channel.id);
+    env.call_at_leader(slot, request.clone()).then_result(move |env, result| match result {
+        // Nothing has changed, and the slot's next leader may be able to serve the read.
+        Err(Refusal::Busy | Refusal::Store(StoreFault::Corrupt)) => advance_receipt(env, request, None, next),
+        result => next(env, result?),
+    })
+}
+
+impl Execute for RecordReceipt {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
+        let epoch = env.slots.leader_epoch(env.slot_of(&self.channel.id)).ok_or(Refusal::Busy)?;
+        advance_receipt(env, self, Some(epoch), |_, read_seq: Option<u64>| respond(read_seq))
+    }
+}
+
+/// Executes `request`. With `led_epoch`, this shard leads the channel's slot in that epoch, and reads without a
+/// confirmation. Otherwise each step is a leader request.
+fn advance_receipt(
+    env: &mut CallEnv<'_>,
+    RecordReceipt { uid, channel, seq }: RecordReceipt,
+    led_epoch: Option<Epoch>,
+    next: impl Step<Option<u64>>,
+) -> StepResult {
+    let slot = env.slot_of(&channel.id);
+    let is_leader = led_epoch.is_some();
+    let require_epoch = move |env: &CallEnv<'_>| {
+        if is_leader && env.slots.leader_epoch(slot) != led_epoch { Err(Refusal::Busy) } else { Ok(()) }
+    };
+    let job = env.user_job(Action::KeepConversation, 0, channel.clone(), &uid, ReadKind::END);
+    env.read(ReadJob { skips_confirmation: is_leader, ..job }).then(move |env, read| {
+        require_epoch(env)?;
+        let read_seq = (!read.is_outsider()).then(|| read.last.min(seq));
+        let Some(receipt_seq) = read_seq.filter(|seq| *seq > 0 && records_receipts(env, &channel)) else {
+            if !is_leader {
+                return next(env, read_seq);
+            }
+            env.slots.confirm(slot, SlotWaiter::Call(env.call));
+            return wait::APPLIED.then(move |env, _| require_epoch(env).and_then(|()| next(env, read_seq)));
+        };
+        let receipt = ReceiptRow { read_seq: receipt_seq, read_at_ms: env.ctx.now.wall.0 };
+        let command = Command::Receipts(AdvanceReceipt { channel: channel.clone(), uid: uid.clone(), receipt });
+        let applied = if is_leader { env.propose(slot, command)? } else { env.propose_at_leader(slot, command) };
+        applied.then(move |env, outcome| {
+            env.ctx.counters.receipts.receipts_recorded += 1;
+            let Outcome::ReadSeqs(seqs) = outcome else { return next(env, read_seq) };
+            notify::ReadMessages { reader: uid, channel, is_leader }
+                .notify(env, *seqs, move |env, ()| next(env, read_seq))
+        })
+    })
+}
+
+/// Tells the user's own devices about an applied move of a cursor, and ends the call. This shard leads the user's slot.
+pub(super) fn on_cursor_moved(env: &mut CallEnv<'_>, uid: Text, channel: ChannelKey) -> StepResult {
     let slot = env.slot_of(&uid);
     if env.users.is_synced(slot) && env.users.online_devices(slice::from_ref(&uid)).is_empty() {
-        return record_receipt(env, uid, channel, receipt_seq);
+        return respond(());
     }
     // The stored position can be above the requested one.
-    env.load(table::membership::get(slot, &uid, &channel)).then_result(move |env, row| {
+    env.load_applied(table::membership::get(slot, &uid, &channel), move |env, row| {
         // A notification is best effort, so a failed load does not fail the call.
-        if let Ok(Some(membership)) = row
-            && membership.live
-        {
-            let read_seq = membership.read_seq.max(membership.deleted_to);
-            hint_users(env.ctx, &channel, slice::from_ref(&uid), &Hint::ConversationRead { read_seq });
-            if env.ctx.config.hint_commands {
-                let kind = newest_read(&membership, membership.deleted_to + 1, 1, 0);
-                return env.read(env.user_job(Action::Read, 0, channel.clone(), &uid, kind)).then_result(
-                    move |env, read| {
-                        for hint in read.iter().flat_map(|read| badge_hints(&uid, &membership, read)) {
-                            hint_users(env.ctx, &channel, slice::from_ref(&uid), &hint);
-                        }
-                        record_receipt(env, uid, channel, receipt_seq)
-                    },
-                );
-            }
+        let Ok(Some(membership @ Membership { live: true, .. })) = row else { return respond(()) };
+        let read_seq = membership.read_seq.max(membership.deleted_to);
+        hint_users(env.ctx, &channel, slice::from_ref(&uid), &Hint::ConversationRead { read_seq });
+        if !env.ctx.config.hint_commands {
+            return respond(());
         }
-        record_receipt(env, uid, channel, receipt_seq)
+        let kind = count_read(env, &membership, membership.deleted_to + 1);
+        env.read(env.user_job(Action::Read, 0, channel.clone(), &uid, kind)).then_result(move |env, read| {
+            for hint in read.iter().flat_map(|read| badge_hints(&uid, &membership, read)) {
+                hint_users(env.ctx, &channel, slice::from_ref(&uid), &hint);
+            }
+            respond(())
+        })
     })
 }
 
@@ -80,21 +141,4 @@ fn badge_hints(uid: &Text, membership: &Membership, read: &ReadResponse) -> Vec<
     let unread = unread_count(uid, membership, read);
     let is_deleted = membership.deleted_to >= read.last.max(1) && membership.activated_ms == 0;
     [Hint::UnreadChanged { unread }].into_iter().chain(is_deleted.then_some(Hint::ConversationDeleted)).collect()
-}
-
-fn record_receipt(env: &mut CallEnv<'_>, uid: Text, channel: ChannelKey, receipt_seq: u64) -> StepResult {
-    if receipt_seq == 0 || !env.ctx.config.read_receipts || !has_receipts(&channel) {
-        return respond(());
-    }
-    let receipt = ReceiptRow { read_seq: receipt_seq, read_at_ms: env.ctx.now.wall.0 };
-    let advance = AdvanceReceipt { channel: channel.clone(), uid: uid.clone(), receipt };
-    env.propose_at_leader(env.slot_of(&channel.id), Command::Receipts(advance)).then_result(move |env, outcome| {
-        // The cursor has already moved, so a failure must not claim that nothing has changed.
-        let outcome = outcome.map_err(|_| Refusal::Timeout)?;
-        env.ctx.counters.receipts.receipts_recorded += 1;
-        match outcome {
-            Outcome::ReadSeqs(seqs) => notify::start(env, uid, channel, *seqs),
-            _ => respond(()),
-        }
-    })
 }

@@ -124,6 +124,8 @@ commands! {
     Notifications(notifications::QueueCommand),
     /// Pins or unpins a message.
     Pin(Box<pins::SetPin>),
+    /// Queues or finishes the push notifications of many conversations.
+    NotificationBatch(notifications::BatchCommand),
 }
 
 const CREATED_ONCE: &str = "a fixed participant gets the row only with the channel's first message";
@@ -397,6 +399,9 @@ tables! {
         /// The pinned messages of each channel.
         PINS = 0x84, "channels with pinned messages", pins(channel: Channel) -> pins::PinList, owner: Channel
             .loss("Messages may no longer be pinned");
+        /// The pending push notifications that share the time of their next attempt.
+        NOTIFICATION_BATCH = 0x85, "batches of pending notifications",
+            notification_batch(due_ms: U64) -> notifications::NotificationBatch, owner: System;
     }
     Index in Slot {
         /// Maps a channel, a `client_msg_no` and a sender to a message.

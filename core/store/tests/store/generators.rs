@@ -34,7 +34,8 @@ use wukong_store::tables::messages::events::{AppendEvent, EventCommand, EventTar
 use wukong_store::tables::messages::update_hooks::UpdateHookParams;
 use wukong_store::tables::messages::updates::{DeleteCommand, UpdateCommand};
 use wukong_store::tables::notifications::{
-    DueNotification, NewMessages, NotificationAttempt, NotificationTarget, QueueCommand, TargetClaim, TargetCommand,
+    BatchCommand, DueNotification, NewMessages, NotificationAttempt, NotificationTarget, QueueCommand, TargetClaim,
+    TargetCommand,
 };
 use wukong_store::tables::pins::{MessagePin, SetPin};
 use wukong_store::tables::reactions::SetReaction;
@@ -308,6 +309,8 @@ fn notification_commands(p: &Parts) -> Vec<Command> {
         Command::Targets(TargetCommand::Reserve { uid: uid(), id: NotificationTarget::default().id(), nonce: 1 }),
         Command::Targets(TargetCommand::Remove { user: id, device_id: p.text.clone(), id: p.flags[0].then_some(id) }),
         Command::Targets(TargetCommand::Claim { id, claim: Box::new(claim), previous: next_ms, expired }),
+        Command::NotificationBatch(BatchCommand::Add { conversations: vec![new.clone(); 2], due_ms }),
+        Command::NotificationBatch(BatchCommand::Finish { attempts: vec![(*attempt).clone(); 2], next_ms }),
         Command::Notifications(QueueCommand::Add { conversations: vec![new; 2], due_ms }),
         Command::Notifications(QueueCommand::Finish { attempt, next_ms, retry_ms }),
     ]

@@ -82,14 +82,14 @@ fn sync_of_20_conversations_stays_within_its_counts() {
     };
     (0..2).for_each(|_| call_ok(&mut c, chats.iter().map(send)));
     c.advance(12 * SECOND);
-    let assert_cost = |c: &mut Cluster, unread, queries_per_chat: u64| {
+    let assert_cost = |c: &mut Cluster, unread, queries_per_direct_chat: u64| {
         // The first sync after a change also stores the versions.
         measure_sync(c, unread);
         c.advance(SECOND);
         let cost = measure_sync(c, unread);
         // The only scan is that of Bob's membership rows. His slot and each channel's slot are confirmed once.
-        // Each of the ten groups also needs its record, which shows whether it has floors. Bob has one version row.
-        assert_eq!((cost.queries, cost.scans), (2 + 10 + 20 * queries_per_chat, 1), "{cost:?}");
+        // Bob has one version row. The summaries of the ten groups have their newest messages.
+        assert_eq!((cost.queries, cost.scans), (2 + 10 * queries_per_direct_chat, 1), "{cost:?}");
         assert!(cost.confirmations <= 21 && cost.frames <= 24, "{cost:?}");
     };
     // The newest message and Bob's sender row.

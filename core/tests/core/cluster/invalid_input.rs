@@ -218,6 +218,8 @@ impl FakePeer {
             floor: 0,
             mark: None,
             overlapped_recall: false,
+            skips_confirmation: false,
+            is_count: false,
         })))
     }
 

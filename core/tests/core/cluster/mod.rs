@@ -31,6 +31,7 @@ mod levels;
 mod link_costs;
 mod members;
 mod message_costs;
+mod messenger_costs;
 mod move_barrier;
 mod moves;
 mod outbox;

@@ -272,6 +272,8 @@ impl Pools {
                 r.conversations.iter_mut().for_each(|new| new.uid = unused_name.clone())
             }
             ApiRequest::FinishNotification(r) => r.attempt.entry.uid = unused_name,
+            ApiRequest::FinishNotifications(r) => r.attempts.iter_mut().for_each(|a| a.entry.uid = unused_name.clone()),
+            ApiRequest::RecordReceipt(r) => r.channel = subject.channel.clone(),
             ApiRequest::ChangeCluster(r) => r.dry_run = true,
             ApiRequest::EraseRows(r) => r.dry_run = true,
             ApiRequest::TransferSlot(r) => r.slot = SlotId(u16::MAX),

@@ -5,6 +5,7 @@ use crate::clock::SEC;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use wukong_api::api::hooks::HookItem;
+use wukong_api::api::notifications::{NotificationAttempt, PreparedNotification};
 use wukong_api::api::{ApiRequest, ApiResponse, SendResult};
 use wukong_api::error::Refusal;
 use wukong_api::ids::{CallId, ChannelKey, FeedKind};
@@ -62,6 +63,26 @@ pub enum CallOutcome {
 }
 
 impl RequestCall {
+    /// Returns the notifications that the response has prepared.
+    #[must_use]
+    pub fn prepared_notifications(&self) -> Vec<&PreparedNotification> {
+        match &self.response {
+            Some(ApiResponse::PreparedNotification(prepared)) => vec![prepared],
+            Some(ApiResponse::PreparedNotifications(page)) => page.iter().flatten().collect(),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Returns the attempts whose results the request records.
+    #[must_use]
+    pub fn finished_attempts(&self) -> &[NotificationAttempt] {
+        match &self.request {
+            ApiRequest::FinishNotification(finish) => std::slice::from_ref(&finish.attempt),
+            ApiRequest::FinishNotifications(finish) => &finish.attempts,
+            _ => &[],
+        }
+    }
+
     /// Returns the ID with which the server gets the call at `index` of [`RequestHistory::calls`].
     #[must_use]
     pub const fn id(index: usize) -> CallId {

@@ -6,7 +6,7 @@ use crate::history::Violation;
 use crate::history::requests::{CallOutcome, RequestCall, StoredMessage};
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_api::api::notifications::{NotificationAttempt, NotificationTarget, PreparedNotification};
-use wukong_api::api::{ApiRequest, ApiResponse, NotifyLevel};
+use wukong_api::api::{ApiRequest, NotifyLevel};
 use wukong_api::ids::{ChannelKey, kind};
 use wukong_proto::Text;
 use wukong_proto::mentions::Mentions;
@@ -22,15 +22,14 @@ struct Attempt<'a> {
 fn attempts(calls: &[RequestCall]) -> BTreeMap<(&Text, &ChannelKey), Vec<Attempt<'_>>> {
     let mut finishes = BTreeMap::new();
     for call in calls {
-        if let (ApiRequest::FinishNotification(finish), Some(previous)) = (&call.request, call.previous) {
-            finishes.insert(previous, (call, &finish.attempt));
-        }
+        let finished = call.finished_attempts().iter();
+        finishes.extend(finished.map(|attempt| ((call.previous, &attempt.entry), (call, attempt))));
     }
     let mut attempts: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (index, call) in calls.iter().enumerate() {
-        if let Some(ApiResponse::PreparedNotification(prepared)) = &call.response {
+        for prepared in call.prepared_notifications() {
             let entry = &prepared.attempt.entry;
-            let attempt = Attempt { call, prepared, finish: finishes.get(&index).copied() };
+            let attempt = Attempt { call, prepared, finish: finishes.get(&(Some(index), entry)).copied() };
             attempts.entry((&entry.uid, &entry.channel)).or_default().push(attempt);
         }
     }

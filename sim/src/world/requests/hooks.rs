@@ -11,8 +11,9 @@ use wukong_check::scenario::registers;
 use wukong_core::Input;
 use wukong_core::api::hooks::{HookCall, HookItem, HookPayload, HookResult};
 use wukong_core::api::notifications::{
-    ChannelMessages, FinishNotification, ListDueNotifications, NotifiedMembers, PrepareNotification,
-    PreparedNotification, QueueNotifications, Recipients, feed_config,
+    ChannelMessages, CountBadges, DueNotification, FinishNotification, FinishNotifications, ListDueNotifications,
+    NotificationAttempt, NotifiedMembers, PrepareNotification, PrepareNotifications, PreparedNotification,
+    QueueNotifications, Recipients, feed_config,
 };
 use wukong_core::api::{ApiRequest, ApiResponse};
 use wukong_core::config::{ChannelTypes, FeedConfig, HookConfig, Interceptor};
@@ -147,10 +148,11 @@ impl<M: SimStateMachine> World<M> {
             (ApiRequest::ListDueNotifications(_), Some(ApiResponse::DueNotifications(due))) if due.is_empty() => None,
             (ApiRequest::ListDueNotifications(list), _) => Some(list.slot),
             (ApiRequest::QueueNotifications(queue), _) => Some(queue.slot),
-            (ApiRequest::FinishNotification(finish), _) => {
-                Some(slot_of(&finish.attempt.entry.uid, self.scenario.node.slots))
+            (ApiRequest::FinishNotification(_) | ApiRequest::FinishNotifications(_), _) => {
+                call.finished_attempts().first().map(|attempt| slot_of(&attempt.entry.uid, self.scenario.node.slots))
             }
-            (ApiRequest::PrepareNotification(_) | ApiRequest::ReadNotifiedMembers(_), _) => None,
+            (ApiRequest::PrepareNotification(_) | ApiRequest::PrepareNotifications(_), _) => None,
+            (ApiRequest::ReadNotifiedMembers(_), _) => None,
             _ => return,
         };
         let slot = slot.filter(|slot| slot.0 < self.scenario.node.slots);
@@ -161,28 +163,50 @@ impl<M: SimStateMachine> World<M> {
             }
             (Some(feed_call), Some(ApiResponse::Done)) => self.continue_feed_call(feed_call, None),
             (Some(feed_call), _) => self.finish_feed_call(&feed_call, HookResult::Unavailable("refused".into())),
-            (None, Some(ApiResponse::DueNotifications(entries))) => {
-                for entry in entries {
-                    let job = Job::once(PrepareNotification { entry }, None);
-                    let workload = &mut self.requests;
-                    let is_new = workload
-                        .queued
-                        .iter()
-                        .chain(workload.in_flight.values())
-                        .all(|other| other.request != job.request);
-                    workload.queued.extend(is_new.then_some(job));
-                }
+            (None, Some(ApiResponse::DueNotifications(entries))) => self.prepare_notifications(entries),
+            (None, _) => self.send_notifications(index),
+        }
+    }
+
+    /// Prepares the `entries` that are not in flight, either as a page or one by one. The runtime does both.
+    fn prepare_notifications(&mut self, mut entries: Vec<DueNotification>) {
+        let workload = &mut self.requests;
+        for job in workload.queued.iter().chain(workload.in_flight.values()) {
+            match &job.request {
+                ApiRequest::PrepareNotification(other) => entries.retain(|entry| *entry != other.entry),
+                ApiRequest::PrepareNotifications(other) => entries.retain(|entry| !other.entries.contains(entry)),
+                _ => {}
             }
-            (None, Some(ApiResponse::PreparedNotification(prepared))) if prepared.attempt.entry.due_ms > 1_000 => {
-                let finish = self.push_to_devices(&prepared);
-                self.requests.queued.push_back(Job::once(finish, Some(index)));
-            }
-            _ => {}
+        }
+        if !entries.is_empty() && self.rng.clients.chance(600) {
+            return workload.queued.push_back(Job::once(PrepareNotifications { entries }, None));
+        }
+        workload.queued.extend(entries.into_iter().map(|entry| Job::once(PrepareNotification { entry }, None)));
+    }
+
+    /// Sends the notifications that the call with this `index` has prepared, and records the results.
+    fn send_notifications(&mut self, index: usize) {
+        let call = self.history.requests.calls[index].clone();
+        // A lower due time comes from the generator.
+        let is_listed = |entry: &DueNotification| entry.due_ms > 1_000;
+        let page = call.prepared_notifications().into_iter().filter(|prepared| is_listed(&prepared.attempt.entry));
+        let attempts = Vec::from_iter(page.map(|prepared| self.push_to_devices(prepared)));
+        let queued = &mut self.requests.queued;
+        let ApiRequest::PrepareNotifications(PrepareNotifications { mut entries }) = call.request else {
+            let finishes = attempts.into_iter().map(|attempt| FinishNotification { attempt, delay_ms: DELAY_MS });
+            return queued.extend(finishes.map(|finish| Job::once(finish, Some(index))));
+        };
+        entries.retain(|entry| is_listed(entry) && attempts.iter().all(|attempt| attempt.entry != *entry));
+        queued.extend(entries.into_iter().map(|entry| Job::once(PrepareNotification { entry }, None)));
+        if !attempts.is_empty() {
+            let uids = attempts.iter().map(|attempt| attempt.entry.uid.clone()).collect();
+            queued.push_back(Job::once(FinishNotifications { attempts, delay_ms: DELAY_MS }, Some(index)));
+            queued.push_back(Job::once(CountBadges { uids }, None));
         }
     }
 
     /// Simulates a push service that sometimes fails.
-    fn push_to_devices(&mut self, prepared: &PreparedNotification) -> FinishNotification {
+    fn push_to_devices(&mut self, prepared: &PreparedNotification) -> NotificationAttempt {
         let mut attempt = prepared.attempt.clone();
         for device in &prepared.devices {
             if self.phase == Phase::Active && attempt.backoff_ms < FAILING_MS && self.rng.clients.chance(150) {
@@ -191,6 +215,6 @@ impl<M: SimStateMachine> World<M> {
                 attempt.completed.push(device.registration.target.id());
             }
         }
-        FinishNotification { attempt, delay_ms: DELAY_MS }
+        attempt
     }
 }

@@ -5,10 +5,13 @@
 //! 1. A feed reports stored messages. Its receiver finds their recipients with [`ChannelMessages`], and accepts the
 //!    call once [`QueueNotifications`] has succeeded in all their slots.
 //! 2. Each node polls [`ListDueNotifications`]. For each entry, it sends what [`PrepareNotification`] returns, and then
-//!    calls [`FinishNotification`]. After a crash between the two, the notification is sent again.
+//!    calls [`FinishNotification`]. After a crash between the two, the notification is sent again. From feature level
+//!    2, [`PrepareNotifications`] and [`FinishNotifications`] do the same for a page of entries.
 
+mod pages;
 mod recipients;
 
+pub use pages::{CountBadges, FinishNotifications, NOTIFICATION_PAGE_MAX, PrepareNotifications};
 pub use recipients::{ChannelMessages, NotifiedMembers, ReadNotifiedMembers, Recipients, feed_config};
 pub use wukong_store::tables::notifications::{
     DueNotification, NewMessages, NotificationAttempt, NotificationTarget, Platform, Registration,
@@ -35,6 +38,13 @@ fn check_device(uid: &Text, device_id: &Text) -> CheckResult {
 
 fn check_conversation(uid: &Text, channel: &ChannelKey) -> CheckResult {
     check_uid(uid).and(check_stored_id(&channel.id))
+}
+
+fn check_attempt(attempt: &NotificationAttempt) -> CheckResult {
+    if attempt.completed.len().max(attempt.ended.len()) > TARGETS_MAX {
+        return invalid("an attempt has at most 10 targets");
+    }
+    check_conversation(&attempt.entry.uid, &attempt.entry.channel)
 }
 
 /// Adds or renews the target of a device, and takes it from any other user (`POST /notifications/register`).
@@ -169,9 +179,6 @@ pub struct FinishNotification {
 
 impl Validate for FinishNotification {
     fn check(&self) -> CheckResult {
-        if self.attempt.completed.len().max(self.attempt.ended.len()) > TARGETS_MAX {
-            return invalid("an attempt has at most 10 targets");
-        }
-        check_conversation(&self.attempt.entry.uid, &self.attempt.entry.channel)
+        check_attempt(&self.attempt)
     }
 }

@@ -3,9 +3,11 @@
 //! A *target* is the address at which a push service reaches one device. A user has at most one pending notification
 //! per conversation. It holds only seqs, so its content and its targets are decided at each *attempt* to send it.
 
+mod batches;
 mod queue;
 mod targets;
 
+pub use batches::{BATCH_CONVERSATIONS_MAX, BatchCommand, NotificationBatch};
 pub use queue::{DueNotification, NewMessages, NotificationAttempt, NotificationState, QueueCommand};
 pub use targets::{NotificationTarget, Platform, Registration, TargetClaim, TargetCommand, TargetId, UserTargets};
 

@@ -63,7 +63,7 @@ impl NotificationState {
         self.ahead.iter().filter(|(id, _)| *id == target).fold(self.done_seq, |done, (_, seq)| done.max(*seq))
     }
 
-    fn add_messages(&mut self, new: &NewMessages, due_ms: u64) {
+    pub(super) fn add_messages(&mut self, new: &NewMessages, due_ms: u64) {
         self.mentioned_seq = self.mentioned_seq.max(new.mentioned_seq);
         if new.last_seq <= self.last_seq {
             return;
@@ -79,7 +79,7 @@ impl NotificationState {
         self.last_due_ms = due_ms;
     }
 
-    fn finish_attempt(&mut self, attempt: &NotificationAttempt, next_ms: u64, retry_ms: u64) {
+    pub(super) fn finish_attempt(&mut self, attempt: &NotificationAttempt, next_ms: u64, retry_ms: u64) {
         if attempt.needs_retry {
             self.ahead.retain(|(id, _)| !attempt.completed.contains(id));
             self.ahead.splice(..0, attempt.completed.iter().map(|id| (*id, attempt.seq)));
@@ -111,7 +111,7 @@ pub struct DueNotification {
 row!(DueNotification { 1 due_ms, 2 uid, 3 channel });
 
 impl DueNotification {
-    fn new(due_ms: u64, uid: &Text, channel: &ChannelKey) -> Self {
+    pub(super) fn new(due_ms: u64, uid: &Text, channel: &ChannelKey) -> Self {
         Self { due_ms, uid: uid.clone(), channel: channel.clone() }
     }
 
@@ -142,7 +142,15 @@ pub struct NotificationAttempt {
 
 message!(NotificationAttempt { 1 entry, 2 seq, 3 backoff_ms, 4 needs_retry, 5 completed, 6 ended });
 
-/// A slot command that changes pending notifications.
+/// Returns the row `targets` without the registrations that `attempt` has found to be ended.
+pub(super) fn remove_ended_targets(
+    targets: &Option<Bytes>,
+    attempt: &NotificationAttempt,
+) -> Result<Option<Bytes>, CorruptRow> {
+    remove_targets(targets, |row| row.registrations.retain(|old| !attempt.ended.contains(&old.version())))
+}
+
+/// A slot command that changes pending notifications at feature level 1.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum QueueCommand {
     /// Records new messages (type 163).
@@ -215,10 +223,7 @@ impl SlotCommand for QueueCommand {
                     write_state(&mut written, (slot, uid, channel), &state, state.due_ms > 0);
                 }
                 if !attempt.ended.is_empty() {
-                    let rest = remove_targets(&rows[1], |row| {
-                        row.registrations.retain(|old| !attempt.ended.contains(&old.version()));
-                    })?;
-                    written.insert(keys::user_targets(slot, hash(uid)), rest);
+                    written.insert(keys::user_targets(slot, hash(uid)), remove_ended_targets(&rows[1], attempt)?);
                 }
             }
         }

@@ -7,7 +7,9 @@ use wukong_api::api::auth::RenewSession;
 use wukong_api::api::hooks::{
     DropDeadLetter, ListChannels, ListDeadLetters, ReadDeadLetter, ReadHookState, ReplayChannel, RetryDeadLetter,
 };
-use wukong_api::api::notifications::{FinishNotification, ListDueNotifications, QueueNotifications};
+use wukong_api::api::notifications::{
+    FinishNotification, FinishNotifications, ListDueNotifications, QueueNotifications,
+};
 use wukong_api::api::retention::{
     EraseRows, FindUserLists, ReadAppliedIndex, ReadClock, ReadLocalStatus, ScanHookRows, ScanRetention, TruncateLog,
 };
@@ -78,6 +80,6 @@ without_visible_effect!(ReadHookState, ListDeadLetters, ReadDeadLetter, RetryDea
 without_visible_effect!(OnlineStatus, CloseConn, RenewSession, ChangeCluster, TransferSlot, ReadClock);
 // The steps of maintenance loops. The model checks their effect in the requests that follow them.
 without_visible_effect!(ListChannels, ScanRetention, ScanHookRows, ScanFiles, ReadLocalStatus, ReadAppliedIndex);
-without_visible_effect!(QueueNotifications, ListDueNotifications, FinishNotification, TruncateLog);
+without_visible_effect!(QueueNotifications, ListDueNotifications, FinishNotification, FinishNotifications, TruncateLog);
 // The generator produces only dry runs of an erasure, and imports that do not continue a log.
 without_visible_effect!(EraseRows, Import);

@@ -6,6 +6,7 @@ use crate::model::execution::Model;
 use crate::model::state::{Channel, Conversation, Log, Settings};
 use std::collections::BTreeSet;
 use std::rc::Rc;
+use wukong_api::api::notifications::CountBadges;
 use wukong_api::api::{
     self, ApiResponse, BindCommands, CommandAck, CommandSync, ConversationChannels, ConversationPage,
     ConversationState, ConversationSync, CountUnread, ListConversations, ReadableChannels, RetryConversations,
@@ -269,6 +270,16 @@ impl Rule for RetryConversations {
         m.for_each(&Vec::from_iter(keys.iter().filter(|key| !key.id.ends_with(CMD_SUFFIX))), |key| {
             let is_listed = check_summary(m, &self.uid, key, page)?;
             ensure(is_listed || is_empty(m, &self.uid, key), format_args!("the conversation {}", key.id))
+        })
+    }
+}
+
+impl Rule for CountBadges {
+    fn apply(&self, m: &Model<'_>, reply: Reply<'_, Self>) -> Result {
+        expect("the number of results", reply.get()?.len(), self.uids.len())?;
+        m.for_each(&Vec::from_iter(self.uids.iter().zip(reply.get()?)), |(uid, total)| {
+            let request = CountUnread { uid: Text::clone(uid), include_muted: false };
+            total.as_ref().map_or(Ok(()), |total| request.apply(m, Reply(Some(total))))
         })
     }
 }

@@ -7,8 +7,8 @@ use crate::model::state::{Channel, Conversation, Log, Receipts, Settings};
 use std::collections::BTreeMap;
 use wukong_api::api::{
     ActivateConversation, ApiResponse, ConversationSettingsRow, CursorMove, Floor, MarkRead, MoveCursor, NotifyLevel,
-    ReadConversationFloor, ReadConversationSettings, ReadReceipts, SetConversationSettings, SyncConversationSettings,
-    SyncReadState,
+    ReadConversationFloor, ReadConversationSettings, ReadReceipts, RecordReceipt, SetConversationSettings,
+    SyncConversationSettings, SyncReadState,
 };
 use wukong_api::error::ErrorCode;
 use wukong_api::ids::access::resolve;
@@ -105,6 +105,10 @@ fn mark_read(m: &Model<'_>, uid: &Text, key: &ChannelKey, seq: u64) {
         c.read_seq = c.read_seq.max(seq);
         c.marked_seq = 0;
     });
+    record_receipt(m, uid, key, seq);
+}
+
+fn record_receipt(m: &Model<'_>, uid: &Text, key: &ChannelKey, seq: u64) {
     // A public channel must not reveal its readers.
     if seq > 0 && !matches!(key.kind, channel_type::TEMP | channel_type::LIVE | channel_type::INFO) {
         let uid = uid.clone();
@@ -129,6 +133,15 @@ impl Rule for MarkRead {
             move_cursor(m, &self.uid, &key, CursorMove::Clear, self.seq);
         }
         Ok(())
+    }
+}
+
+impl Rule for RecordReceipt {
+    fn apply(&self, m: &Model<'_>, reply: Reply<'_, Self>) -> Result {
+        let has_access = m.authorize_user(&self.uid, &self.channel, Action::KeepConversation).is_ok();
+        let read_seq = has_access.then(|| self.seq.min(m.get::<Log>(&self.channel).len() as u64));
+        record_receipt(m, &self.uid, &self.channel, read_seq.unwrap_or(0));
+        reply.expect("the seq", |seq| *seq, read_seq)
     }
 }
 

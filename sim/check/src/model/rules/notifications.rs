@@ -9,7 +9,8 @@ use crate::model::execution::Model;
 use crate::model::state::{Channel, Conversation, Settings, Targets};
 use std::collections::BTreeSet;
 use wukong_api::api::notifications::{
-    DeviceNotification, ListMentions, PrepareNotification, ReadNotifiedMembers, RegisterTarget, UnregisterTarget,
+    DeviceNotification, DueNotification, ListMentions, PrepareNotification, PrepareNotifications, ReadNotifiedMembers,
+    RegisterTarget, UnregisterTarget,
 };
 use wukong_api::api::{ApiRequest, Role};
 use wukong_api::ids::{ChannelKey, kind};
@@ -68,24 +69,38 @@ impl Rule for UnregisterTarget {
     }
 }
 
+/// Checks that a device may be notified of a message in the conversation of `entry`.
+fn check_device(m: &Model<'_>, entry: &DueNotification, device: &DeviceNotification) -> Result {
+    let DueNotification { uid, channel: key, .. } = entry;
+    let DeviceNotification { registration, message: record, is_mention } = device;
+    ensure(m.get::<Targets>(uid).contains(&registration.target), format_args!("that the device is gone"))?;
+    let unread = m.noteworthy(uid, key);
+    let message = unread.iter().find(|message| message.seq == record.seq);
+    let message = message.ok_or_else(|| Failure::Mismatch("that the message is read or hidden".to_owned()))?;
+    if message.content().len() <= 64 * 1_024 {
+        message.expect_same(record)?;
+    }
+    ensure(!is_mention || m.may_mention(uid, key, message), format_args!("no mention"))?;
+    ensure(!m.get::<Settings>((uid, key)).is_muted(m, *is_mention), format_args!("that the chat is muted"))?;
+    let is_blockable = kind::is_two_party(key.kind) && !message.by_backend;
+    let is_blocked = is_blockable && m.user(uid).denied.contains(&message.from_uid);
+    ensure(!is_blocked || m.is_system_account(&message.from_uid), format_args!("that the sender is blocked"))
+}
+
 impl Rule for PrepareNotification {
     fn apply(&self, m: &Model<'_>, reply: Reply<'_, Self>) -> Result {
-        let uid = &self.entry.uid;
-        let key = &self.entry.channel;
-        m.for_each(&reply.get()?.devices, |DeviceNotification { registration, message: record, is_mention }| {
-            ensure(m.get::<Targets>(uid).contains(&registration.target), format_args!("that the device is gone"))?;
-            let unread = m.noteworthy(uid, key);
-            let message = unread.iter().find(|message| message.seq == record.seq);
-            let message = message.ok_or_else(|| Failure::Mismatch("that the message is read or hidden".to_owned()))?;
-            if message.content().len() <= 64 * 1_024 {
-                message.expect_same(record)?;
-            }
-            ensure(!is_mention || m.may_mention(uid, key, message), format_args!("no mention"))?;
-            ensure(!m.get::<Settings>((uid, key)).is_muted(m, *is_mention), format_args!("that the chat is muted"))?;
-            let is_blockable = kind::is_two_party(key.kind) && !message.by_backend;
-            let is_blocked = is_blockable && m.user(uid).denied.contains(&message.from_uid);
-            ensure(!is_blocked || m.is_system_account(&message.from_uid), format_args!("that the sender is blocked"))
-        })
+        m.for_each(&reply.get()?.devices, |device| check_device(m, &self.entry, device))
+    }
+}
+
+impl Rule for PrepareNotifications {
+    fn apply(&self, m: &Model<'_>, reply: Reply<'_, Self>) -> Result {
+        expect("the number of results", reply.get()?.len(), self.entries.len())?;
+        let mut devices = Vec::new();
+        for (entry, prepared) in self.entries.iter().zip(reply.get()?) {
+            devices.extend(prepared.iter().flat_map(|prepared| &prepared.devices).map(|device| (entry, device)));
+        }
+        m.for_each(&devices, |(entry, device)| check_device(m, entry, device))
     }
 }
 
