@@ -39,6 +39,11 @@ impl Service {
         self.state.lock().unwrap().calls.clone()
     }
 
+    /// Returns the notifications in all calls to gorush.
+    fn notifications(&self) -> Vec<Value> {
+        self.calls().iter().flat_map(|call| call.body["notifications"].as_array().cloned().unwrap()).collect()
+    }
+
     /// Waits for the call with this index.
     fn call(&self, index: usize) -> Call {
         wait_for("a notification", TIMEOUT, || self.calls().get(index).cloned())
@@ -167,16 +172,33 @@ fn start_with_backlog(hung: &Service, options: Options, users: usize, groups: us
 }
 
 #[test]
+fn burst_goes_to_gorush_in_batches_with_badges() {
+    let gorush = Service::start(|call| {
+        let sent = call.body["notifications"].as_array().unwrap();
+        let uninstalled = sent.iter().filter(|notification| notification["tokens"][0] == "u7");
+        let log = |sent: &Value| json!({"type": "failed-push", "notif_id": sent["notif_id"], "error": "Unregistered"});
+        Reply::Success(json!({"counts": sent.len(), "logs": Vec::from_iter(uninstalled.map(log))}).to_string())
+    });
+    let server = start_with_backlog(&gorush, options().env("WK_NOTIFICATIONS_DELAY", "500ms"), 400, 1);
+    let count = |result: &str| server.metric(&format!("notifications_total{{result=\"{result}\"}}"));
+    wait_until("all notifications", || count("sent") == 399 && count("expired") == 1);
+    let sent = gorush.notifications();
+    assert!(sent.len() == 400 && sent.iter().all(|notification| notification["badge"] == 1), "{sent:?}");
+    // One request for each of the 64 slots, and a second one if a slot has more than 16 recipients.
+    assert!(gorush.calls().len() <= 2 * 64, "{}", gorush.calls().len());
+}
+
+#[test]
 fn hung_service_gets_few_requests_and_delays_no_other_service() {
     let (hung, healthy) = (Service::start(|_| Reply::NoResponse), Service::start(|_| Reply::Status(201)));
     // The backlog exceeds the 256 notifications that fit in memory.
     let server =
         start_with_backlog(&hung, with_web_push(&healthy.origin).env("WK_NOTIFICATIONS_DELAY", "500ms"), 50, 6);
-    hung.call(31);
+    wait_until("no room for another batch", || hung.notifications().len() > 16);
     assert_eq!(register(&server, "u0", &subscription(&healthy.origin)), "200");
     backend(&server, "/message/send", &json!({"channel_id": "u0", "channel_type": 1, "payload": payload("hello")}));
     healthy.call(0);
-    let started = hung.calls().len() as u64;
+    let started = hung.notifications().len() as u64;
     assert!(started <= 32 + server.metric("notifications_total{result=\"failed\"}"), "{started}");
 }
 
@@ -199,8 +221,8 @@ fn backlog_of_a_hung_service_stays_on_disk() {
         let is_hung = matches!(reply, Reply::NoResponse);
         let service = Service::start(move |_| reply.clone());
         let server = start_with_backlog(&service, options().env("WK_LIMITS_MESSAGESPERUSER", "0"), 500, 40);
-        let expected = if is_hung { 32 } else { 20_000 };
-        wait_until("the first attempts", || service.state.lock().unwrap().calls.len() >= expected);
+        let expected = if is_hung { 17 } else { 20_000 };
+        wait_until("the first attempts", || service.notifications().len() >= expected);
         // Neither measurement includes the first attempts, whose end a hung service does not show.
         std::thread::sleep(Duration::from_secs(if is_hung { 8 } else { 0 }));
         let login = Login { token: jwt::token("ann"), ..Login::new("ann") };

@@ -1,15 +1,22 @@
 //! Builds the content of a notification: the message's position, the badge and the preview.
 
 use super::Notifier;
-use super::limits::{BODY_BYTES_MAX, PREVIEW_CHARS_MAX, TIMEOUT};
+use super::limits::{BODY_BYTES_MAX, PAGE_LOOKUPS_MAX, PREVIEW_CHARS_MAX, TIMEOUT};
+use super::lookups::Missing;
 use serde::Serialize;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
-use std::collections::BTreeMap;
-use wukong_api::api::notifications::{DeviceNotification, DueNotification, NotificationTarget};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use tokio::sync::watch;
+use wukong_api::api::notifications::{
+    CountBadges, DeviceNotification, DueNotification, NotificationTarget, PreparedNotification,
+};
 use wukong_api::api::{CountUnread, ReadProfile};
 use wukong_api::ids::channel::{SYSTEM_UID, person_key};
 use wukong_api::ids::{ChannelKey, channel_type, kind};
+use wukong_net::concurrent;
+use wukong_net::shards::ShardApi;
 use wukong_proto::{Actor, Text};
 use wukong_util::sync::lock;
 
@@ -41,32 +48,53 @@ impl Content {
     }
 }
 
-/// The data that the notifications of all of a user's devices share. A failed lookup leaves its part out.
+/// The data that the notifications of a page share. A failed lookup leaves its part out.
 #[derive(Default)]
 pub(super) struct Details {
-    badge: Option<u64>,
-    /// The names of the senders and of the group.
+    badges: BTreeMap<Text, u64>,
+    /// The names of the senders and of the groups.
     names: BTreeMap<ChannelKey, Text>,
 }
 
 impl Notifier {
-    pub(super) async fn load_details(&self, entry: &DueNotification, devices: &[DeviceNotification]) -> Details {
-        let mut names = BTreeMap::new();
-        for device in devices.iter().filter(|device| device.registration.target.preview) {
-            names.insert(person_key(&device.message.from_uid), Text::EMPTY);
-            names.extend((!kind::is_two_party(entry.channel.kind)).then(|| (entry.channel.clone(), Text::EMPTY)));
+    pub(super) async fn load_details(&self, page: &[&PreparedNotification]) -> Details {
+        let mut named = BTreeSet::new();
+        for PreparedNotification { devices, attempt } in page {
+            let channel = &attempt.entry.channel;
+            for device in devices.iter().filter(|device| device.registration.target.preview) {
+                named.insert(person_key(&device.message.from_uid));
+                named.extend((!kind::is_two_party(channel.kind)).then(|| channel.clone()));
+            }
         }
-        for (channel, name) in &mut names {
-            let view =
-                self.core.request(ReadProfile { viewer: Actor::Backend, channel: channel.clone() }, TIMEOUT).await;
-            *name = view.map(|view| view.profile.name).unwrap_or_default();
-        }
-        let core = self.core.clone();
-        let request = CountUnread { uid: entry.uid.clone(), include_muted: false };
-        let count = async move { core.request(request, TIMEOUT).await.ok().map(|total| total.unread) };
-        let badge = lock(&self.badges).get_or_start(&entry.uid, count);
-        Details { badge: badge.wait().await, names }
+        let uids = page.iter().map(|prepared| prepared.attempt.entry.uid.clone()).collect();
+        let badges = lock(&self.badges).get(uids, |missing| count_badges(self.core.clone(), missing));
+        let names = lock(&self.names).get(named, |missing| read_names(self.core.clone(), missing));
+        Details { badges: badges.await, names: names.await }
     }
+}
+
+/// Counts the unread messages of users of one slot. Those without a result in the page are counted one by one.
+async fn count_badges(core: Arc<dyn ShardApi>, mut missing: Missing<Text, u64>) {
+    let uids = Vec::from_iter(missing.iter().map(|(uid, _)| uid.clone()));
+    if uids.len() > 1 {
+        let mut totals = core.request(CountBadges { uids }, TIMEOUT).await.unwrap_or_default().into_iter();
+        missing.retain(|(_, badge)| totals.next().flatten().map(|total| badge.send(Some(total.unread))).is_none());
+    }
+    let core = &core;
+    let count = |(uid, badge): (Text, watch::Sender<_>)| async move {
+        let total = core.request(CountUnread { uid, include_muted: false }, TIMEOUT).await;
+        badge.send_replace(total.ok().map(|total| total.unread));
+    };
+    concurrent::map(missing, PAGE_LOOKUPS_MAX, count).await;
+}
+
+async fn read_names(core: Arc<dyn ShardApi>, missing: Missing<ChannelKey, Text>) {
+    let core = &core;
+    let read = |(channel, name): (ChannelKey, watch::Sender<_>)| async move {
+        let view = core.request(ReadProfile { viewer: Actor::Backend, channel }, TIMEOUT).await;
+        name.send_replace(view.ok().map(|view| view.profile.name));
+    };
+    concurrent::map(missing, PAGE_LOOKUPS_MAX, read).await;
 }
 
 impl Details {
@@ -85,7 +113,7 @@ impl Details {
             message_seq: message.seq,
             message_idstr: message.message_id.to_string(),
             mentioned: device.is_mention,
-            badge: self.badge,
+            badge: self.badges.get(uid).copied(),
             from_uid: None,
             title: None,
             body: None,

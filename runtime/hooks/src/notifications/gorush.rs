@@ -1,10 +1,11 @@
 //! Sends notifications to APNs, FCM and Huawei through gorush, which holds the vendors' keys.
 
+use super::attempts::Outgoing;
 use super::content::Content;
 use super::limits::TTL_SECS;
-use super::service::{PushService, SendError};
+use super::service::{PushService, SendError, SendResult};
 use serde_json::{Value, json};
-use wukong_api::api::notifications::{NotificationTarget, Platform};
+use wukong_api::api::notifications::Platform;
 use wukong_util::clock::wall_ms;
 
 /// Parts of the errors with which APNs and FCM report an uninstalled app, in lowercase.
@@ -12,13 +13,30 @@ const EXPIRED: [&str; 4] = ["unregistered", "notregistered", "expiredtoken", "re
 /// Parts of the errors for an invalid token. A wrong setting of gorush causes them too, so the target is kept.
 const REJECTED: [&str; 4] = ["baddevicetoken", "devicetokennotfortopic", "not a valid fcm", "senderid mismatch"];
 
-/// Sends one notification to `url`. `topic` is the bundle ID of the iOS app.
+/// Sends notifications for one platform to `url`, and returns the result of each. `topic` is the iOS app's bundle ID.
 pub(super) async fn send(
     service: &PushService,
     (url, topic): (String, Option<&str>),
-    target: &NotificationTarget,
-    content: &Content,
-) -> Result<(), SendError> {
+    batch: &[Outgoing],
+) -> Vec<SendResult> {
+    let notifications = Vec::from_iter(batch.iter().enumerate().map(|(index, sent)| notification(index, sent, topic)));
+    let body = json!({"notifications": notifications}).to_string();
+    let request = service.client.post(url).header("content-type", "application/json").body(body);
+    let response: Value = match service.exchange(request).await {
+        Ok(response) => serde_json::from_slice(&response).unwrap_or_default(),
+        Err(error) => return vec![Err(error); batch.len()],
+    };
+    if response["counts"].as_u64().unwrap_or(0) == 0 {
+        let platform = batch[0].registration.target.platform;
+        let remedy = "check notifications.gorushUrl, and enable the platform in gorush";
+        let text = format!("gorush has ignored a notification for {platform:?}; {remedy}");
+        return vec![Err(SendError::Failed(text)); batch.len()];
+    }
+    results(&Vec::from_iter(batch.iter().map(|sent| sent.registration.target.address.as_str())), &response)
+}
+
+fn notification(index: usize, Outgoing { registration, content, .. }: &Outgoing, topic: Option<&str>) -> Value {
+    let target = &registration.target;
     let id = content.collapse_id(target);
     let data = json!(Content { title: None, body: None, ..content.clone() });
     let mut notification = match target.platform {
@@ -36,25 +54,59 @@ pub(super) async fn send(
     notification["tokens"] = json!([target.address]);
     notification["title"] = json!(content.title);
     notification["message"] = content.body.as_deref().unwrap_or("New message").into();
-    let body = json!({"notifications": [notification]}).to_string();
-    let response =
-        service.exchange(service.client.post(url).header("content-type", "application/json").body(body)).await?;
+    notification["notif_id"] = index.to_string().into();
+    notification
+}
 
-    let response: Value = serde_json::from_slice(&response).unwrap_or_default();
-    if response["counts"].as_u64().unwrap_or(0) == 0 {
-        let remedy = "check notifications.gorushUrl, and enable the platform in gorush";
-        return Err(SendError::Failed(format!(
-            "gorush has ignored a notification for {:?}; {remedy}",
-            target.platform
-        )));
+/// Returns the result for each of the request's `tokens`. The `response` lists only the failures.
+fn results(tokens: &[&str], response: &Value) -> Vec<SendResult> {
+    let mut results = vec![Ok(()); tokens.len()];
+    for log in response["logs"].as_array().into_iter().flatten().filter(|log| log["type"] == "failed-push") {
+        let error = log["error"].as_str().unwrap_or_default();
+        let is_any = |parts: &[&str]| parts.iter().any(|part| error.to_ascii_lowercase().contains(*part));
+        let suspects = suspects(tokens, log);
+        let text = suspects.iter().fold(error.to_owned(), |text, index| text.replace(tokens[*index], "TOKEN"));
+        // A failure that may belong to another device must not end a registration.
+        let error = match suspects.len() {
+            1 if is_any(&EXPIRED) => SendError::Expired,
+            1 if is_any(&REJECTED) => SendError::Rejected(text),
+            _ => SendError::Failed(text),
+        };
+        suspects.into_iter().for_each(|index| results[index] = Err(error.clone()));
     }
-    // The request has one token, so a failure need not name it.
-    let failure = response["logs"].as_array().into_iter().flatten().find(|log| log["type"] == "failed-push");
-    let Some(error) = failure.map(|log| log["error"].as_str().unwrap_or_default()) else { return Ok(()) };
-    let is_any = |parts: &[&str]| parts.iter().any(|part| error.to_ascii_lowercase().contains(*part));
-    let text = error.replace(target.address.as_str(), "TOKEN");
-    if is_any(&EXPIRED) {
-        return Err(SendError::Expired);
+    results
+}
+
+/// Returns the indexes of the `tokens` that a failure may belong to. By default, gorush masks both ends of its token.
+fn suspects(tokens: &[&str], log: &Value) -> Vec<usize> {
+    if let Some(index) = log["notif_id"].as_str().and_then(|id| id.parse().ok()).filter(|index| *index < tokens.len()) {
+        return vec![index];
     }
-    Err(if is_any(&REJECTED) { SendError::Rejected(text) } else { SendError::Failed(text) })
+    let logged = log["token"].as_str().unwrap_or_default();
+    let matches = |token: &str| {
+        token.len() == logged.len()
+            && token.bytes().zip(logged.bytes()).all(|(byte, seen)| seen == byte || seen == b'*')
+    };
+    let matching = Vec::from_iter((0..tokens.len()).filter(|index| matches(tokens[*index])));
+    if matching.is_empty() { Vec::from_iter(0..tokens.len()) } else { matching }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failure_ends_a_registration_only_if_it_names_one_device() {
+        let results_of = |mut log: Value| {
+            log["type"] = "failed-push".into();
+            log["error"] = "Unregistered".into();
+            results(&["a-phone-1", "a-table-1", "b-phone-2"], &json!({"counts": 3, "logs": [log]}))
+        };
+        let failed = || Err(SendError::Failed("Unregistered".into()));
+        let expired = || Err(SendError::Expired);
+        assert_eq!(results_of(json!({"notif_id": "2", "token": "**phone**"})), [Ok(()), Ok(()), expired()]);
+        assert_eq!(results_of(json!({"token": "**table**"})), [Ok(()), expired(), Ok(())]);
+        assert_eq!(results_of(json!({"token": "**phone**"})), [failed(), Ok(()), failed()]);
+        assert_eq!(results_of(json!({"notif_id": "3"})), [failed(), failed(), failed()]);
+    }
 }

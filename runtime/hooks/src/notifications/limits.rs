@@ -4,7 +4,8 @@ use std::time::Duration;
 
 /// Maximum number of notifications in memory. All others wait on disk.
 pub const ATTEMPTS_MAX: usize = 256;
-/// Maximum number of concurrent requests to one push service.
+/// Maximum number of notifications in the concurrent requests to one push service. One request to gorush has at most
+/// half of them.
 pub const SERVICE_REQUESTS_MAX: usize = 32;
 /// Maximum wait for one of those requests to end. The notification is then retried later.
 pub const SERVICE_WAIT: Duration = Duration::from_secs(1);
@@ -19,7 +20,7 @@ pub const RETRY_SPACING: Duration = Duration::from_millis(20);
 pub const RETRY_SPREAD_MAX: Duration = Duration::from_secs(600);
 /// Timeout of a request to a push service or to a shard.
 pub const TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum size in bytes of a push service's response.
+/// Maximum size in bytes of a push service's response, for each notification that a request can have.
 pub const RESPONSE_BYTES_MAX: usize = 16 * 1_024;
 /// Time in seconds for which a push service keeps a notification for an unreachable device.
 pub const TTL_SECS: u64 = 86_400;
@@ -28,14 +29,21 @@ pub const TTL_SECS: u64 = 86_400;
 pub const PREVIEW_CHARS_MAX: usize = 200;
 /// Maximum size in bytes of a notification's JSON. Web Push allows 3,993, and APNs needs room for its own fields.
 pub const BODY_BYTES_MAX: usize = 3_000;
-/// Maximum number of concurrent counts of unread messages.
+/// Maximum number of pages whose unread messages are counted concurrently.
 pub const BADGE_COUNTS_MAX: usize = 16;
-/// Time from the request for a count until notifications stop waiting for it.
-pub const BADGE_WAIT: Duration = Duration::from_millis(500);
-/// Maximum number of cached counts.
-pub const CACHED_BADGES_MAX: usize = 10_000;
+/// Maximum number of concurrent requests for the names of one page, and for the badges that it counts one by one.
+pub const PAGE_LOOKUPS_MAX: usize = 8;
+/// Time from the start of a lookup until notifications stop waiting for it. It exceeds the time after which the core
+/// returns a page without its slow items.
+pub const LOOKUP_WAIT: Duration = Duration::from_millis(2_500);
+/// Maximum number of cached badges, and of cached names.
+pub const CACHED_LOOKUPS_MAX: usize = 10_000;
+/// Time for which a name is cached.
+pub const NAME_TTL: Duration = Duration::from_secs(1);
 /// Age at which the decision to send a notification is made again.
 pub const DECISION_AGE_MAX: Duration = Duration::from_millis(100);
+/// Maximum time for which the result of an attempt waits for the others of its page, to share their slot entry.
+pub const FINISH_LINGER: Duration = Duration::from_millis(250);
 
 /// Minimum and maximum interval between two scans of a slot's queue.
 pub const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));

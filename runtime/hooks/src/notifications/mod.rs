@@ -2,11 +2,12 @@
 //!
 //! All work runs on the low-priority webhook thread, and no SEND waits for it.
 
-mod badges;
+mod attempts;
 mod content;
 mod gorush;
 mod hosts;
 mod limits;
+mod lookups;
 mod service;
 mod stages;
 mod web_push;
@@ -17,8 +18,8 @@ pub use web_push::subscription_keys;
 use crate::webhook::limits::{FILE_DESCRIPTORS_PER_CALL, HTTP_IDLE_TIMEOUT};
 use crate::webhook::{self, Address, SetupError};
 use crate::{ConfigSource, Hub, default_name};
-use badges::BadgeCache;
-use limits::{ATTEMPTS_MAX, SERVICE_REQUESTS_MAX, TIMEOUT};
+use limits::{ATTEMPTS_MAX, BADGE_COUNTS_MAX, NAME_TTL, SERVICE_REQUESTS_MAX, TIMEOUT};
+use lookups::LookupCache;
 use reqwest::{Client, Url};
 use service::PushService;
 use std::collections::BTreeSet;
@@ -29,9 +30,10 @@ use web_push::VapidKey;
 use wukong_api::api::notifications::{DueNotification, NotificationTarget, Platform, feed_config};
 use wukong_api::config::HookConfig;
 use wukong_api::error::Refusal;
-use wukong_api::ids::{Receiver, SlotId};
+use wukong_api::ids::{ChannelKey, Receiver, SlotId};
 use wukong_client::http::client_builder;
 use wukong_net::shards::ShardApi;
+use wukong_proto::Text;
 use wukong_types::notifications::PushServiceStatus;
 use wukong_util::limits::SLOTS;
 
@@ -104,7 +106,8 @@ pub struct Notifier {
     attempt_permits: Arc<Semaphore>,
     /// The entries whose attempt is running. They are still in the queue, so a scan finds them again.
     in_flight: Mutex<BTreeSet<DueNotification>>,
-    badges: Mutex<BadgeCache>,
+    badges: Mutex<LookupCache<Text, u64>>,
+    names: Mutex<LookupCache<ChannelKey, Text>>,
 }
 
 impl Notifier {
@@ -132,7 +135,8 @@ impl Notifier {
             attempt_permits: Arc::new(Semaphore::new(ATTEMPTS_MAX)),
             in_flight: Mutex::default(),
             // A count that is younger than the delay includes the message that has caused the notification.
-            badges: Mutex::new(BadgeCache::new(settings.delay)),
+            badges: Mutex::new(LookupCache::new(settings.delay, BADGE_COUNTS_MAX)),
+            names: Mutex::new(LookupCache::new(NAME_TTL, ATTEMPTS_MAX)),
         });
         hub.register(Receiver::NOTIFICATIONS, &default_name(Receiver::NOTIFICATIONS), notifier.clone());
         hub.configure(ConfigSource::Notifications, HookConfig { feeds: vec![feed_config()], ..HookConfig::default() });

@@ -20,7 +20,7 @@ use wukong_util::log_limiter::LogLimiter;
 use wukong_util::sync::lock;
 
 /// The reason why a push service has not accepted a notification. No text contains the device's address.
-#[derive(Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum SendError {
     /// The target no longer exists.
     Expired,
@@ -31,6 +31,8 @@ pub(super) enum SendError {
     /// Like `Failed`, but the service needs fewer requests.
     Overloaded(String),
 }
+
+pub(super) type SendResult = Result<(), SendError>;
 
 #[derive(Default)]
 struct ServiceState {
@@ -49,13 +51,17 @@ pub(super) struct PushService {
     /// `None` for gorush.
     pub host: Option<WebPushHost>,
     pub client: Client,
+    /// The maximum number of notifications in one request.
+    pub batch_max: usize,
+    /// One permit per notification, so that a hung service holds few attempts.
     permits: Semaphore,
     state: Mutex<ServiceState>,
 }
 
 impl PushService {
     pub fn new(host: Option<WebPushHost>, client: Client, concurrency: usize) -> Self {
-        Self { host, client, permits: Semaphore::new(concurrency), state: Mutex::default() }
+        let batch_max = if host.is_some() { 1 } else { concurrency.div_ceil(2) };
+        Self { host, client, batch_max, permits: Semaphore::new(concurrency), state: Mutex::default() }
     }
 
     fn name(&self) -> String {
@@ -66,20 +72,20 @@ impl PushService {
         PushServiceStatus { host: self.name(), ..lock(&self.state).status.clone() }
     }
 
-    /// Returns `false` during a pause, and while all requests hang.
+    /// Returns `false` during a pause, and while hung requests leave no room for a full batch.
     pub fn is_available(&self) -> bool {
         let state = lock(&self.state);
         let is_recent = state.last_request_at.is_some_and(|at| at.elapsed() < SERVICE_WAIT);
         state.paused_at.is_none_or(|at| at.elapsed() >= SERVICE_PAUSE)
-            && (is_recent || self.permits.available_permits() > 0)
+            && (is_recent || self.permits.available_permits() >= self.batch_max)
     }
 
-    /// Returns the permit for one request, or `None` if the request must be retried later.
-    pub async fn acquire(&self) -> Option<SemaphorePermit<'_>> {
+    /// Returns the permits for a request with `count` notifications, or `None` if the request must be retried later.
+    pub async fn acquire(&self, count: usize) -> Option<SemaphorePermit<'_>> {
         if !self.is_available() {
             return None;
         }
-        let permit = timeout(SERVICE_WAIT, self.permits.acquire()).await.ok()?.ok()?;
+        let permit = timeout(SERVICE_WAIT, self.permits.acquire_many(count as u32)).await.ok()?.ok()?;
         lock(&self.state).last_request_at = Some(Instant::now());
         self.is_available().then_some(permit)
     }
@@ -103,7 +109,7 @@ impl PushService {
             let failure = if error.is_timeout() { SendError::Overloaded } else { SendError::Failed };
             failure(describe_error(&error.without_url()))
         })?;
-        let body = read_body(&mut response, RESPONSE_BYTES_MAX).await.unwrap_or_default();
+        let body = read_body(&mut response, RESPONSE_BYTES_MAX * self.batch_max).await.unwrap_or_default();
         let text = format!("status {}", response.status());
         match response.status().as_u16() {
             200..=299 => Ok(body),
@@ -116,7 +122,7 @@ impl PushService {
     }
 
     /// Records the result of a request for the user `uid`.
-    pub fn record(&self, uid: &Text, result: &Result<(), SendError>) {
+    pub fn record(&self, uid: &Text, result: &SendResult) {
         let mut state = lock(&self.state);
         state.status.failing = !matches!(result, Ok(()) | Err(SendError::Expired));
         match result {

@@ -2,7 +2,7 @@
 
 use super::content::Content;
 use super::limits::TTL_SECS;
-use super::service::{PushService, SendError};
+use super::service::{PushService, SendError, SendResult};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
@@ -80,7 +80,7 @@ impl VapidKey {
         contact: &str,
         target: &NotificationTarget,
         content: &Content,
-    ) -> Result<(), SendError> {
+    ) -> SendResult {
         let plaintext = json!(content).to_string().into_bytes();
         let body =
             parse_keys(&target.keys).and_then(|(auth, key)| web_push_native::encrypt(plaintext, &key, &auth).ok());
