@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use wukong_benches::counting::{CountingAllocator, count_allocs};
 use wukong_benches::world::{World, connect_pairs};
 use wukong_client::crypto::{KeyPair, Keys};
-use wukong_core::ids::{Epoch, Incarnation, NodeId, PeerProcess, Position, ShardId, SlotId, StoreId};
+use wukong_core::ids::{Epoch, Incarnation, NodeId, PeerProcess, Position, ShardId, ShardMap, SlotId, StoreId};
 use wukong_core::link::{self, Links, WIRE_VERSION};
 use wukong_core::raft::config::Replica;
 use wukong_core::raft::message::{Body, Entry, Envelope, Item, Message};
@@ -44,13 +44,14 @@ fn keys() -> Keys {
 fn bench_link() {
     let replica = |node: u16| Replica { node: NodeId(node), store: StoreId(u128::from(node)) };
     let links = |node: u16| {
-        let mut links = Links::new(replica(node), Incarnation(1), 7, 1, ShardId(0));
+        let mut links = Links::new(replica(node), Incarnation(1), 7, ShardMap::modulo(1), ShardId(0));
         let Replica { node, store } = replica(3 - node);
         links.on_link_up(PeerProcess {
             node,
             store,
             incarnation: Incarnation(1),
             shards: 1,
+            shard_period: 0,
             wire_version: WIRE_VERSION,
             link: 1,
         });

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use wukong_benches::counting::{AllocStats, count_allocs};
-use wukong_core::ids::{Epoch, Incarnation, NodeId, PeerProcess, Position, ShardId, SlotId, StoreId};
+use wukong_core::ids::{Epoch, Incarnation, NodeId, PeerProcess, Position, ShardId, ShardMap, SlotId, StoreId};
 use wukong_core::link::{Group, Item, Links, Output, WIRE_VERSION};
 use wukong_core::raft::config::Replica;
 use wukong_core::raft::message::{Body, Entry, Envelope, Fetch, Item as LogItem, Message};
@@ -32,13 +32,15 @@ struct NodePair {
 impl NodePair {
     fn new() -> Self {
         let ends = [1, 2].map(|node| {
-            let mut links = Links::new(replica(node), Incarnation(41), 0xFEED << 100 | 7, 1, ShardId(0));
+            let mut links =
+                Links::new(replica(node), Incarnation(41), 0xFEED << 100 | 7, ShardMap::modulo(1), ShardId(0));
             let Replica { node, store } = replica(3 - node);
             links.on_link_up(PeerProcess {
                 node,
                 store,
                 incarnation: Incarnation(41),
                 shards: 1,
+                shard_period: 0,
                 wire_version: WIRE_VERSION,
                 link: 1,
             });

@@ -299,7 +299,7 @@ impl Cluster {
 
     /// Starts an API call, unless the shard does not accept new work at the moment.
     pub fn call(&mut self, node: usize, request: ApiRequest) {
-        let shard = usize::from(request.target_shard(self.driver.config.slots, self.driver.config.shards).0);
+        let shard = usize::from(request.target_shard(self.driver.config.slots, self.driver.config.shard_map()).0);
         if self.shard(node, shard).wants_input() {
             let call = CallId(self.calls_started);
             self.calls_started += 1;

@@ -77,6 +77,8 @@ pub struct Hello {
     pub incarnation: u64,
     /// The sender's number of shards, from 1 to [`SHARDS_MAX`].
     pub shards: u8,
+    /// The sender hosts slot `s` on shard `(s + s / shard_period) mod shards`, or on `s mod shards` if this is 0.
+    pub shard_period: u8,
     /// The oldest wire version that the sender supports.
     pub wire_min: u16,
     /// The newest wire version that the sender supports. At least `wire_min`.
@@ -111,6 +113,7 @@ impl Hello {
             store_low,
             incarnation: self.incarnation,
             shards: u32::from(self.shards),
+            shard_period: u32::from(self.shard_period),
             wire_min: u32::from(self.wire_min),
             wire_max: u32::from(self.wire_max),
             class: u32::from(self.class),
@@ -143,6 +146,7 @@ impl Hello {
                 .ok()
                 .filter(|n| (1..=SHARDS_MAX).contains(n))
                 .ok_or(Malformed("shard count"))?,
+            shard_period: u8::try_from(m.shard_period).map_err(|_| Malformed("shard period"))?,
             wire_min: to_u16(m.wire_min)?,
             wire_max: to_u16(m.wire_max)?,
             class: u8::try_from(m.class).ok().filter(|n| *n < LINK_CLASSES).ok_or(Malformed("link class"))?,
@@ -351,6 +355,7 @@ mod tests {
             store: 7 << 64,
             incarnation: u64::MAX,
             shards: 16,
+            shard_period: 48,
             wire_min: 1,
             wire_max: 3,
             class: 2,

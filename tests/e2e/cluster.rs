@@ -304,6 +304,21 @@ fn assert_failover_metrics(survivor: &Server) {
     }
 }
 
+#[test]
+fn three_nodes_lead_on_all_of_three_shards() {
+    let cluster = Cluster::start(&Options::default().arg("--shards=3"));
+    let node = &cluster.nodes[0];
+    wait_until("the node to lead its share of the slots", || node.metric("slots_led") == 22);
+    let api = node.api();
+    for n in 0..60 {
+        let message = json!({"from_uid": "ann", "channel_id": format!("g{n}"), "channel_type": 2, "payload": "aGk="});
+        assert_eq!(api.post("/message/send", &message).status, 200);
+    }
+    for shard in 0..3 {
+        assert!(node.metric(&format!("link_records_out_total{{shard=\"{shard}\"}}")) > 0, "shard {shard}");
+    }
+}
+
 #[tokio::test]
 async fn users_chat_across_nodes_during_node_crash_and_restart() {
     let mut cluster = Cluster::start(&Options::default().arg("--shards=2"));

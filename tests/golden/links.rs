@@ -6,7 +6,7 @@ use bytes::Bytes;
 use std::sync::Arc;
 use wukong_api::api::{ApiRequest, ApiResponse};
 use wukong_api::ids::{
-    ChannelKey, Epoch, Incarnation, NodeId, PeerProcess, Position, ShardAddr, ShardId, SlotId, StoreId,
+    ChannelKey, Epoch, Incarnation, NodeId, PeerProcess, Position, ShardAddr, ShardId, ShardMap, SlotId, StoreId,
 };
 use wukong_api::raft::config::{Config, Replica};
 use wukong_api::raft::message::{
@@ -27,7 +27,7 @@ const RECEIVER: Replica = Replica { node: NodeId(2), store: StoreId((7 << 64) | 
 
 fn process(Replica { node, store }: Replica) -> PeerProcess {
     let incarnation = Incarnation(10 + u64::from(node.0));
-    PeerProcess { node, store, incarnation, shards: 1, wire_version: WIRE_VERSION, link: 9 }
+    PeerProcess { node, store, incarnation, shards: 1, shard_period: 0, wire_version: WIRE_VERSION, link: 9 }
 }
 
 fn frames(outputs: Vec<Output>) -> Vec<Bytes> {
@@ -40,7 +40,7 @@ fn frames(outputs: Vec<Output>) -> Vec<Bytes> {
 
 fn linked_pair() -> [Links; 2] {
     [(SENDER, RECEIVER), (RECEIVER, SENDER)].map(|(local, peer)| {
-        let mut links = Links::new(local, process(local).incarnation, CLUSTER, 1, ShardId(0));
+        let mut links = Links::new(local, process(local).incarnation, CLUSTER, ShardMap::modulo(1), ShardId(0));
         links.on_link_up(process(peer));
         links
     })
@@ -196,7 +196,7 @@ fn link_frames_match_golden_files() {
     suite.add("Hello", |s| {
         let hello = build! { s, Hello {
             cluster: CLUSTER, node: 1, store: SENDER.store.0, shards: 2, class: 3, wire_min: 4, wire_max: 5,
-            incarnation, link, settings, settings_revision, nonce,
+            shard_period: 0, incarnation, link, settings, settings_revision, nonce,
         }};
         assert_eq!(Hello::decode(&hello.encode()).as_ref(), Ok(&hello));
         hex(hello.encode())

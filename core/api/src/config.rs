@@ -15,7 +15,7 @@ pub use wukong_base::ids::access_rules::{AccessRules, HistoryVisibility};
 use alloc::string::String;
 use core::time::Duration;
 use serde::{Deserialize, Serialize};
-use wukong_base::ids::{ChannelKey, Incarnation, NodeId, ShardId, SlotId, StoreId, channel, shard_of};
+use wukong_base::ids::{ChannelKey, Incarnation, NodeId, ShardId, ShardMap, SlotId, StoreId, channel};
 use wukong_base::page_sizes::PageSizes;
 use wukong_proto::Text;
 use wukong_raft::config::Replica;
@@ -265,10 +265,16 @@ impl ShardConfig {
         }
     }
 
+    /// Returns the map by which this process assigns slots to its shards.
+    #[must_use]
+    pub fn shard_map(&self) -> ShardMap {
+        self.levels.shard_map(self.shards, self.topology.as_ref())
+    }
+
     /// Returns whether the slot exists and maps to this shard. This node need not have a replica of it.
     #[must_use]
     pub fn owns(&self, slot: SlotId) -> bool {
-        (slot.0 < self.slots || self.cluster_slot() == Some(slot)) && shard_of(slot, self.shards) == self.shard
+        (slot.0 < self.slots || self.cluster_slot() == Some(slot)) && self.shard_map().shard_of(slot) == self.shard
     }
 
     /// Returns the cluster slot, which replicates the cluster state, or `None` if there is no such slot.

@@ -12,7 +12,7 @@ use super::raft_link::{LinkBroken, LinkRoute, LocalEndpoint, RaftLink};
 use super::{FrameError, Group, Item, LinkCounters, Output};
 use alloc::vec::Vec;
 use bytes::{Bytes, BytesMut};
-use wukong_base::ids::{Incarnation, LinkClass, NodeId, PeerProcess, ShardId, SlotId, shard_of};
+use wukong_base::ids::{Incarnation, LinkClass, NodeId, PeerProcess, ShardId, ShardMap, SlotId};
 use wukong_base::map::BTreeMap;
 use wukong_base::time::Instant;
 use wukong_proto::peer::{Frame, decode_frame};
@@ -28,8 +28,8 @@ struct Peer {
     up: bool,
     /// The session number, incremented for each new link to this peer.
     session: u64,
-    /// The state for each remote shard, by shard number. If both nodes have the same number of shards, there is at most
-    /// one entry, because each slot then has the same shard number on both nodes.
+    /// The state for each remote shard, by shard number. If both nodes have the same shard map, there is at most one
+    /// entry, because each slot then has the same shard number on both nodes.
     links: BTreeMap<u8, RaftLink>,
 }
 
@@ -54,7 +54,7 @@ impl Peer {
 #[derive(Clone, Debug)]
 pub struct Links {
     local: LocalEndpoint,
-    shards: u8,
+    shard_map: ShardMap,
     peers: BTreeMap<NodeId, Peer>,
     /// The nodes whose links the next flush must reset.
     broken: Vec<NodeId>,
@@ -72,10 +72,10 @@ pub struct Links {
 }
 
 impl Links {
-    /// Creates the links of one shard, on a node that has `shards` shards. `local` and `incarnation` identify this
-    /// process, and `cluster` is the cluster id.
+    /// Creates the links of one shard, in a process that has the shard map `map`. `local` and `incarnation` identify
+    /// this process, and `cluster` is the cluster id.
     #[must_use]
-    pub fn new(local: Replica, incarnation: Incarnation, cluster: u128, shards: u8, shard: ShardId) -> Self {
+    pub fn new(local: Replica, incarnation: Incarnation, cluster: u128, map: ShardMap, shard: ShardId) -> Self {
         Self {
             local: LocalEndpoint {
                 replica: local,
@@ -85,7 +85,7 @@ impl Links {
                 feature_level: FIRST_LEVEL,
                 ack_window: limits::LINK_ACK_WINDOW,
             },
-            shards,
+            shard_map: map,
             peers: BTreeMap::new(),
             broken: Vec::new(),
             needs_flush: false,
@@ -168,7 +168,7 @@ impl Links {
             self.counters.dropped_foreign += 1;
             return;
         }
-        let shard = shard_of(slot, peer.process.shards);
+        let shard = peer.process.shard_map().shard_of(slot);
         let link = peer.links.entry(shard.0).or_insert_with(RaftLink::new);
         let route = LinkRoute { local: &self.local, peer: &peer.process, shard, session: peer.session };
         self.needs_flush = true;
@@ -348,9 +348,9 @@ impl Links {
     /// Removes the Raft messages for slots that belong to another shard of this node. Checks only `items[from..]`.
     fn drop_misrouted(&mut self, from: usize, items: &mut Vec<Item>) {
         let shard = self.local.shard;
-        let shards = self.shards;
+        let map = self.shard_map;
         let is_misrouted =
-            |item: &Item| matches!(item, Item::Group { group: Group::Slot(s), .. } if shard_of(*s, shards) != shard);
+            |item: &Item| matches!(item, Item::Group { group: Group::Slot(s), .. } if map.shard_of(*s) != shard);
         let dropped = items.extract_if(from.., |item| is_misrouted(item)).count();
         self.counters.frames_misrouted += u64::from(dropped > 0);
     }

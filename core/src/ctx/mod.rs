@@ -35,7 +35,7 @@ pub use waiters::RunQueue;
 use crate::clock::NodeClock;
 use crate::config::{BootInfo, ShardConfig};
 use crate::histograms::Histograms;
-use crate::ids::{Address, Incarnation, ShardAddr, ShardId, SlotId, StoreId};
+use crate::ids::{Address, Incarnation, ShardAddr, ShardId, ShardMap, SlotId, StoreId};
 use crate::instrument::Instruments;
 use crate::map::BTreeSet;
 use crate::observation::Observation;
@@ -62,6 +62,8 @@ pub struct Ctx {
     /// Incarnation of this process.
     pub incarnation: Incarnation,
     me: ShardAddr,
+    /// The value of [`ShardConfig::shard_map`], which never changes.
+    pub shard_map: ShardMap,
     /// The time of the input that is being handled. `now.wall` is the node's wall clock, not the system clock.
     pub now: Now,
     /// The reading of the system clock for the input that is being handled.
@@ -103,6 +105,7 @@ impl Ctx {
     pub fn new(config: ShardConfig, boot: BootInfo, now: Now, hash_seed: u64, jitter: RngStream) -> Self {
         Self {
             me: ShardAddr::new(config.node, boot.incarnation, config.shard),
+            shard_map: config.shard_map(),
             members: Members::boot(
                 config.topology.as_ref(),
                 Replica { node: config.node, store: boot.store },

@@ -5,7 +5,7 @@
 //! through that same shard, because that shard is known to have a link to the sender.
 
 use super::{Pusher, PusherRun};
-use crate::ids::{ShardAddr, shard_of};
+use crate::ids::ShardAddr;
 use crate::router::Router;
 use crate::shard_msg::{Push, SlotRecipients, Work, WorkClass};
 use crate::slot::Slots;
@@ -52,7 +52,7 @@ impl Relay {
 
 /// Returns the shard of this node that has the slot of `entry`.
 fn leader_shard(ctx: &Router, entry: &SlotRecipients) -> ShardAddr {
-    ctx.me().with_shard(shard_of(entry.slot, ctx.config.shards))
+    ctx.me().with_shard(ctx.shard_map.shard_of(entry.slot))
 }
 
 impl Pusher {

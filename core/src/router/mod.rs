@@ -130,7 +130,7 @@ impl Router {
             serving_number: 0,
             credit_flush_at: Instant::NEVER,
             loopback: VecDeque::new(),
-            links: Links::new(ctx.replica(), ctx.incarnation, config.cluster, config.shards, config.shard)
+            links: Links::new(ctx.replica(), ctx.incarnation, config.cluster, ctx.shard_map, config.shard)
                 .with_pause_bytes(config.link_pause_bytes)
                 .with_ack_window(config.link_ack_window),
             shard_links: ShardLinks::new(ctx.me(), config.shards, config.fragment_bytes_max),

@@ -7,7 +7,7 @@ use super::Shard;
 use crate::api::{ApiResponse, ChangeResponse};
 use crate::ctx::{Ctx, PersistWaiter};
 use crate::error::Refusal;
-use crate::ids::{CallId, Incarnation, LinkEnd, NodeId, shard_of};
+use crate::ids::{CallId, Incarnation, LinkEnd, NodeId};
 use crate::output::Output;
 use crate::shard_msg::Notification;
 
@@ -34,7 +34,7 @@ impl Shard {
             if let Some(cluster) = &mut self.cluster {
                 cluster.on_unsupported_level(level);
             } else if let Some(slot) = self.ctx.config.cluster_slot() {
-                let to = me.with_shard(shard_of(slot, self.ctx.config.shards));
+                let to = me.with_shard(self.ctx.shard_map.shard_of(slot));
                 self.ctx.notify(to, Notification::FeatureLevel(level));
             }
         } else if level > self.ctx.feature_level() {

@@ -8,7 +8,7 @@ use super::{Shard, limits};
 use crate::ids::{Incarnation, LinkEnd, NodeId, PeerProcess};
 use crate::map::BTreeMap;
 use crate::output::Output;
-use crate::shard_msg::store_check::{CheckEvent, CheckFrame};
+use crate::shard_msg::store_check::{CheckEvent, CheckFrame, LinkIdentity};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
@@ -29,7 +29,7 @@ pub(super) struct LinkGate {
     links: BTreeMap<NodeId, GatedLink>,
     /// The links that have passed the check and are not open yet. The result from shard 0 can arrive before this
     /// shard's `Input::PeerUp`.
-    passed: BTreeMap<NodeId, PeerProcess>,
+    passed: BTreeMap<NodeId, LinkIdentity>,
 }
 
 impl Shard {
@@ -112,7 +112,7 @@ impl Shard {
     fn open_link_if_passed(&mut self, node: NodeId) {
         let LinkGate { links, passed } = &mut self.link_gate;
         let members = &self.ctx.members;
-        let may_open = |peer: &PeerProcess| passed.get(&node) == Some(peer) && members.admits_link(peer);
+        let may_open = |peer: &PeerProcess| passed.get(&node) == Some(&(*peer).into()) && members.admits_link(peer);
         let Some(link) = links.get_mut(&node).filter(|link| !link.is_open && may_open(&link.peer)) else { return };
         passed.remove(&node);
         link.is_open = true;

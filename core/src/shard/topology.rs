@@ -4,7 +4,7 @@
 use super::{Shard, ShardTimer};
 use crate::cluster::controller::limits::CONTROLLER_TICK;
 use crate::ctx::TimerState;
-use crate::ids::{NodeId, PeerProcess, ShardAddr, ShardId, SlotId, shard_of};
+use crate::ids::{NodeId, PeerProcess, ShardAddr, ShardId, SlotId};
 use crate::output::Output;
 use crate::shard_msg::{Notification, ShardReport};
 use crate::status::MoveWait;
@@ -117,7 +117,7 @@ impl Shard {
     fn controller_addr(&self, node: NodeId) -> Option<ShardAddr> {
         let slot = self.ctx.config.cluster_slot()?;
         let peer = self.ctx.peer(node)?;
-        Some(ShardAddr::new(node, peer.incarnation, shard_of(slot, peer.shards)))
+        Some(ShardAddr::new(node, peer.incarnation, peer.shard_map().shard_of(slot)))
     }
 
     /// Sends the topology to `node`, if that node is linked and this shard has the controller.
@@ -163,7 +163,7 @@ impl Shard {
         let is_unfinished = topology.has_unfinished_work();
         let remote = topology.admitted_nodes().filter_map(|record| self.controller_addr(record.replica.node));
         let controllers: Vec<ShardAddr> =
-            remote.chain([self.ctx.me().with_shard(shard_of(slot, config.shards))]).collect();
+            remote.chain([self.ctx.me().with_shard(self.ctx.shard_map.shard_of(slot))]).collect();
         for to in controllers {
             self.ctx.notify(to, Notification::Report(report.clone()));
         }

@@ -16,6 +16,7 @@ mod error;
 mod members;
 mod plan;
 mod row;
+mod shard_balance;
 mod status;
 
 pub use advance::SlotMove;

@@ -4,7 +4,7 @@ use crate::node::{Node, Observer, SECOND};
 use bytes::{Bytes, BytesMut};
 use std::collections::BTreeMap;
 use wukong_core::api::{ApiRequest, ApiResponse, MessageSync, RequestSpec, ResponseData};
-use wukong_core::ids::{CallId, ConnId, shard_of, slot_of};
+use wukong_core::ids::{CallId, ConnId, slot_of};
 use wukong_core::{CloseCause, CloseReason, Input, Output, Transport};
 use wukong_proto::{
     Actor, Connect, Decoder, Flags, Frame, ReasonCode, Send, Setting, Text, encode_connect, encode_send,
@@ -175,7 +175,7 @@ impl Node<Clients> {
     /// Makes an API call on the shard that is responsible for it. Panics if the call does not complete immediately.
     pub fn call(&mut self, request: impl Into<ApiRequest>) -> ApiResponse {
         let request = request.into();
-        let shard = request.target_shard(self.config.slots, self.config.shards);
+        let shard = request.target_shard(self.config.slots, self.config.shard_map());
         self.call_on_shard(usize::from(shard.0), request).expect("the call must complete immediately")
     }
 
@@ -215,7 +215,7 @@ impl Node<Clients> {
 
     /// Returns the index of the shard that hosts the slot of `key`.
     pub fn shard_for_key(&self, key: &str) -> usize {
-        usize::from(shard_of(slot_of(key, self.config.slots), self.config.shards).0)
+        usize::from(self.config.shard_map().shard_of(slot_of(key, self.config.slots)).0)
     }
 
     /// Returns a uid that starts with `prefix` and whose slot is hosted by `shard`. That shard is then the user's

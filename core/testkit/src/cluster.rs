@@ -156,11 +156,13 @@ impl<O: Observer> Cluster<O> {
         }
         self.link_count += 1;
         for (n, peer) in [(a, b), (b, a)] {
+            let map = self.node(peer).config.shard_map();
             let peer = PeerProcess {
                 node: replica(peer).node,
                 store: self.stores[peer],
                 incarnation: Incarnation(self.incarnations[peer]),
-                shards: self.config.shards,
+                shards: map.shards,
+                shard_period: map.period,
                 wire_version: WIRE_VERSION,
                 link: self.link_count,
             };

@@ -343,6 +343,7 @@ fn sample_inputs() -> Vec<Input> {
                 store: StoreId(7 << 64),
                 incarnation: Incarnation(3),
                 shards: 16,
+                shard_period: 48,
                 wire_version: 1,
                 link: u64::MAX,
             },

@@ -93,7 +93,7 @@ fn send_command(n: &mut Node, shard: usize, prefix: &str, size: usize) -> Reason
     };
     // The list of recipients determines the sending shard.
     let mut requests = (0..).map(|i: u32| ApiRequest::from(command(i)));
-    let request = requests.find(|request| request.target_shard(n.config.slots, n.config.shards).0 == 0).unwrap();
+    let request = requests.find(|request| request.target_shard(n.config.slots, n.config.shard_map()).0 == 0).unwrap();
     match n.call_on_shard(0, request) {
         Some(ApiResponse::Sent(sent)) => sent.reason,
         other => panic!("{other:?}"),

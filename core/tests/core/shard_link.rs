@@ -38,6 +38,7 @@ fn peer_process(node: u16, link: u64) -> PeerProcess {
         store: StoreId(node.into()),
         incarnation: Incarnation(1),
         shards: 1,
+        shard_period: 0,
         wire_version: WIRE_VERSION,
         link,
     }

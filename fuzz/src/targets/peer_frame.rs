@@ -5,7 +5,7 @@
 //! decodes gets a valid header and is passed to `Links` two more times, with the sequence numbers 1 and 2.
 
 use bytes::Bytes;
-use wukong_core::ids::{Incarnation, NodeId, PeerProcess, ShardId, StoreId};
+use wukong_core::ids::{Incarnation, NodeId, PeerProcess, ShardId, ShardMap, StoreId};
 use wukong_core::link::{Links, WIRE_VERSION};
 use wukong_core::raft::config::Replica;
 use wukong_core::time::Instant;
@@ -31,12 +31,13 @@ pub fn run(input: &[u8]) {
 
 fn links() -> Links {
     let local = Replica { node: NodeId(2), store: StoreId(2) };
-    let mut links = Links::new(local, Incarnation(1), 0, 1, ShardId(0));
+    let mut links = Links::new(local, Incarnation(1), 0, ShardMap::modulo(1), ShardId(0));
     let peer = PeerProcess {
         node: PEER,
         store: StoreId(1),
         incarnation: Incarnation(1),
         shards: 1,
+        shard_period: 0,
         wire_version: WIRE_VERSION,
         link: 1,
     };

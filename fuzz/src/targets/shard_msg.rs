@@ -26,6 +26,7 @@ fn links(local: u16, remote: u16) -> ShardLinks {
         store: StoreId(1),
         incarnation,
         shards: 1,
+        shard_period: 0,
         wire_version: WIRE_VERSION,
         link: 1,
     });

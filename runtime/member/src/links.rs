@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use wukong_api::bootstrap::{ClusterJoinError, NodeInfo};
-use wukong_api::ids::{SlotId, shard_of};
 use wukong_api::state_machine::LifecycleState;
 use wukong_api::store::topology::Topology;
 use wukong_dir::DataDir;
@@ -32,6 +31,8 @@ pub struct Links {
     /// Closes all links when it is set to `true`.
     pub shutdown: watch::Sender<bool>,
     adopted_topologies: watch::Receiver<Option<Arc<Topology>>>,
+    /// The index of the shard that hosts the cluster slot.
+    cluster_shard: usize,
 }
 
 /// The inputs of [`Links::new`] that do not come from the bootstrap.
@@ -88,7 +89,8 @@ impl Links {
             },
         };
         let peers = Peers::new(config, inboxes.to_vec());
-        let inbox = for_cluster_slot(inboxes, topology.cluster_slot()).clone();
+        let cluster_shard = usize::from(local.shard_map.shard_of(topology.cluster_slot()).0);
+        let inbox = inboxes[cluster_shard].clone();
         let cluster = Arc::new(Cluster::new(ClusterParts {
             id: state.identity.cluster,
             info: NodeInfo { restore_epoch, ..info },
@@ -100,7 +102,7 @@ impl Links {
             rpc_transport,
             inbox,
         }));
-        (Self { peers, cluster, shutdown: watch::Sender::new(false), adopted_topologies }, incoming_rpcs)
+        (Self { peers, cluster, shutdown: watch::Sender::new(false), adopted_topologies, cluster_shard }, incoming_rpcs)
     }
 
     /// Waits until the node must leave its cluster, and returns the reason: its configuration conflicts with the stored
@@ -126,7 +128,7 @@ impl Links {
 
     /// Waits until the node's configuration conflicts with the stored cluster state, and returns the conflict.
     async fn wait_for_state_mismatch(&self, states: &[watch::Receiver<LifecycleState>]) -> ClusterJoinError {
-        let mut state = for_cluster_slot(states, self.cluster.topology().cluster_slot()).clone();
+        let mut state = states[self.cluster_shard].clone();
         while state.wait_for(|s| s.cluster_mismatch).await.is_ok() {
             if let Some(error) = self.cluster.cluster_report().await.and_then(|report| report.join_error) {
                 return error;
@@ -159,12 +161,6 @@ impl Links {
         }
         error
     }
-}
-
-/// Returns the element of `by_shard` for the shard that hosts `cluster_slot`, the additional slot that replicates the
-/// cluster's identity and shared settings.
-fn for_cluster_slot<T>(by_shard: &[T], cluster_slot: SlotId) -> &T {
-    &by_shard[usize::from(shard_of(cluster_slot, by_shard.len() as u8).0)]
 }
 
 /// Stores the latest topology that the shards have `adopted` in the data directory, and only then passes it to

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use wukong_api::api::{ApiRequest, ApiResponse, RequestSpec, ResponseData};
 use wukong_api::error::Refusal;
-use wukong_api::ids::ConnRef;
+use wukong_api::ids::{ConnRef, ShardMap};
 use wukong_api::impairment::HealthStatus;
 use wukong_api::state_machine::{DrainState, LifecycleState};
 use wukong_api::status::MemberState;
@@ -92,6 +92,8 @@ impl dyn ShardApi {
 pub struct Shards {
     /// Number of slots that channel ids and uids are hashed to.
     pub slots: u16,
+    /// The shard map of this process.
+    pub shard_map: ShardMap,
     /// The inbox of each shard, indexed by shard id.
     pub inboxes: Vec<Arc<Inbox>>,
     /// The lifecycle state of each shard, indexed by shard id.
@@ -101,8 +103,7 @@ pub struct Shards {
 #[deny(clippy::missing_trait_methods)]
 impl ShardApi for Shards {
     fn call(&self, request: ApiRequest) -> Result<oneshot::Receiver<ApiResponse>, Refusal> {
-        let shards = u8::try_from(self.inboxes.len()).unwrap_or(u8::MAX);
-        let shard = request.target_shard(self.slots, shards);
+        let shard = request.target_shard(self.slots, self.shard_map);
         let (reply_to, response) = oneshot::channel();
         self.inboxes[usize::from(shard.0)].push_call(PendingCall { request, reply_to })?;
         Ok(response)

@@ -182,12 +182,13 @@ pub(super) async fn start(
     storage.start_scrub(on_corruption).map_err(StartError::Threads)?;
     let storage = Arc::new(storage);
 
+    let shard_map = levels.shard_map(config.shards, topology.as_ref());
     let local = LocalProcess {
         cluster: identity.cluster.0,
         node: config.node_id,
         store: identity.store,
         incarnation,
-        shards: config.shards,
+        shard_map,
     };
     let peer_limits = PeerLimits {
         unauthenticated_max: file_budget.unauthenticated,
@@ -219,7 +220,7 @@ pub(super) async fn start(
 
     let state = LifecycleState { feature_level: levels.stored.max(levels.initial), ..LifecycleState::default() };
     let (state_senders, states): (Vec<_>, Vec<_>) = (0..shard_count).map(|_| watch::channel(state)).unzip();
-    let shards_handle = Arc::new(Shards { slots: SLOTS, inboxes: inboxes.clone(), states: states.clone() });
+    let shards_handle = Arc::new(Shards { slots: SLOTS, shard_map, inboxes: inboxes.clone(), states: states.clone() });
     // Register all hook receivers (search, webhooks and plugins) before the shards start. During crash recovery, a
     // shard recreates the pending hook events only for the receivers that it knew when it started.
     let (hub, hook_threads) = Hub::start(inboxes.clone(), timeouts.hook_recovery).map_err(StartError::Threads)?;

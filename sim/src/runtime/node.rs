@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use wukong_check::rng::Rng;
-use wukong_core::ids::{Incarnation, NodeId, ShardId, StoreId};
+use wukong_core::ids::{Incarnation, NodeId, ShardId, ShardMap, StoreId};
 use wukong_core::raft::config::Replica;
 use wukong_core::rng::Seed;
 use wukong_core::state_machine::{LifecycleState, StateMachine};
@@ -236,6 +236,10 @@ fn peers_config(cluster: &Cluster, index: usize, incarnation: u64, seed: [u8; 32
     let others = (0..cluster.hosts.len()).filter(|n| *n != index);
     let remote =
         |n: usize| RemotePeer { addr: SocketAddr::new(cluster.hosts[n].ip(), PEER_PORT).to_string(), store: None };
+    let shard_map = match &cluster.bridge {
+        Some(bridge) => bridge.with_world(|w| w.shard_config(index, 0).shard_map()),
+        None => ShardMap::modulo(host.shards),
+    };
     PeersConfig {
         admission: peers::Admission::default(),
         local: LocalProcess {
@@ -243,7 +247,7 @@ fn peers_config(cluster: &Cluster, index: usize, incarnation: u64, seed: [u8; 32
             node: cluster.replica(index).node,
             store: cluster.replica(index).store,
             incarnation: Incarnation(incarnation),
-            shards: host.shards,
+            shard_map,
         },
         secrets: peers::ClusterSecrets::new("secret of the world"),
         ordinal: index as u8,

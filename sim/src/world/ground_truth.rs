@@ -20,7 +20,7 @@ use wukong_check::history::{
     BACKEND, ChannelIx, Event as HistoryEvent, History, NodeSet, SendDefect, UserIx, ViolationFlags,
 };
 use wukong_core::ids::channel::SYSTEM_UID;
-use wukong_core::ids::{ChannelKey, ChannelNo, SlotId, shard_of, slot_of};
+use wukong_core::ids::{ChannelKey, ChannelNo, SlotId, slot_of};
 use wukong_core::shard_msg::{ShardMsg, Work};
 use wukong_core::store::keys::{self, table};
 use wukong_core::store::record::dedup_hash;
@@ -307,7 +307,7 @@ impl<M: SimStateMachine> World<M> {
                 if !self.history.exempts("FENCE: row repair", is_repair) {
                     self.check_fence(n, channel, slot, &record, batch);
                 }
-                self.replicas.watch(n, shard_of(slot, self.scenario.node.shards).0, channel);
+                self.replicas.watch(n, self.nodes[n].shard_map.shard_of(slot).0, channel);
             }
             _ if !may_be_stored => self
                 .record_event(HistoryEvent::PhantomRow { batch, reason: "a message that should have been rejected" }),

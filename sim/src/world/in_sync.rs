@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use wukong_check::clock::SEC;
 use wukong_check::history::NodeSet;
-use wukong_core::ids::{ChannelKey, SlotId, shard_of, slot_of};
+use wukong_core::ids::{ChannelKey, SlotId, slot_of};
 use wukong_core::store::keys::{self, table};
 use wukong_core::store::limits::UNCOUNTED_RUNS_MAX;
 use wukong_core::store::retention::SeqSet;
@@ -160,7 +160,7 @@ impl<M: SimStateMachine> World<M> {
     /// Returns whether node `n` has confirmed that `other` is in sync. Returns `None` unless `n` leads `slot` and is
     /// linked to the running process of `other`.
     fn is_reported_in_sync(&self, slot: SlotId, n: usize, other: usize) -> Option<bool> {
-        let shard = self.nodes[n].process.shards.get(usize::from(shard_of(slot, self.scenario.node.shards).0))?;
+        let shard = self.nodes[n].process.shards.get(usize::from(self.nodes[n].shard_map.shard_of(slot).0))?;
         let is_linked = self.is_up(other) && shard.linked_peers.contains(&(other, self.incarnation(other)));
         // A paused leader does not know that its successor has moved the replica away and back.
         let is_informed = !self.is_deletion_unknown_to(other, slot, n);
@@ -169,7 +169,7 @@ impl<M: SimStateMachine> World<M> {
 
     /// Returns the nodes that node `n`, the leader of `slot`, has confirmed to be in sync.
     fn confirmed_hosts(&self, slot: SlotId, n: usize) -> NodeSet {
-        let shard = &self.nodes[n].process.shards[usize::from(shard_of(slot, self.scenario.node.shards).0)];
+        let shard = &self.nodes[n].process.shards[usize::from(self.nodes[n].shard_map.shard_of(slot).0)];
         let confirmed = shard.machine.confirmed_in_sync(slot);
         let linked = shard.linked_peers.iter().map(|(host, _)| *host);
         linked.filter(|host| confirmed.contains(&self.node_replica(*host).node)).collect()

@@ -154,6 +154,7 @@ impl<M: SimStateMachine> World<M> {
             store: replica.store,
             incarnation: Incarnation(self.incarnation(remote)),
             shards: self.scenario.node.shards,
+            shard_period: self.nodes[remote].shard_map.period,
             wire_version: wukong_core::link::WIRE_VERSION,
             link: session,
         };

@@ -21,7 +21,7 @@ use wukong_check::history::Event as HistoryEvent;
 use wukong_check::scenario::fault::{CrashSurvival, Trigger};
 use wukong_check::scenario::phase::ProtocolPhase;
 use wukong_core::Counters;
-use wukong_core::ids::{ConnId, Incarnation, SlotId, shard_of};
+use wukong_core::ids::{ConnId, Incarnation, ShardMap, SlotId};
 use wukong_core::limits::DRAIN_STALL_MARGIN;
 use wukong_core::link::shard_msg::ShardLinkFault;
 use wukong_core::observation::Observation;
@@ -209,6 +209,8 @@ pub struct Node<M> {
     pub storage: Storage,
     /// The running process, or the previous one while the node is down.
     pub process: Process<M>,
+    /// The shard map of `process`.
+    pub(super) shard_map: ShardMap,
     /// The crash that is waiting for its trigger, if any.
     pub armed_crash: Option<ArmedCrash>,
     /// The `hang` fault that is waiting for its trigger, if any. This fault pauses the node. The values are the number
@@ -233,6 +235,7 @@ impl<M> Node<M> {
             has_started_with_wrong_time: false,
             storage: Storage::default(),
             process: Process::default(),
+            shard_map: ShardMap::default(),
             armed_crash: None,
             armed_hang: None,
             served_slots: Vec::new(),
@@ -246,7 +249,7 @@ impl<M: SimStateMachine> Node<M> {
     /// Returns `true` if the node is up, leads `slot` and serves requests for it.
     #[must_use]
     pub fn serves(&self, slot: SlotId) -> bool {
-        let sim_shard = self.process.shards.get(usize::from(shard_of(slot, self.process.shards.len() as u8).0));
+        let sim_shard = self.process.shards.get(usize::from(self.shard_map.shard_of(slot).0));
         self.process.up && sim_shard.is_some_and(|s| s.machine.leads_slot(slot))
     }
 }
@@ -306,6 +309,7 @@ impl<M: SimStateMachine> World<M> {
         let incarnation = self.nodes[n].process.incarnation + 1;
         self.load_cached_topology(n);
         self.choose_version(n);
+        self.record_shard_map(n);
         self.nodes[n].clock.restart(self.now);
         let now = self.nodes[n].clock.now(self.now);
         let shard_count = self.scenario.node.shards;

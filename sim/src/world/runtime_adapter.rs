@@ -16,7 +16,7 @@ use wukong_check::scenario::fault::Trigger;
 use wukong_core::Counters;
 use wukong_core::api::ApiRequest;
 use wukong_core::error::BootError;
-use wukong_core::ids::{CallId, ChannelKey, ConnId, SlotId, shard_of};
+use wukong_core::ids::{CallId, ChannelKey, ConnId, SlotId};
 use wukong_core::output::Frames;
 use wukong_core::rng::Seed;
 use wukong_core::time::{Instant, Now};
@@ -331,8 +331,8 @@ impl World<ShardMirror> {
     /// runs the checks that follow a turn.
     pub fn update_mirror(&mut self, n: usize, shard: u8, real_shard: &Shard) {
         let slots = self.scenario.node.slots;
-        let shards = self.scenario.node.shards;
-        let is_own_slot = |slot: SlotId| shard_of(slot, shards).0 == shard;
+        let map = self.nodes[n].shard_map;
+        let is_own_slot = |slot: SlotId| map.shard_of(slot).0 == shard;
         let served_slots =
             (0..slots).map(SlotId).filter(|s| is_own_slot(*s) && SimStateMachine::leads_slot(real_shard, *s)).collect();
         // Until the final reads at the end of the run have succeeded, the checks need the status of only those channel

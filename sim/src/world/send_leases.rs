@@ -8,16 +8,16 @@ use super::World;
 use crate::state_machine::SimStateMachine;
 use std::collections::BTreeMap;
 use wukong_core::config::ShardTimeouts;
-use wukong_core::ids::{ShardAddr, ShardId, shard_of, slot_of};
+use wukong_core::ids::{ShardAddr, SlotId, slot_of};
 use wukong_core::router_limits::LEASE_DURATION;
 use wukong_core::shard_msg::{SendEvent, ShardMsg, ShardResponse, Work};
 use wukong_core::time::Instant;
 
-/// The latest expiry time of the granted leases on the holder's clock, by holder and by the ID of the granting shard.
+/// The latest expiry time of the granted leases on the holder's clock, by holder and by slot.
 ///
 /// The key omits the granting node, because a SEND does not show which node its shard regarded as the leader.
 #[derive(Debug, Default)]
-pub(super) struct GrantedLeases(BTreeMap<(ShardAddr, ShardId), Instant>);
+pub(super) struct GrantedLeases(BTreeMap<(ShardAddr, SlotId), Instant>);
 
 impl<M: SimStateMachine> World<M> {
     /// Records `msg` if it grants a lease to the shard `to`, and checks it if it forwards a client's SEND. Does nothing
@@ -26,8 +26,11 @@ impl<M: SimStateMachine> World<M> {
         match msg {
             _ if self.runtime.is_some() => {}
             ShardMsg::Response(ShardResponse::Lease { from, sent_at }) => {
-                let expires_at = self.granted_leases.0.entry((to, from.id())).or_insert(Instant(0));
-                *expires_at = (*expires_at).max(Instant(*sent_at) + LEASE_DURATION);
+                let map = self.nodes[self.host_at(*from)].shard_map;
+                for slot in (0..self.scenario.node.slots).map(SlotId).filter(|slot| map.shard_of(*slot) == from.id()) {
+                    let expires_at = self.granted_leases.0.entry((to, slot)).or_insert(Instant(0));
+                    *expires_at = (*expires_at).max(Instant(*sent_at) + LEASE_DURATION);
+                }
             }
             ShardMsg::Work(Work::ChannelSend(send)) if send.conn.id.call().is_none() => self.check_sender_lease(send),
             _ => {}
@@ -38,15 +41,15 @@ impl<M: SimStateMachine> World<M> {
         let holder = send.conn.shard;
         let slot = slot_of(&send.from_uid, self.scenario.node.slots);
         let n = self.host_at(holder);
-        let grantor = shard_of(slot, self.scenario.node.shards);
-        let expires_at = self.granted_leases.0.get(&(holder, grantor));
+        let expires_at = self.granted_leases.0.get(&(holder, slot));
         // The deadline is at most the SEND timeout after the arrival, on the holder's clock.
         if expires_at.is_some_and(|at| *at + ShardTimeouts::default().send > send.deadline) {
             return;
         }
         // A shard grants its own lease without any output.
         let has_led = || self.history.leader_changes_of(slot.0).any(|(_, node, _)| usize::from(node) == n);
-        if holder.id() == grantor && (self.nodes.len() == 1 || self.nodes[n].serves(slot) || has_led()) {
+        let is_own_slot = holder.id() == self.nodes[n].shard_map.shard_of(slot);
+        if is_own_slot && (self.nodes.len() == 1 || self.nodes[n].serves(slot) || has_led()) {
             return;
         }
         let shard = holder.id();

@@ -33,6 +33,16 @@ impl<M: SimStateMachine> World<M> {
         Seed { keys: keys.bytes32(), jitter: jitter.bytes32() }
     }
 
+    /// Records the shard map of the next process of node `n`.
+    pub(super) fn record_shard_map(&mut self, n: usize) {
+        let map = self.shard_config(n, 0).shard_map();
+        if self.running_nodes().into_iter().any(|other| self.nodes[other].shard_map != map) {
+            self.coverage.hit("nodes with different shard maps");
+        }
+        self.nodes[n].shard_map = map;
+        self.history.cluster.shard_maps.push((self.now, n as u8, map));
+    }
+
     /// Builds the configuration of one shard of node `n` from the scenario.
     pub fn shard_config(&self, n: usize, shard: u8) -> ShardConfig {
         let node = &self.scenario.node;

@@ -11,7 +11,7 @@ use wukong_check::clock::SEC;
 use wukong_check::scenario::Scenario;
 use wukong_check::scenario::fault::Target;
 use wukong_check::scenario::phase::{ProtocolPhase, Role};
-use wukong_core::ids::{SlotId, shard_of};
+use wukong_core::ids::SlotId;
 use wukong_core::observation::ShardMsgTrace;
 use wukong_core::shard_msg::{Notification, ShardMsg, ShardRequest, ShardResponse};
 use wukong_core::store::keys::{self, table};
@@ -77,7 +77,7 @@ impl<M: SimStateMachine> World<M> {
             ProtocolPhase::LogTruncation | ProtocolPhase::SnapshotInstalled => self.schedule_quorum_checks(slot),
             _ => {}
         }
-        let shard = shard_of(slot, self.scenario.node.shards).0;
+        let shard = self.nodes[n].shard_map.shard_of(slot).0;
         self.start_waiting_faults(phase, PhaseSite { node: n, shard, slot: Some(slot), peer });
     }
 
@@ -146,7 +146,7 @@ impl<M: SimStateMachine> World<M> {
     /// Returns the newest leader of `slot`, unless the slot's shard is paused or all links of the node are partitioned.
     pub(super) fn working_leader(&self, slot: SlotId) -> Option<usize> {
         let n = self.newest_leader(slot)?;
-        let shard = &self.nodes[n].process.shards[usize::from(shard_of(slot, self.scenario.node.shards).0)];
+        let shard = &self.nodes[n].process.shards[usize::from(self.nodes[n].shard_map.shard_of(slot).0)];
         let mut links = self.node_links.iter().filter(|link| link.endpoints.contains(&n));
         let is_linked = self.nodes.len() == 1 || links.any(|link| !link.is_partitioned());
         (is_linked && shard.paused_until <= self.now).then_some(n)

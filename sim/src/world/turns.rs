@@ -30,7 +30,7 @@ impl<M: SimStateMachine> World<M> {
     /// Delivers an API call to the shard of node `n` that handles it.
     pub(super) fn deliver_call(&mut self, n: usize, call: CallId, request: ApiRequest) {
         self.log_event(format_args!("call {call} at n{n}: {request:?}"));
-        let shard = request.target_shard(self.scenario.node.slots, self.scenario.node.shards).0;
+        let shard = request.target_shard(self.scenario.node.slots, self.nodes[n].shard_map).0;
         self.deliver_input(n, shard, Input::Call { call, request });
     }
 

@@ -3,7 +3,7 @@
 use super::{ApiRequest, ApiResponse};
 use crate::limits;
 use wukong_base::error::Refusal;
-use wukong_base::ids::{ShardId, SlotId, access, channel, shard_of, slot_of};
+use wukong_base::ids::{ShardId, ShardMap, SlotId, access, channel, slot_of};
 use wukong_proto::Text;
 
 /// The result of validating a request. The error is [`Refusal::Invalid`] for the first invalid field.
@@ -163,14 +163,14 @@ pub(super) const fn local(target: Target<'_>) -> Properties<'_> {
 }
 
 impl ApiRequest {
-    /// Returns the shard of this node that must receive the request. `slots` is the total number of slots, and `shards`
-    /// is the number of shards on this node. If another node leads the request's slot, the returned shard forwards the
-    /// request to that leader.
+    /// Returns the shard of this node that must receive the request. `slots` is the total number of slots, and `map` is
+    /// the shard map of this process. If another node leads the request's slot, the returned shard forwards the request
+    /// to that leader.
     #[must_use]
-    pub fn target_shard(&self, slots: u16, shards: u8) -> ShardId {
+    pub fn target_shard(&self, slots: u16, map: ShardMap) -> ShardId {
         match self.properties().target {
-            Target::Shard(shard) => ShardId(shard.0 % shards.max(1)),
-            target => shard_of(target.slot(slots), shards),
+            Target::Shard(shard) => ShardId(shard.0 % map.shards.max(1)),
+            target => map.shard_of(target.slot(slots)),
         }
     }
 

@@ -8,7 +8,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use wukong_base::ids::{Incarnation, NodeId, PeerProcess};
+use wukong_base::ids::{Incarnation, NodeId, PeerProcess, StoreId};
 use wukong_proto::peer::{FRAME_FORMAT, FRAME_HEADER_BYTES};
 use wukong_store::topology::Topology;
 use wukong_store::versions::StoreVersion;
@@ -64,13 +64,31 @@ impl CheckFrame {
     }
 }
 
+/// The fields of a [`PeerProcess`] that tell its link apart from all others. The encoding is that of feature level 1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LinkIdentity {
+    /// The node id of the peer.
+    pub node: NodeId,
+    store: StoreId,
+    incarnation: Incarnation,
+    shards: u8,
+    wire_version: u16,
+    link: u64,
+}
+
+impl From<PeerProcess> for LinkIdentity {
+    fn from(PeerProcess { node, store, incarnation, shards, wire_version, link, .. }: PeerProcess) -> Self {
+        Self { node, store, incarnation, shards, wire_version, link }
+    }
+}
+
 /// A message of the store check between the shards of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CheckEvent {
     /// The sending shard has written data. Sent to shard 0.
     Written,
     /// The stores at both ends of this link have passed, so the link may open. Sent by shard 0.
-    Passed(PeerProcess),
+    Passed(LinkIdentity),
     /// One of the stores at the ends of the link to this node is an older copy, so the link must close. Sent by
     /// shard 0.
     Failed(NodeId),

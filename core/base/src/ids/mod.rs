@@ -10,10 +10,12 @@ pub mod channel_type;
 pub mod content_rules;
 mod hook;
 pub mod kind;
+mod shard_map;
 mod slot_set;
 
 pub use addr::ShardAddr;
 pub use hook::{DeadLetterId, Feed, FeedKind, HookId, Receiver};
+pub use shard_map::ShardMap;
 pub use slot_set::SlotSet;
 
 use core::fmt;
@@ -48,8 +50,10 @@ pub struct PeerProcess {
     pub store: StoreId,
     /// The incarnation of the peer's process.
     pub incarnation: Incarnation,
-    /// The peer's shard count. On the peer, a slot belongs to shard `slot mod shards`.
+    /// The peer's shard count.
     pub shards: u8,
+    /// The [`ShardMap::period`] of the peer.
+    pub shard_period: u8,
     /// The wire protocol version that both ends agreed on.
     pub wire_version: u16,
     /// The id of this link. Both ends see the same id, and each new link between the two processes gets a different
@@ -58,6 +62,12 @@ pub struct PeerProcess {
 }
 
 impl PeerProcess {
+    /// Returns the map by which the peer assigns slots to its shards.
+    #[must_use]
+    pub const fn shard_map(&self) -> ShardMap {
+        ShardMap { shards: self.shards, period: self.shard_period }
+    }
+
     /// Returns the addresses of all shards of the peer.
     pub fn addrs(self) -> impl Iterator<Item = ShardAddr> {
         (0..self.shards).map(move |shard| ShardAddr::new(self.node, self.incarnation, ShardId(shard)))
@@ -226,10 +236,4 @@ pub fn slot_of(key: impl AsRef<[u8]>, slots: u16) -> SlotId {
     let key = key.as_ref();
     let crc = crc32fast::hash(key.strip_suffix(b"____cmd").unwrap_or(key));
     SlotId((crc % u32::from(slots.max(1))) as u16)
-}
-
-/// Returns the shard that hosts `slot` on a node with `shards` shards.
-#[must_use]
-pub fn shard_of(slot: SlotId, shards: u8) -> ShardId {
-    ShardId((slot.0 % u16::from(shards.max(1))) as u8)
 }

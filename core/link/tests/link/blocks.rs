@@ -6,7 +6,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::Index;
 use std::collections::BTreeMap;
-use wukong_api::ids::{ChannelKey, Epoch, Incarnation, NodeId, Position, ShardId, SlotId};
+use wukong_api::ids::{ChannelKey, Epoch, Incarnation, NodeId, Position, ShardId, ShardMap, SlotId};
 use wukong_api::raft::message::{Body, Entry, Envelope, Fetch, Item as LogItem, Message};
 use wukong_api::raft::steady::{Ack, Append, Header};
 use wukong_api::time::Instant;
@@ -260,7 +260,7 @@ impl World {
         *self.incarnations.entry(node).or_default() += 1;
         for (i, (_, shard)) in SHARDS.into_iter().enumerate().filter(|(_, shard)| shard.0 == node) {
             let incarnation = Incarnation(self.incarnations[&node]);
-            let links = Links::new(replica(node), incarnation, CLUSTER, node.0 as u8, ShardId(shard));
+            let links = Links::new(replica(node), incarnation, CLUSTER, ShardMap::modulo(node.0 as u8), ShardId(shard));
             self.links.insert(i, links.with_ack_window(self.window));
             self.reconnect(i);
         }

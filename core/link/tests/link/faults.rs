@@ -12,7 +12,7 @@ use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
-use wukong_api::ids::{Epoch, Incarnation, NodeId, Position, ShardId, SlotId};
+use wukong_api::ids::{Epoch, Incarnation, NodeId, Position, ShardId, ShardMap, SlotId};
 use wukong_api::raft::message::{Envelope, Fetch, Message};
 use wukong_api::time::Instant;
 use wukong_link::{Group, Item, Links, Output};
@@ -98,7 +98,7 @@ const fn other(node: NodeId) -> NodeId {
 
 impl Node {
     fn new(node: NodeId, incarnation: u64) -> Self {
-        let links = Links::new(replica(node), Incarnation(incarnation), CLUSTER, 1, ShardId(0));
+        let links = Links::new(replica(node), Incarnation(incarnation), CLUSTER, ShardMap::modulo(1), ShardId(0));
         Self { links, incarnation, rows: [(0, 0); SLOTS as usize], ctx: 0 }
     }
 }

@@ -1,7 +1,7 @@
 //! Test fixture: two linked nodes, A and B, with one shard each.
 
 use bytes::Bytes;
-use wukong_api::ids::{Epoch, Incarnation, LinkClass, NodeId, PeerProcess, ShardId, SlotId, StoreId};
+use wukong_api::ids::{Epoch, Incarnation, LinkClass, NodeId, PeerProcess, ShardId, ShardMap, SlotId, StoreId};
 use wukong_api::raft::config::Replica;
 use wukong_api::raft::message::{Envelope, Fetch, Message};
 use wukong_api::time::Instant;
@@ -19,11 +19,19 @@ pub fn replica(node: NodeId) -> Replica {
 
 pub fn process(node: NodeId, incarnation: u64, shards: u8) -> PeerProcess {
     let Replica { node, store } = replica(node);
-    PeerProcess { node, store, incarnation: Incarnation(incarnation), shards, wire_version: WIRE_VERSION, link: 1 }
+    PeerProcess {
+        node,
+        store,
+        incarnation: Incarnation(incarnation),
+        shards,
+        shard_period: 0,
+        wire_version: WIRE_VERSION,
+        link: 1,
+    }
 }
 
 pub fn links(node: NodeId, incarnation: u64) -> Links {
-    Links::new(replica(node), Incarnation(incarnation), CLUSTER, 1, ShardId(0))
+    Links::new(replica(node), Incarnation(incarnation), CLUSTER, ShardMap::modulo(1), ShardId(0))
 }
 
 /// Wraps `message` in an envelope from the node `from` (incarnation 1) to the other node.

@@ -15,7 +15,7 @@ use super::pair::{
     A, B, CLUSTER, MS, Pair, chunk, envelope, fetch, frames, group_item, heartbeat, links, process, replica,
 };
 use bytes::{BufMut, Bytes, BytesMut};
-use wukong_api::ids::{ChannelKey, Epoch, Incarnation, LinkClass, Position, ShardId, SlotId, StoreId};
+use wukong_api::ids::{ChannelKey, Epoch, Incarnation, LinkClass, Position, ShardId, ShardMap, SlotId, StoreId};
 use wukong_api::limits;
 use wukong_api::raft::config::Replica;
 use wukong_api::raft::message::{Body, Entry, Item as LogItem, Message};
@@ -126,7 +126,7 @@ fn misaddressed_and_stale_frames_are_dropped_and_counted() {
     let frame = pair.frames_of_a().remove(0).1;
     let mut received = Vec::new();
 
-    let mut other_cluster = Links::new(replica(B), Incarnation(1), CLUSTER + 1, 1, ShardId(0));
+    let mut other_cluster = Links::new(replica(B), Incarnation(1), CLUSTER + 1, ShardMap::modulo(1), ShardId(0));
     other_cluster.on_link_up(process(A, 1, 1));
     other_cluster
         .receive(A, Incarnation(1), &frame, &mut received)
@@ -145,7 +145,7 @@ fn misaddressed_and_stale_frames_are_dropped_and_counted() {
         .expect("the frame should be dropped without an error");
     let mut unlinked = links(B, 1);
     unlinked.receive(A, Incarnation(1), &frame, &mut received).expect("the frame should be dropped without an error");
-    let mut other_shard = Links::new(replica(B), Incarnation(1), CLUSTER, 2, ShardId(1));
+    let mut other_shard = Links::new(replica(B), Incarnation(1), CLUSTER, ShardMap::modulo(2), ShardId(1));
     other_shard.on_link_up(process(A, 1, 1));
     other_shard
         .receive(A, Incarnation(1), &frame, &mut received)

@@ -28,7 +28,7 @@ use crate::channel::replica::start_head_load;
 use crate::channel::{Channel, ChannelLoad, ChannelTimer, Channels};
 use crate::ctx::{Ctx, TimerState};
 use crate::error::Refusal;
-use crate::ids::{ChannelKey, ShardAddr, SlotId, channel, shard_of};
+use crate::ids::{ChannelKey, ShardAddr, SlotId, channel};
 use crate::instrument::{SimOnly, Site, is_quorum};
 use crate::map::BTreeMap;
 use crate::raft::config::{Config, Replica};
@@ -164,7 +164,7 @@ pub(super) fn config_version(slots: &Slots, slot: SlotId) -> u64 {
 /// the node's store (data directory) is no longer the one that `voter` names.
 pub(in crate::channel) fn voter_shard(ctx: &Router, voter: Replica, slot: SlotId) -> Option<ShardAddr> {
     let peer = ctx.peer(voter.node).filter(|peer| peer.store == voter.store)?;
-    Some(ctx.linked_process(voter.node)?.with_shard(shard_of(slot, peer.shards)))
+    Some(ctx.linked_process(voter.node)?.with_shard(peer.shard_map().shard_of(slot)))
 }
 
 impl Channels {

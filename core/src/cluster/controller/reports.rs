@@ -1,7 +1,7 @@
 //! Collects the links and the reports of all nodes into [`ClusterConditions`].
 
 use super::limits;
-use crate::ids::{ShardAddr, ShardId, SlotId};
+use crate::ids::{ShardAddr, ShardId, ShardMap, SlotId};
 use crate::map::BTreeMap;
 use crate::raft::config::Replica;
 use crate::router::Router;
@@ -17,8 +17,8 @@ struct StoreReports {
     space_low_since: Option<Instant>,
     /// The time at which the store, which is leaving, counts as drained even if it still has clients.
     drain_deadline: Option<Instant>,
-    /// The number of shards of the linked process.
-    shard_count: u8,
+    /// The shard map of the linked process.
+    shard_map: Option<ShardMap>,
     /// The latest report of each shard of the linked process.
     shards: BTreeMap<ShardId, ShardReport>,
 }
@@ -37,8 +37,12 @@ impl StoreReports {
         self.shards.values().find_map(|report| report.node.as_ref())
     }
 
+    fn shard_count(&self) -> usize {
+        self.shard_map.map_or(0, |map| map.shards.into())
+    }
+
     fn condition(&self, topology: &Topology, now: Instant) -> NodeCondition {
-        let has_no_clients = self.shards.values().filter(|r| r.is_drained).count() >= usize::from(self.shard_count);
+        let has_no_clients = self.shards.values().filter(|r| r.is_drained).count() >= self.shard_count();
         let deleted_slots = self.shards.values().flat_map(|report| {
             // A slot can leave a store twice. A report from before the current target may be about the first time.
             let is_current = move |slot: &SlotId| {
@@ -50,6 +54,7 @@ impl StoreReports {
             unlinked_for: self.unlinked_since.map(|since| now.since(since)),
             space_low_for: self.space_low_since.map_or(Duration::ZERO, |since| now.since(since)),
             report: self.node_report().cloned(),
+            shard_map: self.shard_map.unwrap_or_default(),
             is_drained: self
                 .drain_deadline
                 .is_some_and(|deadline| (self.unlinked_since.is_none() && has_no_clients) || deadline <= now),
@@ -68,13 +73,12 @@ impl Reports {
             let store = record.replica;
             let reports = self.0.entry(record.replica).or_default();
             let peer = ctx.peer(store.node).filter(|peer| peer.store == store.store);
-            let shard_count = if store == ctx.replica() { Some(ctx.config.shards) } else { peer.map(|p| p.shards) };
-            reports.shard_count = shard_count.unwrap_or(0);
-            if shard_count.is_none() {
+            reports.shard_map = if store == ctx.replica() { Some(ctx.shard_map) } else { peer.map(|p| p.shard_map()) };
+            if reports.shard_map.is_none() {
                 reports.shards.clear();
                 reports.space_low_since = None;
             }
-            track(&mut reports.unlinked_since, shard_count.is_none(), ctx.now.mono);
+            track(&mut reports.unlinked_since, reports.shard_map.is_none(), ctx.now.mono);
             let deadline =
                 reports.drain_deadline.unwrap_or(ctx.now.mono + ctx.config.drain_time + limits::DRAIN_MARGIN);
             reports.drain_deadline = (record.state == NodeState::Leaving).then_some(deadline);
@@ -109,9 +113,9 @@ impl Reports {
 
     /// Returns whether all shards of all linked stores have reported that they use `level`.
     pub fn have_reached_level(&self, level: u16) -> bool {
-        self.0.values().all(|store| {
-            store.shards.values().filter(|r| r.feature_level >= level).count() >= usize::from(store.shard_count)
-        })
+        self.0
+            .values()
+            .all(|store| store.shards.values().filter(|r| r.feature_level >= level).count() >= store.shard_count())
     }
 
     /// Returns the conditions at the time `now`.

@@ -282,7 +282,7 @@ impl StoreCheck {
             if link.has_peer_passed && !core::mem::replace(&mut link.is_open, true) {
                 // The peer may depend on any earlier write from now on.
                 self.should_advance = true;
-                notify_shards(ctx, CheckEvent::Passed(link.peer));
+                notify_shards(ctx, CheckEvent::Passed(link.peer.into()));
             }
         }
     }

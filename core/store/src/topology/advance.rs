@@ -33,6 +33,7 @@ impl Topology {
         if self.version > 0 {
             next.plan_balance(conditions);
         }
+        next.plan_shard_balance(conditions);
         next.update_learners();
         self.unless_equal(next)
     }

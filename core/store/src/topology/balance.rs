@@ -67,6 +67,7 @@ impl Topology {
         can_receive: impl Fn(Replica) -> bool,
     ) -> Option<VoterSwap> {
         let counts = self.replica_counts();
+        let shard_counts = self.shard_replica_counts(conditions);
         let mut swaps = Vec::new();
         // A single replica that waits for two more nodes stays. If it moved, the cluster would depend on two nodes.
         let may_move = |p: &SlotPlacement| !p.is_pinned && (p.target.voters.len() > 1 || self.replication_factor == 1);
@@ -80,8 +81,12 @@ impl Topology {
                     let zone_gain = self.count_in_zone(from, &others).checked_sub(self.count_in_zone(to, &others));
                     let count_gap = counts.get(from) as isize - counts.get(to) as isize;
                     if zone_gain.is_some_and(|gain| gain > 0 || (count_gap >= 2 && slot != self.cluster_slot())) {
-                        // On a tie, keep the preferred leader, which saves a leadership transfer.
-                        swaps.push(((Reverse(zone_gain), Reverse(count_gap), position == 0), slot, position, to));
+                        // On a tie, keep the preferred leader, which saves a leadership transfer. Then even out the
+                        // shards, because a shard can lead only the slots of which it has a replica.
+                        let shard_count = |store| shard_counts.get(conditions.shard_of(store, slot)) as isize;
+                        let shard_gap = shard_count(from) - shard_count(to);
+                        let rank = (Reverse(zone_gain), Reverse(count_gap), position == 0, Reverse(shard_gap));
+                        swaps.push((rank, slot, position, to));
                     }
                 }
             }

@@ -6,7 +6,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 use serde::{Deserialize, Serialize};
-use wukong_base::ids::SlotId;
+use wukong_base::ids::{ShardMap, SlotId};
 use wukong_base::map::BTreeMap;
 use wukong_base::replica::Replica;
 
@@ -40,6 +40,8 @@ pub struct NodeCondition {
     pub space_low_for: Duration,
     /// The latest report of the linked process, or `None` if there is none.
     pub report: Option<NodeReport>,
+    /// The shard map of the linked process. Without a link, it has one shard.
+    pub shard_map: ShardMap,
     /// Whether the node is leaving, and has no clients or has had enough time to close their connections.
     pub is_drained: bool,
     /// The slots in which the store is obsolete, and whose replica it has deleted.

@@ -24,20 +24,24 @@ enum VoterRank {
     Retired,
 }
 
-/// A number of slots per store.
-#[derive(Default)]
-pub(super) struct SlotCounts(BTreeMap<Replica, usize>);
+/// A number of slots per store, or per shard of a store.
+pub(super) struct SlotCounts<K = Replica>(BTreeMap<K, usize>);
 
-impl SlotCounts {
-    pub fn get(&self, store: Replica) -> usize {
-        self.0.get(&store).copied().unwrap_or(0)
+impl<K: Ord + Copy> SlotCounts<K> {
+    pub fn get(&self, key: K) -> usize {
+        self.0.get(&key).copied().unwrap_or(0)
+    }
+
+    /// Returns the keys that have at least one slot.
+    pub fn keys(&self) -> impl Iterator<Item = K> {
+        self.0.keys().copied()
     }
 }
 
-impl FromIterator<Replica> for SlotCounts {
-    fn from_iter<I: IntoIterator<Item = Replica>>(stores: I) -> Self {
-        let mut counts = Self::default();
-        stores.into_iter().for_each(|store| *counts.0.entry(store).or_default() += 1);
+impl<K: Ord> FromIterator<K> for SlotCounts<K> {
+    fn from_iter<I: IntoIterator<Item = K>>(keys: I) -> Self {
+        let mut counts = Self(BTreeMap::new());
+        keys.into_iter().for_each(|key| *counts.0.entry(key).or_default() += 1);
         counts
     }
 }
@@ -198,13 +202,15 @@ impl Topology {
         pool.extend(candidates.map(|store| (VoterRank::Candidate, store)));
         let available = pool.iter().filter(|(rank, _)| *rank <= VoterRank::Candidate).count();
         let counts = self.replica_counts();
+        let shard_counts = self.shard_replica_counts(conditions);
         let mut chosen = Vec::new();
         for _ in 0..self.voter_count(slot, current.len(), available) {
             let (_, best) = pool.iter().copied().min_by_key(|(rank, store)| {
                 let is_live = self.is_live(*store, conditions);
                 let has_replica = placement.holders.contains(store);
                 let is_corrupt = self.state_of(*store) == Some(NodeState::Repairing) || conditions.is_corrupt(*store);
-                (*rank, !is_live, is_corrupt, self.count_in_zone(*store, &chosen), !has_replica, counts.get(*store))
+                let load = (counts.get(*store), shard_counts.get(conditions.shard_of(*store, slot)));
+                (*rank, !is_live, is_corrupt, self.count_in_zone(*store, &chosen), !has_replica, load)
             })?;
             chosen.push(best);
             // This also removes a retired store whose successor was just chosen.

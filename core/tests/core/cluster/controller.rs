@@ -40,7 +40,7 @@ fn leader(c: &mut Cluster) -> usize {
 /// Passes a request to node `n`, and waits for the response.
 fn request(c: &mut Cluster, n: usize, change: ClusterChange, dry_run: bool) -> ApiResponse {
     let request = ApiRequest::from(ChangeCluster { change, dry_run });
-    let shard = request.target_shard(c.config.slots, c.config.shards);
+    let shard = request.target_shard(c.config.slots, c.config.shard_map());
     c.node(n).feed(usize::from(shard.0), Input::Call { call: CallId(1), request });
     for _ in 0..2_000 {
         c.advance(TICK);

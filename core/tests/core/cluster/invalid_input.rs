@@ -144,6 +144,7 @@ impl FakePeer {
             store: r.store,
             incarnation,
             shards: 1,
+            shard_period: 0,
             wire_version: WIRE_VERSION,
             link,
         });

@@ -46,6 +46,7 @@ mod retention_scan;
 mod send_forwarding;
 mod sessions;
 mod setting_groups;
+mod shard_maps;
 mod snapshots;
 mod state;
 mod subscriptions;

@@ -5,7 +5,7 @@ use crate::receipts::message;
 use crate::support::SECOND;
 use wukong_core::Input;
 use wukong_core::api::{ApiRequest, ChangeList, ListChange};
-use wukong_core::ids::{CallId, ChannelKey, shard_of, slot_of};
+use wukong_core::ids::{CallId, ChannelKey, slot_of};
 use wukong_core::store::lists::ListKind;
 use wukong_proto::{Frame, Text};
 use wukong_testkit::TICK;
@@ -30,8 +30,9 @@ fn cluster() -> Cluster {
 
 /// Returns a name with `prefix` whose slot is led by this shard of `node`.
 fn name_at(c: &mut Cluster, node: usize, shard: u8, prefix: &str) -> Text {
+    let map = c.config.shard_map();
     let view = c.node(node).shards[usize::from(shard)].as_ref().unwrap().view();
-    let is_led = |slot| shard_of(slot, SHARDS).0 == shard && view.leads_slot(slot) == Some(true);
+    let is_led = |slot| map.shard_of(slot).0 == shard && view.leads_slot(slot) == Some(true);
     (0..1_000).map(|i| format!("{prefix}{i}")).find(|name| is_led(slot_of(name, SLOTS))).unwrap().into()
 }
 

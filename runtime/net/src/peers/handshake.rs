@@ -103,7 +103,8 @@ impl LocalProcess {
             node: self.node.0,
             store: self.store.0,
             incarnation: self.incarnation.0,
-            shards: self.shards,
+            shards: self.shard_map.shards,
+            shard_period: self.shard_map.period,
             wire_min: WIRE_VERSION_MIN,
             wire_max: WIRE_VERSION_MAX,
             class: class as u8,
@@ -157,6 +158,7 @@ impl LocalProcess {
             store: StoreId(theirs.store),
             incarnation: Incarnation(theirs.incarnation),
             shards: theirs.shards,
+            shard_period: theirs.shard_period,
             wire_version,
             link: theirs.link,
         };

@@ -65,7 +65,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use unauthenticated::UnauthenticatedConns;
-use wukong_api::ids::{Incarnation, LinkClass, NodeId, PeerProcess, StoreId};
+use wukong_api::ids::{Incarnation, LinkClass, NodeId, PeerProcess, ShardMap, StoreId};
 use wukong_link::limits::{LINK_BULK_WINDOW, LINK_DATA_WINDOW};
 use wukong_proto::hello::HANDSHAKE_MAX;
 
@@ -124,8 +124,8 @@ pub struct LocalProcess {
     pub store: StoreId,
     /// Identifies this run of the node. It increases with each restart.
     pub incarnation: Incarnation,
-    /// Number of shards in this process.
-    pub shards: u8,
+    /// The shards of this process, and the slots that each of them hosts.
+    pub shard_map: ShardMap,
 }
 
 /// Limits on the queues of the links and on unauthenticated connections.

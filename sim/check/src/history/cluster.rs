@@ -4,6 +4,7 @@
 use crate::history::intervals::Intervals;
 use crate::history::{ConnIx, IntentIx, NodeSet};
 use std::collections::BTreeMap;
+use wukong_api::ids::ShardMap;
 use wukong_api::shard_msg::SendOutcome;
 
 /// Identifies one attempt to forward a *send window*. A send window is a sequence of SENDs that an owner shard forwards
@@ -106,6 +107,8 @@ pub struct ClusterHistory {
     pub changing: Intervals,
     /// The site of each fault, by index in `History::faults`. A fault without a site touches all nodes and links.
     pub fault_sites: BTreeMap<usize, FaultSite>,
+    /// The shard map of each process, as `(start time, node, map)`, in time order.
+    pub shard_maps: Vec<(u64, u8, ShardMap)>,
     /// The outages of whole zones.
     pub zone_outages: Vec<ZoneOutage>,
     /// Per slot, the instants at which its leader sent a chunk of a snapshot.

@@ -12,7 +12,7 @@ use crate::history::intervals::Intervals;
 use crate::history::scope::{ComponentFaults, Term, terms};
 use crate::history::{History, Violation};
 use crate::scenario::fault::FaultKind;
-use wukong_api::ids::{SlotId, shard_of};
+use wukong_api::ids::SlotId;
 
 /// Time to detect the failure and to elect a leader, including several split votes, in nanoseconds.
 const FAILOVER_TIMEOUT: u64 = 10 * SEC;
@@ -43,13 +43,14 @@ pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
 
 /// Returns the periods in which `slot` had no leader, or a leader that was paused or isolated.
 fn unserved_periods(h: &History, slot: u16) -> Intervals {
-    let shard = shard_of(SlotId(slot), h.shards).0;
     let mut periods = Vec::new();
     for Term { from, to, leader } in terms(h, slot) {
         let Some(leader) = leader else {
             periods.push((from, to));
             continue;
         };
+        let process = h.cluster.shard_maps.iter().rfind(|(started, node, _)| *node == leader && *started <= from);
+        let shard = process.map_or(0, |(_, _, map)| map.shard_of(SlotId(slot)).0);
         for (index, site) in &h.cluster.fault_sites {
             let (kind, started, ended) = h.faults[*index];
             let is_at_leader = [FaultSite::Node(leader), FaultSite::Shard(leader, shard)].contains(site);

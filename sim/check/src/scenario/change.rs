@@ -145,10 +145,12 @@ impl Scenario {
         if self.node.initial == 0 { self.node.nodes } else { self.node.initial }
     }
 
-    /// Returns whether replicas may move: after a change, or because the planner spreads them over the zones.
+    /// Returns whether replicas may move: after a change, or because the planner spreads them over the zones. Before an
+    /// upgrade, the planner may also exchange preferred leaders, and then evens out the replicas of five or more nodes.
     #[must_use]
     pub fn may_move_replicas(&self) -> bool {
-        !self.changes.is_empty() || !self.node.zones.0.is_empty()
+        let may_exchange_leaders = self.node.upgrade_until.0 > 0 && self.node.shards > 1;
+        !self.changes.is_empty() || !self.node.zones.0.is_empty() || (may_exchange_leaders && self.node.nodes >= 5)
     }
 
     /// Returns whether the changes may leave the cluster with fewer than three nodes that have replicas.

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use wukong_check::rng::Rng;
 use wukong_core::config::FeatureLevels;
 use wukong_core::error::Refusal;
-use wukong_core::ids::ShardId;
+use wukong_core::ids::{ShardId, ShardMap};
 use wukong_core::limits::STORE_CHECK_WAIT;
 use wukong_core::page_sizes::PageSizes;
 use wukong_core::raft::config::Replica;
@@ -100,7 +100,7 @@ pub(super) async fn run(deployment: &Arc<Deployment>, host: &Arc<Host>) -> Resul
     let inboxes: Vec<Arc<Inbox>> = (0..options.shards).map(|_| Arc::default()).collect();
     let (topology, adopted_topologies) = watch::channel(None);
     let parts = LinkParts {
-        local: local_process(&options, &dir),
+        local: local_process(&options, &dir, config.shard_map()),
         options: &options.peers,
         limits: PeerLimits::default(),
         api_addr: String::new(),
@@ -133,7 +133,7 @@ pub(super) async fn run(deployment: &Arc<Deployment>, host: &Arc<Host>) -> Resul
         let location = ShardLocation { node: host.number.into(), incarnation: boot.incarnation.0, shard };
         states.push(resources.spawn_reactor(location, machine).await);
     }
-    let core = Arc::new(Shards { slots: config.slots, inboxes, states: states.clone() });
+    let core = Arc::new(Shards { slots: config.slots, shard_map: config.shard_map(), inboxes, states: states.clone() });
     let retention = start_maintenance(deployment, core.clone(), options.shards);
     host.state().process = Some(Process { core, cluster: links.cluster.clone(), retention });
 
@@ -198,16 +198,10 @@ fn shard_config(deployment: &Deployment, host: &Host, dir: &DataDir, member: &Bo
     })
 }
 
-fn local_process(options: &NodeOptions, dir: &DataDir) -> LocalProcess {
+fn local_process(options: &NodeOptions, dir: &DataDir, shard_map: ShardMap) -> LocalProcess {
     let identity = dir.identity();
     let incarnation = dir.incarnation();
-    LocalProcess {
-        cluster: identity.cluster.0,
-        node: options.id,
-        store: identity.store,
-        incarnation,
-        shards: options.shards,
-    }
+    LocalProcess { cluster: identity.cluster.0, node: options.id, store: identity.store, incarnation, shard_map }
 }
 
 /// Serves the node RPCs. The `api_addr` in a [`ProcessInfo`] names the store, so that the caller can check it.

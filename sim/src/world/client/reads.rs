@@ -55,7 +55,7 @@ impl<M: SimStateMachine> World<M> {
         channels: Vec<ChannelIx>,
     ) -> usize {
         let shards = self.running_shard_count(n);
-        let target_shard = request.target_shard(self.scenario.node.slots, shards).0;
+        let target_shard = request.target_shard(self.scenario.node.slots, self.nodes[n].shard_map).0;
         let shard = if any_shard { self.rng.clients.below(u64::from(shards)) as u8 } else { target_shard };
         let acked_seqs = channels.into_iter().map(|c| (c, self.last_acked(c))).collect();
         let call = self.history.calls.len();

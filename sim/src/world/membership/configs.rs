@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use wukong_check::history::NodeSet;
 use wukong_check::scenario::phase::{ProtocolPhase, Role};
-use wukong_core::ids::{SlotId, shard_of};
+use wukong_core::ids::SlotId;
 use wukong_core::store::keys::table;
 use wukong_core::store::replica::{ConfigRow, ReplicaState, StoredReplica};
 use wukong_core::store::rows::RowFormat;
@@ -271,7 +271,7 @@ impl<M: SimStateMachine> World<M> {
 
     /// Starts the faults that wait for `phase`, which node `n` enters in `slot`.
     pub(super) fn start_move_faults(&mut self, phase: ProtocolPhase, n: usize, slot: SlotId, peer: Option<usize>) {
-        let shard = shard_of(slot, self.scenario.node.shards).0;
+        let shard = self.nodes[n].shard_map.shard_of(slot).0;
         self.start_waiting_faults(
             phase,
             PhaseSite { node: n, shard, slot: Some(slot), peer: peer.filter(|p| *p != n) },

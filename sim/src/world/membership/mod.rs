@@ -36,7 +36,7 @@ use wukong_check::rng::Rng;
 use wukong_check::scenario::Scenario;
 use wukong_core::ids::{NodeId, SlotId, StoreId};
 use wukong_core::raft::config::Replica;
-use wukong_core::store::topology::{NodeState, RetireReason, Topology};
+use wukong_core::store::topology::{NodeState, RetireReason, SlotTarget, Topology};
 
 /// Interval at which the operator and the empty stores act, in nanoseconds.
 const TICK: u64 = 50 * MS;
@@ -173,6 +173,10 @@ impl<M: SimStateMachine> World<M> {
                 RetireReason::Replaced => "store replaced",
                 RetireReason::Repaired => "store repaired",
             });
+        }
+        let is_reordered = |a: &SlotTarget, b: &SlotTarget| a.version == b.version && a.voters != b.voters;
+        if previous.slots.iter().zip(&next.slots).any(|(a, b)| is_reordered(&a.target, &b.target)) {
+            self.coverage.hit("preferred leader changed");
         }
         let changed = previous.slots.iter().zip(&next.slots).take(usize::from(next.cluster_slot().0));
         let same_origin = changed.filter(|(a, b)| a.is_moving() && a.moving_from == b.moving_from);

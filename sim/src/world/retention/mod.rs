@@ -289,7 +289,7 @@ impl<M: SimStateMachine> World<M> {
         if let Some(n) = self.pick_node().filter(|n| self.is_up(*n)) {
             job.retry_at = self.now + CALL_TIMEOUT;
             self.log_event(format_args!("call {call} at n{n}: {:?}", job.request));
-            let shard = job.request.target_shard(self.scenario.node.slots, self.running_shard_count(n)).0;
+            let shard = job.request.target_shard(self.scenario.node.slots, self.nodes[n].shard_map).0;
             self.deliver_input(n, shard, Input::Call { call: CallId(call), request: job.request.clone() });
         }
         self.retention.jobs.insert(call, job);

@@ -3,10 +3,11 @@
 mod changes;
 mod planner;
 mod row;
+mod shards;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use wukong_base::ids::{NodeId, SlotId, StoreId};
+use wukong_base::ids::{NodeId, ShardMap, SlotId, StoreId};
 use wukong_base::replica::Replica;
 use wukong_base::time::WallTime;
 use wukong_store::topology::{
@@ -67,6 +68,8 @@ struct Model {
     /// The time for which the nodes in `down` and `full` have been in that condition.
     elapsed: Duration,
     zones: BTreeMap<u16, String>,
+    /// The shard maps of the nodes that have several shards.
+    shard_maps: BTreeMap<u16, ShardMap>,
     /// The moves that have finished.
     moves: Vec<SlotMove>,
     /// The number of replicas of ordinary slots that `moves` have copied. A new store of the same node counts too.
@@ -82,6 +85,7 @@ impl Model {
             full: BTreeSet::new(),
             elapsed: Duration::ZERO,
             zones: BTreeMap::new(),
+            shard_maps: BTreeMap::new(),
             moves: Vec::new(),
             copies: 0,
             last_store: 100,
@@ -90,6 +94,10 @@ impl Model {
 
     fn is_live(&self, store: Replica) -> bool {
         self.topology.admits(store) && !self.down.contains(&store.node.0)
+    }
+
+    fn shard_map(&self, store: Replica) -> ShardMap {
+        self.shard_maps.get(&store.node.0).copied().unwrap_or_default()
     }
 
     fn has_quorum(&self, voters: &[Replica]) -> bool {
@@ -112,6 +120,7 @@ impl Model {
             unlinked_for: None,
             space_low_for: if is_space_low { self.elapsed } else { Duration::ZERO },
             report: Some(NodeReport { zone, is_space_low, has_cluster_state: true, ..NodeReport::default() }),
+            shard_map: self.shard_map(store),
             is_drained: true,
             deleted_slots: obsolete.map(|(slot, _)| slot).collect(),
             stopped_slots: Vec::new(),

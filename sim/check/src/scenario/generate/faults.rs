@@ -13,6 +13,7 @@ const MIXED: &[Draw] = &[
     ("large snapshot", 0, 15, large_snapshot),
     ("episodes", 0, 620, episodes::episodes),
     ("upgrade", 80, 150, upgrade),
+    ("uneven upgrade", 0, 50, uneven_upgrade),
     ("rollback", 0, 140, rollback),
     ("bit rot", 0, 1000, stored_data::bit_rot),
     ("interrupted moves", 0, 1000, episodes::interrupted_moves),
@@ -357,6 +358,14 @@ fn large_snapshot(g: &mut Generator) {
 fn upgrade(g: &mut Generator) {
     g.s.node.upgrade_until = Nanos(20 * SEC);
     g.extend_to(25_000);
+}
+
+/// The planner exchanges preferred leaders, and a node that restarts after the upgrade gets another shard map.
+fn uneven_upgrade(g: &mut Generator) {
+    settings::three_shards(g);
+    upgrade(g);
+    let node = Target::Node(g.random_node());
+    g.add(K::Crash, node, 21_000, 500);
 }
 
 /// An upgrade is the only disruption, so that the operator's restarts and requests follow each other closely.

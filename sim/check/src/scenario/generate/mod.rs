@@ -28,7 +28,7 @@ use super::phase::ProtocolPhase;
 use super::{Groups, Population, Run, Scenario};
 use crate::clock::{MS, SEC};
 use crate::rng::Rng;
-use wukong_api::ids::{SlotId, shard_of};
+use wukong_api::ids::{ShardMap, SlotId};
 
 /// The label of a draw's random stream, its probability on a standalone node and in a cluster, and its function.
 type Draw = (&'static str, u32, u32, fn(&mut Generator));
@@ -36,6 +36,7 @@ type Draw = (&'static str, u32, u32, fn(&mut Generator));
 /// The draws of an ordinary scenario. A draw may override the choices of earlier ones.
 const DRAWS: &[Draw] = &[
     ("layout", 1000, 1000, settings::layout),
+    ("three shards", 0, 40, settings::three_shards),
     ("limits", 1000, 450, settings::small_limits),
     ("pages", 660, 500, settings::small_pages),
     ("latencies", 1000, 350, settings::latencies),
@@ -232,10 +233,12 @@ impl Generator {
             K::Transfer | K::Reset | K::LoadError | K::ClockJump | K::Storm | K::StrayFrames => {}
             _ => f.duration = duration,
         }
+        let map = ShardMap::spread(self.s.node.shards, self.s.initial_nodes().into(), self.s.node.slots);
+        let shard = map.shard_of(SlotId(self.slot)).0;
         match kind {
             K::Crash => f.keep = self.pick(&[CrashSurvival::Synced, CrashSurvival::All, CrashSurvival::Prefix]),
             K::LoadError => f.rows = self.pick(&[RowKind::Head, RowKind::Log, RowKind::Generation]),
-            K::Pause if self.rng.chance(600) => f.shard = shard_of(SlotId(self.slot), self.s.node.shards).0,
+            K::Pause if self.rng.chance(600) => f.shard = shard,
             K::SlowDisk => f.amount = self.pick(&[5, 20, 60, 125, 400, 700]),
             K::SlowNet => f.amount = 20,
             K::Storm => f.share = self.rng.between(200, 1000) as u32,

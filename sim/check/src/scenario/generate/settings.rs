@@ -36,6 +36,12 @@ pub(super) fn layout(g: &mut Generator) {
     g.s.run.drift = if rng.chance(300) { rng.between(0, 600) as i64 - 300 } else { 0 };
 }
 
+/// With `slot mod shards`, each of three nodes would lead on only one of its shards.
+pub(super) fn three_shards(g: &mut Generator) {
+    g.s.node.shards = 3;
+    g.s.node.slots = g.s.node.slots.max(g.pick(&[6, 7]));
+}
+
 pub(super) fn small_limits(g: &mut Generator) {
     let rng = &mut g.rng;
     let node = &mut g.s.node;
