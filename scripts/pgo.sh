@@ -68,7 +68,6 @@ pairs --nodes 3 --users 1000 --in-flight 1000
 pairs --nodes 3 --users 48 --in-flight 1000
 pairs --users 1000 --in-flight 1000
 pairs --ws --pairs 100 --in-flight 20
-mixed --nodes 3 --users 300 --channels 500 --rate 200
 sparse --nodes 3 --users 300 --channels 3000 --states restarted
 sync --nodes 3 --users 100
 offline-sync --channels 50 --messages 2000 --repeat 20

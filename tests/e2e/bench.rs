@@ -47,8 +47,6 @@ const SHORT_RUN_ARGS: &str = "--seconds 1 --warmup 1 --verify --payload 64";
 fn fixed_rate_workloads_deliver_all_messages() {
     let cases = [
         ("--workload pairs --pairs 4 --rate 40 --token-auth", 40, 1.0),
-        ("--workload hot-channel --senders 3 --receivers 4 --rate 40", 40, 4.0),
-        ("--workload many-channels --channels 6 --members 4 --senders 2 --rate 40", 40, 1.0),
         ("--workload fan-out --receivers 12 --rate 10", 10, 12.0),
         ("--workload offline-group --members 600 --receivers 3 --rate 10 --idle 0", 10, 3.0),
     ];
@@ -162,20 +160,6 @@ fn aged_workload_reads_and_extends_the_channels_after_a_restart() {
     }
 }
 
-const MIXED_ARGS: &str = "--workload mixed --users 12 --channels 30 --members 8 --rate 40 --idle 0";
-
-#[test]
-#[ignore = "slow: a variant of a cluster benchmark"]
-fn mixed_workload_receives_all_webhook_events() {
-    run_in_parallel([1, 3], |nodes| {
-        let json = run_self_hosted(&format!("{MIXED_ARGS} --nodes {nodes} {SHORT_RUN_ARGS}"));
-        assert_eq!([&json["accepted"], &json["read_back"], &json["webhook"]["received"]], [110, 110, 110], "{json}");
-        let offline = &json["offline_recipients"];
-        assert!(offline["expected"].as_u64() > Some(30) && offline["reported"] == offline["expected"], "{json}");
-        assert_costs_are_reported(&json["results"]["costs"], nodes);
-    });
-}
-
 #[test]
 fn workloads_with_shared_users_and_http_callers_run_against_running_server() {
     let server = Server::start(Options::default());
@@ -184,7 +168,6 @@ fn workloads_with_shared_users_and_http_callers_run_against_running_server() {
         "--workload sparse --users 5 --channels 10 --states quiesced --rate 100 --idle 0",
         "--workload http-send --callers 2 --channels 2",
         "--workload sync --users 5 --channels 10 --callers 2 --idle 0",
-        MIXED_ARGS,
     ];
     run_in_parallel(cases, |args| {
         let dir = TempDir::new();
@@ -205,7 +188,7 @@ fn invalid_load_parameters_are_rejected_with_remedy() {
         ("--workload sparse --states restarted", "add --self-host"),
         ("--workload sync --rate 5", "use --callers"),
         ("--workload http-send --channels 3", "each of the 64 callers needs a channel"),
-        ("--workload mixed --users 50 --members 51", "lower --members"),
+        ("--workload restart", "restart was removed; the closest one is `--workload aged`"),
         ("--workload offline-group --members 100", "a sender and 100 receivers; raise it"),
         ("--workload aged", "add --self-host"),
     ] {
@@ -227,59 +210,11 @@ fn failover_workload_measures_recovery() {
 }
 
 #[test]
-fn workload_runs_with_accepting_or_dead_webhook() {
-    let run = |kind: &str| {
-        run_self_hosted(&format!("--workload pairs --pairs 4 --rate 40 --webhook {kind} {SHORT_RUN_ARGS}"))
-    };
-    let json = run("accepting");
-    assert!(json["accepted"].as_u64() >= Some(40) && json["webhook"]["received"] == json["accepted"], "{json}");
-    assert_eq!(run("dead")["results"]["accepted"], 40);
-}
-
-#[test]
-fn slow_readers_workload_counts_stalled_receivers() {
-    let json =
-        run_self_hosted(&format!("--workload slow-readers --receivers 12 --stalled 20 --rate 10 {SHORT_RUN_ARGS}"));
-    let results = &json["results"];
-    assert_eq!((results["stalled"].as_u64(), results["all_read"]["delivered"].as_u64()), (Some(3), Some(120)));
-    assert_eq!(results["some_stalled"]["delivered"].as_u64(), Some(90));
-    assert_eq!(json["targets"].as_array().map(Vec::len), Some(1));
-}
-
-#[test]
-fn connect_storm_logs_in_with_and_without_rate_limit() {
-    for args in ["--workload connect-storm --conns 20 --token-auth", "--workload connect-storm --conns 20 --rate 40"] {
-        let results = run_self_hosted(args)["results"].take();
-        assert_eq!((results["logins"].as_u64(), results["failures"].as_u64()), (Some(20), Some(0)), "{args}");
-        assert_eq!(results["conn_ack"]["count"].as_u64(), Some(20), "{args}");
-    }
-}
-
-#[test]
 fn offline_sync_workload_pages_all_messages() {
     let json = run_self_hosted("--workload offline-sync --channels 7 --messages 30 --repeat 4 --payload 64");
     let results = &json["results"];
     assert_eq!((results["sync"]["count"].as_u64(), results["paged_messages"].as_u64()), (Some(4), Some(30)));
     assert!(json["disk_bytes_per_message"].as_u64() > Some(64));
-}
-
-#[test]
-fn restart_workload_fills_store_once_and_reuses_it() {
-    let (dir, store) = (TempDir::new(), unique_disk_dir());
-    let args = format!(
-        "--workload restart --self-host --no-pin --channels 5 --messages 100 --payload 64 --repeat 2 --verify \
-         --store {}",
-        store.display()
-    );
-    for kill_flag in ["", " --kill"] {
-        let out = run_bench(dir.path(), &format!("{args}{kill_flag}"));
-        let text = format!("{}{}", String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr));
-        assert!(out.status.success() && text.contains("100 messages read back"), "{text}");
-        assert_eq!(text.contains("written "), kill_flag.is_empty(), "only the first run must fill the store:\n{text}");
-    }
-    let mismatched = run_bench(dir.path(), &args.replace("--messages 100", "--messages 200"));
-    assert_eq!(mismatched.status.code(), Some(2), "a store with a different message count must be rejected");
-    std::fs::remove_dir_all(&store).expect("the store must be kept");
 }
 
 /// The workload produces more matches than the limit at which a search stops counting its `total`.
@@ -301,10 +236,4 @@ fn running_server_is_discovered_through_its_api() {
         String::from_utf8_lossy(&without_api.stderr).contains("--http"),
         "creating groups must require the HTTP API"
     );
-}
-
-#[test]
-fn slow_readers_workload_rejects_single_receiver() {
-    let output = run_bench(&std::env::temp_dir(), "--workload slow-readers --receivers 1");
-    assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains("at least 2"), "{output:?}");
 }

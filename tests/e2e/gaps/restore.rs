@@ -218,7 +218,8 @@ fn server_killed_during_first_start_skips_only_once() {
 fn bench_verifies_channels_of_restored_server() {
     let (repository, _) = back_up_and_lose_messages();
     let server = restore(&repository, "restore", Options::default());
-    for workload in ["first-ack --channels 2", "offline-sync --channels 2 --messages 6 --repeat 1"] {
+    let sparse = "sparse --users 3 --channels 2 --states new --idle 0 --verify";
+    for workload in [sparse, "offline-sync --channels 2 --messages 6 --repeat 1"] {
         let addresses = format!("--addr {} --http {}", server.tcp(), server.http());
         let (code, output) = wukongim(&format!("bench --no-pin {addresses} --workload {workload}"), &[]);
         assert_eq!(code, 0, "{output}");

@@ -1,37 +1,27 @@
 //! Command-line arguments of `wukongim bench`, and their workload-specific defaults.
 
+use std::ffi::OsStr;
 use std::path::PathBuf;
 
-use clap::ValueEnum;
+use clap::builder::{EnumValueParser, PossibleValue, TypedValueParser};
+use clap::error::ErrorKind;
+use clap::{Arg, Command, ValueEnum};
 
 use super::nodes::{ClientDistribution, NODES_MAX};
 use super::phase::Pacing;
 use super::sparse::ChannelState;
-use super::webhook::WebhookMode;
 
 /// The load pattern of a benchmark run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Workload {
     /// One-to-one chat: in each pair of connected users, one sends to the other
     Pairs,
-    /// Many non-members send to one channel, and all of its members are connected
-    HotChannel,
-    /// Many groups, each with one connected recipient and one sender
-    ManyChannels,
     /// One sender in a large group whose members are all connected
     FanOut,
-    /// Idle connections: server memory and CPU usage per connection
+    /// Idle connections: the login rate, and server memory and CPU usage per connection
     Idle,
-    /// Many logins with token check and key exchange, by default as fast as possible
-    ConnectStorm,
     /// Sync the conversations of a user who was offline, then read all their messages
     OfflineSync,
-    /// Restart a server with many stored messages: time until ready and until the first SENDACK (--self-host only)
-    Restart,
-    /// Run fan-out before and after some members stop reading from their sockets
-    SlowReaders,
-    /// Latency of the first message in new channels, one channel at a time
-    FirstAck,
     /// Indexing time and index size, then queries for common and rare words (--self-host only)
     Search,
     /// Kill a node with many connections and active channels, and measure the recovery time (--self-host --nodes 3)
@@ -42,12 +32,41 @@ pub enum Workload {
     HttpSend,
     /// A reconnect storm: concurrent callers of POST /conversation/sync, for users with 20 conversations each
     Sync,
-    /// Direct chats and groups of Zipf-distributed popularity, with offline members and webhooks
-    Mixed,
     /// One sender in a very large group, of whose members only a few are connected
     OfflineGroup,
     /// Fill a store and restart the server, then measure conversation syncs, history reads and sends (--self-host only)
     Aged,
+}
+
+/// The workloads that only version 0.1.0 has, each with the arguments of its closest replacement.
+const REMOVED_WORKLOADS: [(&str, &str); 7] = [
+    ("connect-storm", "idle --token-auth"),
+    ("first-ack", "sparse --states new --in-flight 1"),
+    ("hot-channel", "fan-out --receivers 10"),
+    ("many-channels", "pairs --pairs 5000"),
+    ("mixed", "messenger"),
+    ("restart", "aged"),
+    ("slow-readers", "fan-out"),
+];
+
+/// Parses `--workload`, and names the replacement of a removed workload.
+#[derive(Clone)]
+struct WorkloadParser;
+
+impl TypedValueParser for WorkloadParser {
+    type Value = Workload;
+
+    fn parse_ref(&self, command: &Command, arg: Option<&Arg>, value: &OsStr) -> Result<Workload, clap::Error> {
+        let Some((name, replacement)) = REMOVED_WORKLOADS.iter().find(|(name, _)| value == *name) else {
+            return EnumValueParser::new().parse_ref(command, arg, value);
+        };
+        let message = format!("the workload {name} was removed; the closest one is `--workload {replacement}`\n");
+        Err(clap::Error::raw(ErrorKind::InvalidValue, message))
+    }
+
+    fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {
+        Some(Box::new(Workload::value_variants().iter().filter_map(Workload::to_possible_value)))
+    }
 }
 
 /// Benchmark a server, and check that no message is lost, duplicated or reordered
@@ -59,19 +78,13 @@ pub enum Workload {
 /// Start a temporary local server (the server and the load generator are pinned to separate CPUs):
 ///     wukongim bench --workload pairs --self-host --rate 5000
 ///     wukongim bench --workload pairs --self-host --saturate --verify
-///     wukongim bench --workload hot-channel --self-host --receivers 10 --rate 15000
-///     wukongim bench --workload many-channels --self-host --channels 5000 --saturate
 ///     wukongim bench --workload fan-out --self-host --receivers 10000 --rate 5
 ///     wukongim bench --workload idle --self-host --conns 10000
-///     wukongim bench --workload connect-storm --self-host --conns 10000
 ///     wukongim bench --workload offline-sync --self-host
-///     wukongim bench --workload restart --self-host --messages 10000000 --store DIR
-///     wukongim bench --workload slow-readers --self-host --receivers 1000 --rate 20
 ///     wukongim bench --workload search --self-host --messages 1000000
 ///     wukongim bench --workload sparse --self-host --channels 20000
 ///     wukongim bench --workload http-send --self-host --callers 64
 ///     wukongim bench --workload sync --self-host --users 1000
-///     wukongim bench --workload mixed --self-host --rate 2000
 ///     wukongim bench --workload offline-group --self-host --members 100000 --receivers 100
 ///     wukongim bench --workload aged --self-host --server-arg=--storage-block-cache=32MiB
 ///
@@ -81,14 +94,11 @@ pub enum Workload {
 ///
 /// Use any running server that speaks the WuKongIM protocol (the client address comes from GET /route):
 ///     wukongim bench --workload pairs --api http://host:5001 --token-auth --rate 1000
-///
-/// If docs/reference/benchmarks.md defines a performance target for the parameters of the run, the report shows whether
-/// the target was met.
 #[derive(Clone, Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub struct Args {
     /// Workload to run
-    #[arg(long, value_enum, default_value = "pairs")]
+    #[arg(long, value_parser = WorkloadParser, default_value = "pairs")]
     pub workload: Workload,
 
     /// Address that clients connect to [default: from GET /route if --http is set, otherwise 127.0.0.1:5100]
@@ -106,11 +116,6 @@ pub struct Args {
     /// Manager token for the HTTP API
     #[arg(long, value_name = "TOKEN", default_value = "", hide_default_value = true, help_heading = "Server")]
     pub http_token: String,
-
-    /// Receive and check webhook calls at this address. The server's webhook.httpAddr must point to it, and
-    /// the server must not compress the recipients of msg.offline
-    #[arg(long, value_name = "HOST:PORT", conflicts_with = "self_host", help_heading = "Server")]
-    pub webhook_listen: Option<String>,
 
     /// Process ID of a server on this host, used to measure its CPU time and memory
     #[arg(long, value_name = "PID", help_heading = "Server")]
@@ -175,11 +180,6 @@ pub struct Args {
     )]
     pub server_args: Vec<String>,
 
-    /// Configure a msg.notify webhook whose receiver runs in the load generator [default: none; mixed: accepting, with
-    /// all default events]
-    #[arg(long, value_enum, requires = "self_host", help_heading = "Local server")]
-    pub webhook: Option<WebhookMode>,
-
     /// CPU to pin the server to
     #[arg(long, value_name = "CPU", default_value_t = 0, help_heading = "Local server")]
     pub server_cpu: usize,
@@ -188,8 +188,7 @@ pub struct Args {
     #[arg(long, requires = "self_host", help_heading = "Local server")]
     pub keep: bool,
 
-    /// Total messages per second (connect-storm: logins per second) [default: 1000; fan-out, slow-readers,
-    /// offline-group: 5; connect-storm, sparse: unlimited]
+    /// Total messages per second [default: 1000; fan-out, offline-group: 5; sparse: unlimited]
     #[arg(long, value_name = "N", help_heading = "Load")]
     pub rate: Option<f64>,
 
@@ -206,7 +205,7 @@ pub struct Args {
     #[arg(long, value_name = "N", default_value_t = 64, help_heading = "Load")]
     pub callers: usize,
 
-    /// Number of connected users among whom the channels are formed (workloads: sparse, sync, mixed, pairs, aged)
+    /// Number of connected users among whom the channels are formed (workloads: sparse, sync, pairs, aged)
     /// [default: 1000; aged: 5000; pairs: two for each pair]
     #[arg(long, value_name = "N", help_heading = "Load")]
     pub users: Option<usize>,
@@ -217,7 +216,7 @@ pub struct Args {
     pub states: Vec<ChannelState>,
 
     /// Seconds to wait without sending, so that the server quiesces the channels. sparse waits after each state, and
-    /// includes the wait in the costs; sync, mixed, offline-group and aged wait before they measure
+    /// includes the wait in the costs; sync, offline-group and aged wait before they measure
     #[arg(long, value_name = "S", default_value_t = 11, help_heading = "Load")]
     pub idle: u64,
 
@@ -225,66 +224,43 @@ pub struct Args {
     #[arg(long, value_name = "S", default_value_t = 70, help_heading = "Load")]
     pub evict_timeout: u64,
 
-    /// Percentage of recipients who are offline (workload: mixed)
-    #[arg(long, value_name = "PERCENT", default_value_t = 50.0, help_heading = "Load")]
-    pub offline: f64,
-
     /// Number of user pairs (workload: pairs)
     #[arg(long, value_name = "N", default_value_t = 1000, help_heading = "Load")]
     pub pairs: usize,
 
-    /// Number of connections (workloads: idle, connect-storm, failover)
+    /// Number of connections (workloads: idle, failover)
     #[arg(long, value_name = "N", default_value_t = 10_000, help_heading = "Load")]
     pub conns: usize,
 
-    /// Number of groups (many-channels, search, failover), conversations (offline-sync) or channels (restart,
-    /// first-ack, sparse, http-send, sync, mixed, aged) [default: 500; many-channels, restart, http-send: 1000; search:
-    /// 2000; sparse: 20000; sync, mixed, aged: 10 per user]
+    /// Number of groups (search, failover), conversations (offline-sync) or channels (sparse, http-send, sync, aged)
+    /// [default: 500; http-send: 1000; search: 2000; sparse: 20000; sync, aged: 10 per user]
     #[arg(long, value_name = "N", help_heading = "Load")]
     pub channels: Option<usize>,
 
-    /// Number of members per group (many-channels, offline-group), or in the largest groups (mixed) [default: 10;
-    /// mixed: up to 100; offline-group: 100000]
+    /// Number of members per group (workload: offline-group) [default: 100000]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(2..=1_000_000), help_heading = "Load")]
     pub members: Option<u32>,
 
-    /// Number of connections that send (workloads: hot-channel, many-channels, failover)
+    /// Number of connections that send (workload: failover)
     #[arg(long, value_name = "N", default_value_t = 64, help_heading = "Load")]
     pub senders: usize,
 
-    /// Number of connected members that receive (workloads: hot-channel, fan-out, slow-readers, offline-group)
-    /// [default: 1000; hot-channel: 10; offline-group: 100]
+    /// Number of connected members that receive (workloads: fan-out, offline-group) [default: 1000; offline-group: 100]
     #[arg(long, value_name = "N", help_heading = "Load")]
     pub receivers: Option<usize>,
 
-    /// Percentage of receiving members that stop reading (workload: slow-readers)
-    #[arg(long, value_name = "PERCENT", default_value_t = 1.0, help_heading = "Load")]
-    pub stalled: f64,
-
-    /// Number of messages to store before measuring (workloads: offline-sync, restart, search, sync, aged) [default:
-    /// 1000000; offline-sync: 10000; sync: 2 per channel; aged: 120 per channel]
+    /// Number of messages to store before measuring (workloads: offline-sync, search, sync, aged) [default: 1000000;
+    /// offline-sync: 10000; sync: 2 per channel; aged: 120 per channel]
     #[arg(long, value_name = "N", help_heading = "Load")]
     pub messages: Option<u64>,
 
-    /// Number of /conversation/sync calls (offline-sync), restarts (restart) or queries of each kind (search) [default:
-    /// 200; restart: 3]
+    /// Number of /conversation/sync calls (offline-sync) or queries of each kind (search) [default: 200]
     #[arg(long, value_name = "N", help_heading = "Load")]
     pub repeat: Option<usize>,
 
-    /// Stop the server with SIGKILL instead of SIGTERM before each restart (workloads: restart, sparse, aged)
+    /// Stop the server with SIGKILL instead of SIGTERM before each restart (workloads: sparse, aged)
     #[arg(long, help_heading = "Load")]
     pub kill: bool,
-
-    /// Directory for reusable server data: the first run fills it with messages, and later runs with the same
-    /// parameters reuse it (workload: restart)
-    #[arg(
-        long,
-        value_name = "DIR",
-        requires = "self_host",
-        conflicts_with = "data_dir",
-        help_heading = "Local server"
-    )]
-    pub store: Option<PathBuf>,
 
     /// Payload size in bytes. Payloads are pseudo-random and therefore incompressible
     #[arg(long, value_name = "BYTES", default_value_t = 256, help_heading = "Load")]
@@ -324,7 +300,7 @@ impl Args {
     #[must_use]
     pub fn rate(&self) -> f64 {
         self.rate.unwrap_or(match self.workload {
-            Workload::FanOut | Workload::SlowReaders | Workload::OfflineGroup => 5.0,
+            Workload::FanOut | Workload::OfflineGroup => 5.0,
             _ => 1000.0,
         })
     }
@@ -345,12 +321,7 @@ impl Args {
     /// Returns `--members` (the size of a group), or the workload's default.
     #[must_use]
     pub fn members(&self) -> usize {
-        match (self.members, self.workload) {
-            (Some(members), _) => members as usize,
-            (None, Workload::Mixed) => self.users().min(100),
-            (None, Workload::OfflineGroup) => 100_000,
-            (None, _) => 10,
-        }
+        self.members.map_or(100_000, |members| members as usize)
     }
 
     /// Returns the states that the `sparse` workload measures, in order.
@@ -374,9 +345,9 @@ impl Args {
     #[must_use]
     pub fn channels(&self) -> usize {
         self.channels.unwrap_or(match self.workload {
-            Workload::ManyChannels | Workload::Restart | Workload::HttpSend => 1000,
+            Workload::HttpSend => 1000,
             Workload::Sparse => 20_000,
-            Workload::Sync | Workload::Mixed | Workload::Aged => {
+            Workload::Sync | Workload::Aged => {
                 self.users().saturating_mul(10).min(super::plan::shared_pairs_max(self.users()))
             }
             Workload::Search => 2000,
@@ -387,11 +358,7 @@ impl Args {
     /// Returns `--receivers` (the number of connected members that receive), or the workload's default.
     #[must_use]
     pub fn receivers(&self) -> usize {
-        self.receivers.unwrap_or(match self.workload {
-            Workload::HotChannel => 10,
-            Workload::OfflineGroup => 100,
-            _ => 1000,
-        })
+        self.receivers.unwrap_or(if self.workload == Workload::OfflineGroup { 100 } else { 1000 })
     }
 
     /// Returns `--messages` (the number of messages to store before measuring), or the workload's default.
@@ -408,7 +375,7 @@ impl Args {
     /// Returns `--repeat` (how many times a measurement is repeated), or the workload's default.
     #[must_use]
     pub fn repeat(&self) -> usize {
-        self.repeat.unwrap_or(if self.workload == Workload::Restart { 3 } else { 200 })
+        self.repeat.unwrap_or(200)
     }
 
     /// Returns the number of client connections that the workload opens.
@@ -416,19 +383,16 @@ impl Args {
     pub fn connections(&self) -> usize {
         match self.workload {
             Workload::Pairs => self.users.unwrap_or(2 * self.pairs),
-            Workload::Sparse | Workload::Mixed => self.users(),
+            Workload::Sparse => self.users(),
             Workload::Sync => self.users().max(self.callers),
             // The users log in again before their old sockets are closed.
             Workload::Aged => 2 * self.users() + self.callers,
             Workload::HttpSend => self.callers,
-            Workload::HotChannel => self.senders + self.receivers(),
-            Workload::ManyChannels => self.senders + self.channels(),
-            Workload::FanOut | Workload::SlowReaders | Workload::OfflineGroup => 1 + self.receivers(),
-            Workload::Idle | Workload::ConnectStorm => self.conns,
+            Workload::FanOut | Workload::OfflineGroup => 1 + self.receivers(),
+            Workload::Idle => self.conns,
             Workload::Failover => self.conns + self.senders,
             Workload::OfflineSync => self.channels().div_ceil(2),
-            Workload::Restart => self.channels(),
-            Workload::FirstAck | Workload::Search => 1,
+            Workload::Search => 1,
         }
     }
 }

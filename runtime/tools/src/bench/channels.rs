@@ -19,8 +19,7 @@ use super::check::{ChannelCheck, Violations};
 use super::message::MessageFactory;
 use super::net::{ConnIndex, ConnPool, NetEvent};
 use super::phase::{Pacing, PhaseStats, ProgressTick};
-use super::plan::{ChannelSpec, Plan, Popularity};
-use super::rng::Rng;
+use super::plan::{ChannelSpec, Plan};
 use super::server::Process;
 use super::target::Target;
 use super::verify::ExpectedChannel;
@@ -83,14 +82,10 @@ pub struct ChannelLoad {
     client_seqs: Vec<u32>,
     /// The (channel index, message number) of each SEND that waits for its SENDACK, by (connection, `client_seq`).
     pending: HashMap<(ConnIndex, u32), (usize, u64)>,
-    /// The receivers that have deliberately stopped reading from their sockets.
-    stalled: Vec<ConnIndex>,
     violations: Violations,
     /// If `true`, the search for the highest sustainable rate (`--saturate`) continues after a violation.
     pub tolerate_violations: bool,
     start: Instant,
-    popularity: Popularity,
-    rng: Rng,
     payload: Vec<u8>,
     expected_payload: Vec<u8>,
     events: Vec<NetEvent>,
@@ -139,12 +134,9 @@ impl ChannelLoad {
             client_seqs: vec![0; plan.uids.len()],
             uids: plan.uids,
             pending: HashMap::new(),
-            stalled: Vec::new(),
             violations: Violations::default(),
             tolerate_violations: false,
             start: Instant::now(),
-            popularity: plan.popularity,
-            rng: Rng::default(),
             payload: vec![0; payload],
             expected_payload: vec![0; payload],
             events: Vec::new(),
@@ -380,27 +372,6 @@ impl ChannelLoad {
         PhaseStats { rate, ..self.phase.clone() }
     }
 
-    /// Makes `receivers` stop reading, and stops expecting deliveries to them. Call this only while no SENDACK or
-    /// delivery is outstanding.
-    pub fn stall(&mut self, receivers: impl Iterator<Item = ConnIndex>) {
-        for conn in receivers {
-            for TrackedChannel { spec, check } in &mut self.channels {
-                if let Ok(receiver) = spec.receivers.binary_search(&conn) {
-                    check.mark_stalled(receiver);
-                }
-            }
-            self.net.stall(conn);
-            self.stalled.push(conn);
-        }
-    }
-
-    /// Returns the number of stalled connections, and how many of them the server has closed.
-    #[must_use]
-    pub fn stalled_counts(&mut self) -> (u64, u64) {
-        let closed = self.stalled.iter().filter(|conn| self.net.is_closed(**conn)).count();
-        (self.stalled.len() as u64, closed as u64)
-    }
-
     /// Ends the run and reports every missing SENDACK or delivery as a violation.
     ///
     /// Returns all violations, and the expected contents of each channel for the `verify` module.
@@ -421,11 +392,7 @@ impl ChannelLoad {
 
     /// Queues one message for the next channel. `due` is its scheduled send time.
     fn send(&mut self, due: u64) {
-        let count = self.channels.len();
-        let index = match self.popularity {
-            Popularity::Zipf if self.sent >= count as u64 => self.rng.zipf(count),
-            _ => (self.sent % count as u64) as usize,
-        };
+        let index = (self.sent % self.channels.len() as u64) as usize;
         let is_measured = self.is_in_window(due);
         let TrackedChannel { spec, check } = &mut self.channels[index];
         let no = check.on_send(due);

@@ -104,8 +104,6 @@ struct ReceiverState {
     /// Seqs below `last_seq` that have not arrived. Each one becomes a violation: "delivered out of order" if it
     /// arrives later, or "gap" if it never arrives.
     missing_seqs: BTreeSet<u64>,
-    /// If `true`, the receiver has stopped reading and no deliveries to it are expected.
-    stalled: bool,
 }
 
 /// Checks the SENDACKs and RECVs of one channel. Its senders send in round-robin order, and its receivers only receive.
@@ -116,8 +114,6 @@ pub struct ChannelCheck {
     first_no: u64,
     sent: VecDeque<SentMessage>,
     receiver_states: Vec<ReceiverState>,
-    /// The number of receivers that are not stalled.
-    active_receivers: u32,
     unacked: u64,
     undelivered: u64,
     /// For each sender, the (message number, seq) of the latest message for which a SENDACK or RECV has reported a seq.
@@ -134,8 +130,7 @@ impl ChannelCheck {
     pub fn new(name: String, senders: usize, receivers: usize) -> ChannelCheck {
         let last_by_sender = vec![None; senders];
         let receiver_states = vec![ReceiverState::default(); receivers];
-        let active_receivers = receivers as u32;
-        ChannelCheck { name: name.into(), last_by_sender, receiver_states, active_receivers, ..ChannelCheck::default() }
+        ChannelCheck { name: name.into(), last_by_sender, receiver_states, ..ChannelCheck::default() }
     }
 
     /// Records a sent message with the scheduled send time `due`, and returns its message number.
@@ -147,15 +142,10 @@ impl ChannelCheck {
         self.sent_count() - 1
     }
 
-    /// Returns the number of receivers that must receive each message. Stalled receivers are excluded.
+    /// Returns the number of receivers that must receive each message.
     #[must_use]
     pub fn receivers(&self) -> u32 {
-        self.active_receivers
-    }
-
-    /// Stops expecting deliveries to `receiver`. Call this only while no SENDACK or delivery is outstanding.
-    pub fn mark_stalled(&mut self, receiver: usize) {
-        self.active_receivers -= u32::from(!std::mem::replace(&mut self.receiver_states[receiver].stalled, true));
+        self.receiver_states.len() as u32
     }
 
     /// Returns the number of messages that are waiting for a SENDACK.
@@ -323,9 +313,8 @@ impl ChannelCheck {
         }
         self.receiver_states[receiver].last_seq = position.seq;
         valid &= self.check_position(no, position, violations);
-        let stalled = self.receiver_states[receiver].stalled;
         let sent = self.message_mut(no).expect("an incomplete message is never evicted");
-        let was_pending = sent.refused.is_none() && !stalled;
+        let was_pending = sent.refused.is_none();
         sent.pending_receivers -= u32::from(was_pending);
         let SentMessage { due, refused, pending_receivers, .. } = *sent;
         self.undelivered -= u64::from(was_pending);
@@ -346,7 +335,6 @@ impl ChannelCheck {
     fn on_late_recv(&mut self, receiver: usize, no: u64, position: LogPosition, violations: &mut Violations) {
         let name = self.name.clone();
         let last_seq = self.receiver_states[receiver].last_seq;
-        let stalled = self.receiver_states[receiver].stalled;
         violations.add("delivered out of order", || {
             format!("{name}, receiver {receiver}: seq {} after {last_seq}", position.seq)
         });
@@ -354,9 +342,7 @@ impl ChannelCheck {
             return;
         }
         self.check_position(no, position, violations);
-        if let Some(sent) =
-            self.message_mut(no).filter(|sent| sent.refused.is_none() && sent.pending_receivers > 0 && !stalled)
-        {
+        if let Some(sent) = self.message_mut(no).filter(|sent| sent.refused.is_none() && sent.pending_receivers > 0) {
             sent.pending_receivers -= 1;
             self.undelivered -= 1;
         }

@@ -16,7 +16,6 @@ use wukong_proto::{Flags, ReasonCode, Text};
 use super::args::Args;
 use super::message::MessageFactory;
 use super::net::{ConnPool, NetEventKind};
-use super::phase::Pacing;
 use super::report::Report;
 use super::self_host::LocalServer;
 use super::server::Counters;
@@ -159,13 +158,9 @@ fn run_users(
     let _ = ready_tx.send(());
     killed_rx.recv().map_err(|_| anyhow!("the node was not killed"))?;
     drop(connected);
-    let result = survivors.log_in_with_limit(
-        survivors.logins(uids, token),
-        Pacing::InFlight(LOGINS_IN_FLIGHT_MAX),
-        &mut |_| Ok(()),
-    )?;
-    let reconnect =
-        ReconnectResult { finished_at: Instant::now(), failed_logins: uids.len() as u64 - result.latency.len() };
+    let (_reconnected, logged_in) =
+        survivors.log_in_with_limit(survivors.logins(uids, token), LOGINS_IN_FLIGHT_MAX, &mut |_| Ok(()))?;
+    let reconnect = ReconnectResult { finished_at: Instant::now(), failed_logins: (uids.len() - logged_in) as u64 };
     let _ = killed_rx.recv();
     Ok(reconnect)
 }

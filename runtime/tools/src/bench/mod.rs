@@ -13,12 +13,10 @@ mod costs;
 mod failover;
 #[cfg(test)]
 pub(crate) mod fake;
-mod first_ack;
 mod http_send;
 mod idle;
 mod login;
 mod message;
-mod mixed;
 mod net;
 mod nodes;
 mod offline;
@@ -26,7 +24,6 @@ mod phase;
 mod plan;
 mod probe;
 mod report;
-mod restart;
 mod rng;
 mod saturate;
 mod search;
@@ -34,15 +31,12 @@ mod self_host;
 mod server;
 mod sparse;
 mod steady;
-mod storm;
 mod sync;
 mod target;
 #[cfg(test)]
 mod tests;
-mod thresholds;
 mod validate;
 mod verify;
-mod webhook;
 
 use anyhow::{Context, Result, anyhow, bail};
 use std::path::Path;
@@ -59,7 +53,6 @@ use report::Report;
 use self_host::{LocalServer, StartOptions, pin_to_cpu, raise_fd_limit};
 use server::Process;
 use target::Target;
-use webhook::WebhookReceiver;
 
 /// Runs a workload and prints the report. `build` describes the build of this program, as in `--version`.
 ///
@@ -102,16 +95,11 @@ fn try_run(args: &Args, build: &str) -> Result<Report> {
         _ => None,
     };
 
-    let webhook_receiver = WebhookReceiver::for_args(args)?;
-    let server_args: Vec<String> = webhook_receiver
-        .iter()
-        .flat_map(|receiver| receiver.server_args(args.workload))
-        .chain(args.shards.map(|shards| format!("--shards={shards}")))
-        .chain(args.server_args.clone())
-        .collect();
+    let shards = args.shards.map(|shards| format!("--shards={shards}"));
+    let server_args: Vec<String> = shards.into_iter().chain(args.server_args.clone()).collect();
     let mut servers = Vec::new();
     if args.self_host {
-        let parent = args.store.as_ref().or(args.data_dir.as_ref()).cloned().unwrap_or_else(std::env::temp_dir);
+        let parent = args.data_dir.clone().unwrap_or_else(std::env::temp_dir);
         std::fs::create_dir_all(&parent).with_context(|| format!("{}", parent.display()))?;
         let kind = probe::file_system(&parent);
         if kind == "tmpfs" || kind == "ramfs" {
@@ -131,7 +119,6 @@ fn try_run(args: &Args, build: &str) -> Result<Report> {
             program: args.server_bin.as_deref(),
             args: &server_args,
             parent: &parent,
-            store: args.store.as_deref(),
             cpu: server_cpu(args, pin_cpu),
             nodes: args.nodes.into(),
             search: args.workload == Workload::Search,
@@ -142,10 +129,7 @@ fn try_run(args: &Args, build: &str) -> Result<Report> {
     if let Some(cpu) = pin_cpu {
         pin_to_cpu(cpu)?;
     }
-    if let Some(webhook_receiver) = &webhook_receiver {
-        webhook_receiver.serve();
-    }
-    let target = Target { webhook: webhook_receiver.clone(), ..build_target(args, &servers)? };
+    let target = build_target(args, &servers)?;
     let server_build = target.server_build();
     let result = run_workload(args, &target, &mut servers, pin_cpu);
     let mut report = result.map_err(|reason| {
@@ -153,9 +137,6 @@ fn try_run(args: &Args, build: &str) -> Result<Report> {
     })?;
     if let Some(nodes) = &target.nodes {
         nodes.report(&mut report);
-    }
-    if let Some(webhook_receiver) = &webhook_receiver {
-        webhook_receiver.report(&mut report);
     }
     if args.self_host {
         stop_servers(&mut servers, &mut report, args);
@@ -176,7 +157,6 @@ fn try_run(args: &Args, build: &str) -> Result<Report> {
 fn build_target(args: &Args, servers: &[LocalServer]) -> Result<Target> {
     let process = |pid: u32| Process::from_pid(pid).with_context(|| format!("--server-pid {pid}"));
     let mut target = Target {
-        webhook: None,
         nodes: None,
         addr: ([127, 0, 0, 1], 0).into(),
         http: args.http.clone(),
@@ -212,11 +192,11 @@ fn parameters(args: &Args, pin_cpu: Option<usize>) -> serde_json::Value {
         "protocol": args.protocol, "encrypted": true, "persisted": true, "server_args": args.server_args,
         "rate": args.rate, "saturate": args.saturate, "pairs": args.pairs, "conns": args.conns,
         "channels": args.channels(), "members": args.members(), "senders": args.senders, "receivers": args.receivers(),
-        "stalled_percent": args.stalled, "messages": args.messages(), "repeat": args.repeat(), "kill": args.kill,
+        "messages": args.messages(), "repeat": args.repeat(), "kill": args.kill,
         "payload": args.payload, "seconds": args.seconds, "warmup": args.warmup,
         "verify": args.verify, "pin": pin_cpu, "server_cpu": server_cpu(args, pin_cpu), "nodes": args.nodes,
         "shards": args.shards, "in_flight": args.in_flight, "callers": args.callers, "users": args.users,
-        "idle": args.idle, "offline_percent": args.offline,
+        "idle": args.idle,
     })
 }
 
@@ -237,25 +217,19 @@ fn stop_servers(servers: &mut [LocalServer], report: &mut Report, args: &Args) {
     report.set("disk_bytes", json!(bytes));
     // In these workloads, much of the data describes channels, so the size per message would be misleading.
     let has_few_messages_per_channel =
-        matches!(args.workload, Workload::Sparse | Workload::Sync | Workload::Mixed | Workload::OfflineGroup);
+        matches!(args.workload, Workload::Sparse | Workload::Sync | Workload::OfflineGroup);
     if let Some(accepted) = report.json()["accepted"].as_u64().filter(|n| *n > 0 && !has_few_messages_per_channel) {
-        // In these workloads, the server process that wrote the messages has exited, so its count of written
-        // bytes is no longer available.
-        let written = written.filter(|_| !matches!(args.workload, Workload::Restart | Workload::Aged));
-        thresholds::check_disk(report, accepted, bytes, written, args.payload);
+        // In `aged`, the process that wrote the messages has exited, so its count of written bytes is unavailable.
+        report.add_disk_usage(accepted, bytes, written.filter(|_| args.workload != Workload::Aged));
     }
-    if args.keep || args.store.is_some() || report.has_failed() {
+    if args.keep || report.has_failed() {
         servers.iter_mut().for_each(|server| eprintln!("server data and log kept in {}", server.keep().display()));
     }
 }
 
 fn run_workload(args: &Args, target: &Target, servers: &mut [LocalServer], pin_cpu: Option<usize>) -> Result<Report> {
     let messages = MessageFactory::new(random());
-    if let Some(webhook) = target.webhook.as_ref().filter(|_| !args.self_host) {
-        webhook.count_only(&messages);
-    }
     let run_id = messages.run_id();
-    let senders = args.senders;
     let receivers = args.receivers();
     let idle_time = Duration::from_secs(args.seconds);
     match args.workload {
@@ -263,20 +237,7 @@ fn run_workload(args: &Args, target: &Target, servers: &mut [LocalServer], pin_c
             let shared = args.users.map(|users| plan::shared_pairs(&run_id, users, args.pairs));
             steady::run(args, target, &messages, shared.unwrap_or_else(|| plan::pairs(&run_id, args.pairs)))
         }
-        Workload::HotChannel => {
-            let plan = plan::hot_channel(target, &run_id, senders, receivers)?;
-            steady::run(args, target, &messages, plan)
-        }
-        Workload::ManyChannels => {
-            let groups = args.channels();
-            let members = args.members();
-            let plan = plan::many_channels(target, &run_id, groups, members, senders.min(groups))?;
-            steady::run(args, target, &messages, plan)
-        }
         Workload::FanOut => steady::run(args, target, &messages, plan::fan_out(target, &run_id, receivers, 0)?),
-        Workload::SlowReaders => {
-            steady::run_slow_readers(args, target, &messages, plan::fan_out(target, &run_id, receivers, 0)?)
-        }
         Workload::OfflineGroup => {
             let plan = plan::fan_out(target, &run_id, receivers, args.members() - receivers - 1)?;
             // The server writes the members' own rows after it has created the group.
@@ -285,19 +246,13 @@ fn run_workload(args: &Args, target: &Target, servers: &mut [LocalServer], pin_c
         }
         Workload::Aged => aged::run(args, target, &messages, servers, pin_cpu),
         Workload::Idle => idle::run(target, &messages, args.conns, idle_time),
-        Workload::ConnectStorm => storm::run(target, &messages, args.conns, args.rate),
         Workload::OfflineSync => offline::run(args, target, &messages),
-        Workload::Restart => {
-            restart::run(args, target, servers.last_mut().context("restart needs --self-host")?, pin_cpu)
-        }
         Workload::Failover => {
             failover::run(args, target, &messages, servers.last_mut().context("failover needs --self-host")?)
         }
         Workload::Search => search::run(args, target),
-        Workload::FirstAck => first_ack::run(target, &messages, args.channels(), args.payload),
         Workload::Sparse => sparse::run(args, target, &messages, servers, pin_cpu),
         Workload::HttpSend => http_send::run(args, target, &messages),
         Workload::Sync => sync::run(args, target, &messages),
-        Workload::Mixed => mixed::run(args, target, &messages),
     }
 }

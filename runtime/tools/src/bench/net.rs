@@ -63,10 +63,6 @@ pub struct ConnPool {
     chunk: Box<[u8]>,
     pings_start: Instant,
     pings_sent: u64,
-    /// Total bytes read from all connections.
-    pub bytes_in: u64,
-    /// Total bytes written to all connections.
-    pub bytes_out: u64,
 }
 
 impl ConnPool {
@@ -83,8 +79,6 @@ impl ConnPool {
             chunk: vec![0; 64 * 1024].into_boxed_slice(),
             pings_start: Instant::now(),
             pings_sent: 0,
-            bytes_in: 0,
-            bytes_out: 0,
         })
     }
 
@@ -186,14 +180,11 @@ impl ConnPool {
         let at = Instant::now();
         let lost = match read {
             Ok(0) => Some("the server closed the connection".to_owned()),
-            Ok(n) => {
-                self.bytes_in += n as u64;
-                decode_events(&mut conn.wire, &self.chunk[..n], |event| {
-                    events.push(NetEvent { conn: index, at, kind: NetEventKind::Event(event) });
-                })
-                .err()
-                .map(|error| error.to_string())
-            }
+            Ok(n) => decode_events(&mut conn.wire, &self.chunk[..n], |event| {
+                events.push(NetEvent { conn: index, at, kind: NetEventKind::Event(event) });
+            })
+            .err()
+            .map(|error| error.to_string()),
             Err(e) if matches!(e.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => None,
             Err(e) => Some(format!("read failed: {e}")),
         };
@@ -214,7 +205,6 @@ impl ConnPool {
         while !out.is_empty() && !conn.lost {
             match conn.socket.write(out) {
                 Ok(n) => {
-                    self.bytes_out += n as u64;
                     if n == out.len() {
                         out.clear();
                     } else {
@@ -231,27 +221,6 @@ impl ConnPool {
         if blocked != conn.write_blocked {
             conn.write_blocked = blocked;
             let _ = self.poller.watch_writes(&conn.socket, index, blocked);
-        }
-    }
-
-    /// Stops reading from a connection to simulate a suspended client. Its TCP receive window soon fills up.
-    pub fn stall(&mut self, index: ConnIndex) {
-        let conn = &mut self.conns[index];
-        let _ = self.poller.remove(&conn.socket);
-        // Shrink the receive buffer, so that the backlog builds up in the server and not in this socket.
-        let _ = socket2::SockRef::from(&conn.socket).set_recv_buffer_size(4096);
-    }
-
-    /// Returns `true` if the server has closed a connection on which [`stall`](Self::stall) was called. Discards any
-    /// unread data.
-    pub fn is_closed(&mut self, index: ConnIndex) -> bool {
-        loop {
-            match self.conns[index].socket.read(&mut self.chunk) {
-                Ok(0) => return true,
-                Ok(_) => {}
-                Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
-                Err(e) => return e.kind() != io::ErrorKind::WouldBlock,
-            }
         }
     }
 

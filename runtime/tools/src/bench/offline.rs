@@ -14,11 +14,11 @@ use super::channels::ChannelLoad;
 use super::check::Violations;
 use super::message::MessageFactory;
 use super::phase::new_latency;
+use super::plan;
 use super::report::{Report, latency_json, latency_row};
 use super::server::Counters;
 use super::target::Target;
 use super::verify::{ExpectedChannel, verify};
-use super::{plan, thresholds};
 
 /// Sends messages to an offline user, syncs the user's conversations `--repeat` times, and reads every message once.
 ///
@@ -88,7 +88,6 @@ pub fn run(args: &Args, target: &Target, messages: &MessageFactory) -> Result<Re
         results["server_counters"] = json!(after.since(&before));
     }
     report.set("results", results);
-    thresholds::check_offline_sync(&mut report, args, &sync_latency, paging_secs);
     report.add_violations(&violations);
     Ok(report)
 }

@@ -14,12 +14,12 @@ pub fn new_latency() -> Latency {
     Histogram::new_with_bounds(1, 600_000_000, 3).expect("valid bounds")
 }
 
-/// Controls when the next operation, such as a login or a SEND, starts.
+/// Controls when the next message is sent.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Pacing {
-    /// Keeps at most this many operations in flight (closed loop).
+    /// Keeps at most this many messages in flight (closed loop).
     InFlight(usize),
-    /// Starts this many operations per second, regardless of how many are in flight (open loop).
+    /// Starts this many messages per second, regardless of how many are in flight (open loop).
     Rate(f64),
 }
 

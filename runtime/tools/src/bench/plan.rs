@@ -12,9 +12,6 @@ use super::target::Target;
 pub const PERSON: u8 = 1;
 /// The type of a group channel.
 pub const GROUP: u8 = 2;
-/// The info channel type. Non-members may send to such a channel. The senders therefore need not be members, and do not
-/// receive each other's messages.
-const INFO: u8 = 6;
 
 /// A channel of a run. Its senders send in round-robin order, and its receivers never send to it.
 #[derive(Clone, Debug)]
@@ -23,7 +20,7 @@ pub struct ChannelSpec {
     pub send_channel_id: Text,
     /// The `channel_id` in a RECV: the sender's uid, or the group ID.
     pub recv_channel_id: Text,
-    /// The channel type on the wire: `PERSON`, `GROUP` or `INFO`.
+    /// The channel type on the wire: `PERSON` or `GROUP`.
     pub channel_type: u8,
     /// The connections that send to the channel.
     pub senders: Vec<ConnIndex>,
@@ -33,29 +30,12 @@ pub struct ChannelSpec {
     pub reader: Text,
 }
 
-/// How the messages of a run are distributed over its channels.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Popularity {
-    /// The channels get the messages in round-robin order.
-    #[default]
-    Even,
-    /// Each channel first gets one message. After that, the rate of channel `i` is proportional to about `1 / (i + 1)`.
-    Zipf,
-}
-
 /// All connections and channels of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Plan {
     /// The uid of each connection, indexed by `ConnIndex`.
     pub uids: Vec<String>,
     pub channels: Vec<ChannelSpec>,
-    pub popularity: Popularity,
-}
-
-impl Plan {
-    fn even(uids: Vec<String>, channels: Vec<ChannelSpec>) -> Plan {
-        Plan { uids, channels, popularity: Popularity::Even }
-    }
 }
 
 impl ChannelSpec {
@@ -104,7 +84,7 @@ pub fn pairs(run_id: &str, count: usize) -> Plan {
         (0..count).flat_map(|i| [format!("w{run_id}a{i:05}"), format!("w{run_id}b{i:05}")]).collect();
     let spec = |i: usize| ChannelSpec::pair([&uids[2 * i], &uids[2 * i + 1]], 2 * i, vec![2 * i + 1]);
     let channels = (0..count).map(spec).collect();
-    Plan::even(uids, channels)
+    Plan { uids, channels }
 }
 
 /// Returns the number of person channels that [`shared_pairs`] can form among `users` users. It is 499,000 for 1,000.
@@ -126,51 +106,7 @@ pub fn shared_pairs(run_id: &str, users: usize, count: usize) -> Plan {
         ChannelSpec::pair([&uids[from], &uids[to]], from, vec![to])
     };
     let channels = (0..count).map(spec).collect();
-    Plan::even(uids, channels)
-}
-
-/// Plans the `hot-channel` workload: `senders` non-members send to one channel that has `receivers` members.
-///
-/// # Errors
-/// Fails if the channel cannot be created through the HTTP API.
-pub fn hot_channel(target: &Target, run_id: &str, senders: usize, receivers: usize) -> Result<Plan> {
-    let uid = |i: usize| format!("h{run_id}{}{i:05}", if i < senders { 's' } else { 'r' });
-    let uids: Vec<String> = (0..senders + receivers).map(uid).collect();
-    let id = format!("h{run_id}hot");
-    let members = uids[senders..].iter().map(String::as_str).collect();
-    target.create_groups(&[(id.clone(), INFO, members)])?;
-    let sender_conns = (0..senders).collect();
-    let spec = ChannelSpec::group(&id, INFO, sender_conns, (senders..senders + receivers).collect(), &uids[senders]);
-    Ok(Plan::even(uids, vec![spec]))
-}
-
-/// Plans the `many-channels` workload: `groups` groups with `members` members each.
-///
-/// In each group, one connected member receives, one sends, and the others are offline. The sending members are
-/// assigned round-robin from a pool of `senders` users.
-///
-/// # Errors
-/// Fails if the groups cannot be created through the HTTP API.
-pub fn many_channels(target: &Target, run_id: &str, groups: usize, members: usize, senders: usize) -> Result<Plan> {
-    let uid =
-        |i: usize| if i < senders { format!("m{run_id}s{i:05}") } else { format!("m{run_id}r{:05}", i - senders) };
-    let uids: Vec<String> = (0..senders + groups).map(uid).collect();
-    let offline_uids: Vec<String> =
-        (0..groups * members.saturating_sub(2)).map(|i| format!("m{run_id}o{i:06}")).collect();
-    let ids: Vec<String> = (0..groups).map(|g| format!("m{run_id}g{g:05}")).collect();
-    let offline_per_group = members.saturating_sub(2);
-    let group = |(g, id): (usize, &String)| {
-        let offline_members = offline_uids[g * offline_per_group..(g + 1) * offline_per_group].iter();
-        let online_members = [&uids[g % senders], &uids[senders + g]];
-        (id.clone(), GROUP, online_members.into_iter().chain(offline_members).map(String::as_str).collect())
-    };
-    let new_groups: Vec<(String, u8, Vec<&str>)> = ids.iter().enumerate().map(group).collect();
-    target.create_groups(&new_groups)?;
-    let spec = |(g, id): (usize, &String)| {
-        ChannelSpec::group(id, GROUP, vec![g % senders], vec![senders + g], &uids[senders + g])
-    };
-    let channels = ids.iter().enumerate().map(spec).collect();
-    Ok(Plan::even(uids, channels))
+    Plan { uids, channels }
 }
 
 /// Plans a group in which connection 0 sends to `receivers` connected members and `offline` other members.
@@ -183,7 +119,7 @@ pub fn fan_out(target: &Target, run_id: &str, receivers: usize, offline: usize) 
     target.create_groups(&[(id.clone(), GROUP, uids.iter().map(String::as_str).collect())])?;
     uids.truncate(1 + receivers);
     let spec = ChannelSpec::group(&id, GROUP, vec![0], (1..=receivers).collect(), &uids[0]);
-    Ok(Plan::even(uids, vec![spec]))
+    Ok(Plan { uids, channels: vec![spec] })
 }
 
 /// Plans the `offline-sync` workload: the offline user `reader` has `conversations` conversations. Half of them are
@@ -206,16 +142,16 @@ pub fn offline_sync(target: &Target, run_id: &str, reader: &str, conversations: 
     };
     let group = |(i, id): (usize, &String)| ChannelSpec::group(id, GROUP, vec![i], Vec::new(), reader);
     let channels = uids.iter().enumerate().map(person).chain(ids.iter().enumerate().map(group)).collect();
-    Ok(Plan::even(uids, channels))
+    Ok(Plan { uids, channels })
 }
 
-/// Plans the `restart` and `http-send` workloads: each of `count` users sends to a different offline user.
+/// Plans the `http-send` workload: each of `count` users sends to a different offline user.
 #[must_use]
 pub fn offline_pairs(run_id: &str, count: usize) -> Plan {
     let uids: Vec<String> = (0..count).map(|i| format!("l{run_id}a{i:05}")).collect();
     let spec = |(i, uid): (usize, &String)| ChannelSpec::pair([uid, &format!("l{run_id}b{i:05}")], i, Vec::new());
     let channels = uids.iter().enumerate().map(spec).collect();
-    Plan::even(uids, channels)
+    Plan { uids, channels }
 }
 
 #[cfg(test)]

@@ -20,13 +20,6 @@ pub const GENERATOR_CPU_SHARE_MAX: f64 = 0.8;
 /// counters.
 const SHOWN_COUNTERS: [&str; 7] = ["_sync", "append", "wake", "persist", "socket", "_msgs_", "load"];
 
-/// The bound that a result must satisfy to meet a performance target.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Threshold {
-    AtMost(f64),
-    AtLeast(f64),
-}
-
 /// The results, notes and violations of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
@@ -88,21 +81,16 @@ impl Report {
         Some(bytes)
     }
 
-    /// Compares `value` with a performance target, and adds the outcome to the text and JSON reports.
-    pub fn add_target(&mut self, name: &str, value: f64, target: Threshold, unit: &str) {
-        let (met, comparison, bound) = match target {
-            Threshold::AtMost(max) => (value <= max, "at most", max),
-            Threshold::AtLeast(min) => (value >= min, "at least", min),
-        };
-        let verdict = if met { "met" } else { "MISSED" };
-        let value_text = format!("{value:.*}", if value < 100.0 { 2 } else { 0 });
-        self.add_row("target", format!("{name}: {value_text} {unit}, {comparison} {bound} {unit}: {verdict}"));
-        let entry = json!({
-            "name": name, "value": value, "unit": unit, "comparison": comparison, "target": bound, "met": met,
-        });
-        match self.json.entry("targets").or_insert_with(|| json!([])) {
-            Value::Array(targets) => targets.push(entry),
-            _ => unreachable!("`targets` is always an array"),
+    /// Reports the disk usage and the write amplification of `messages` messages, which must not be 0. `bytes` is the
+    /// size of the data after shutdown, and `written` the bytes written to disk, if known. Both are per node.
+    pub fn add_disk_usage(&mut self, messages: u64, bytes: u64, written: Option<u64>) {
+        self.add_row("disk", format!("{} bytes per message after shutdown ({bytes} in total)", bytes / messages));
+        self.set("disk_bytes_per_message", json!(bytes / messages));
+        if let Some(written) = written {
+            let factor = written as f64 / bytes.max(1) as f64;
+            self.add_row("", format!("{} bytes written per message, {factor:.2} per stored byte", written / messages));
+            self.set("written_bytes", json!(written));
+            self.set("written_bytes_per_stored", json!(factor));
         }
     }
 
@@ -271,7 +259,6 @@ impl Report {
         json.insert("notes".into(), json!(self.notes));
         if self.has_failed() && !self.tolerate_violations {
             json.remove("results");
-            json.remove("targets");
         }
         Value::Object(json)
     }
@@ -319,22 +306,6 @@ mod tests {
         report.tolerate_violations = true;
         assert!(report.text().contains("  gap: 2\n") && report.text().contains("1000000/s"));
         assert!(report.json()["results"].is_object() && report.json()["verdict"] == "failed");
-    }
-
-    #[test]
-    fn results_are_compared_with_targets() {
-        let mut report = Report::new("pairs");
-        report.add_target("P99", 9.876, Threshold::AtMost(10.0), "ms");
-        report.add_target("rate", 39_999.0, Threshold::AtLeast(40_000.0), "/s");
-        let text = report.text();
-        assert!(text.contains("P99: 9.88 ms, at most 10 ms: met"), "{text}");
-        assert!(text.contains("rate: 39999 /s, at least 40000 /s: MISSED"), "{text}");
-        assert_eq!(
-            (&report.json()["targets"][0]["met"], &report.json()["targets"][1]["met"]),
-            (&json!(true), &json!(false))
-        );
-        report.add_violation("gap", 1, String::new());
-        assert!(report.json()["targets"].is_null() && !report.text().contains("P99"));
     }
 
     #[test]

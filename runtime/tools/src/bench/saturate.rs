@@ -173,14 +173,5 @@ fn try_once(
     if !drained || !(channels.tolerate_violations || channels.violations().is_empty()) {
         return Ok(None);
     }
-    if let Some(receiver) = &target.webhook {
-        // Wait for the webhook receiver to catch up before the next trial, and print how far behind it was.
-        // `wait_for(0)` does not wait; it returns the number of messages that the webhook receiver has received so far.
-        let accepted = channels.accepted();
-        let lag = channels.accepted().saturating_sub(receiver.wait_for(0));
-        if receiver.wait_for(accepted) > 0 {
-            eprintln!("    the webhook was {:.1} s behind", lag as f64 / rate);
-        }
-    }
     Ok(Some((phase, failure.is_none())))
 }

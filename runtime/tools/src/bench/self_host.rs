@@ -4,7 +4,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use std::fs::{self, File};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
@@ -22,15 +22,14 @@ const START_TIMEOUT: Duration = Duration::from_secs(120);
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A server process. Dropping it kills the process and removes the server's directory. The directory is kept if
-/// [`StartOptions::store`] was set or [`LocalServer::keep`] was called.
+/// [`LocalServer::keep`] was called.
 pub struct LocalServer {
     child: Child,
     command: Command,
     /// The CPU that the server is pinned to, or `None` if it is not pinned.
     cpu: Option<usize>,
-    dir: PathBuf,
-    /// Removes `dir` on drop. `None` for a persistent store.
-    temp_dir: Option<TempDir>,
+    /// The directory that contains `data/` and `server.log`.
+    dir: TempDir,
     /// Keeps the ports reserved while the server starts or restarts.
     _ports: Ports,
     /// The address for TCP clients.
@@ -49,9 +48,6 @@ pub struct StartOptions<'a> {
     pub args: &'a [String],
     /// The directory in which each node's temporary directory is created.
     pub parent: &'a Path,
-    /// A persistent directory for the server's data and log, which is never removed. If `None`, a temporary directory
-    /// is created in `parent`.
-    pub store: Option<&'a Path>,
     /// The CPU to pin the server to. `None` means no pinning.
     pub cpu: Option<usize>,
     /// If `true`, clients must log in with a token.
@@ -93,13 +89,11 @@ impl LocalServer {
             Some(program) => program.to_owned(),
             None => std::env::current_exe().context("cannot find the current executable")?,
         };
-        let base = options.store.unwrap_or(options.parent);
+        let base = options.parent;
         let write_error =
             |e: io::Error| anyhow!("cannot write to {} (choose another with --data-dir): {e}", base.display());
-        let new_dir = || TempDir::with_prefix_in("wukongim-bench-", base);
-        let temp_dir = options.store.is_none().then(new_dir).transpose().map_err(write_error)?;
-        let dir = temp_dir.as_ref().map_or(base, TempDir::path).to_owned();
-        let log = File::create(dir.join("server.log")).map_err(write_error)?;
+        let dir = TempDir::with_prefix_in("wukongim-bench-", base).map_err(write_error)?;
+        let log = File::create(dir.path().join("server.log")).map_err(write_error)?;
 
         let mut command = Command::new(&program);
         command.arg("run").args(options.args).args(options.search.then_some("--search"));
@@ -111,7 +105,7 @@ impl LocalServer {
         }
         command
             .env("WK_CONFIG", "/dev/null")
-            .env("WK_DATADIR", dir.join("data"))
+            .env("WK_DATADIR", dir.path().join("data"))
             .env("WK_ADDR", format!("tcp://{tcp}"))
             .env("WK_DEMO_ON", "false")
             .env("WK_MANAGER_ON", "false")
@@ -128,7 +122,7 @@ impl LocalServer {
             command.env(format!("WK_LIMITS_{limit}PERUSER"), "0");
         }
         let child = launch(&mut command, options.cpu)?;
-        Ok(LocalServer { child, command, cpu: options.cpu, dir, temp_dir, _ports: ports, tcp, ws, http })
+        Ok(LocalServer { child, command, cpu: options.cpu, dir, _ports: ports, tcp, ws, http })
     }
 
     /// Stops all `servers` (with SIGKILL if `kill`, otherwise with SIGTERM), restarts them with the same ports and
@@ -187,14 +181,8 @@ impl LocalServer {
     /// Returns the last 2,000 bytes of the server's log.
     #[must_use]
     pub fn log_tail(&self) -> String {
-        let text = fs::read(self.dir.join("server.log")).unwrap_or_default();
+        let text = fs::read(self.dir.path().join("server.log")).unwrap_or_default();
         String::from_utf8_lossy(&text[text.len().saturating_sub(2000)..]).into_owned()
-    }
-
-    /// Returns the directory that contains `data/` and `server.log`.
-    #[must_use]
-    pub fn dir(&self) -> &Path {
-        &self.dir
     }
 
     /// Returns the process id of the server.
@@ -205,14 +193,14 @@ impl LocalServer {
 
     /// Prevents the removal of the server's directory on drop, and returns its path.
     pub fn keep(&mut self) -> &Path {
-        self.temp_dir.iter_mut().for_each(|dir| dir.disable_cleanup(true));
-        &self.dir
+        self.dir.disable_cleanup(true);
+        self.dir.path()
     }
 
     /// Returns the bytes allocated on disk for the server's data and log.
     #[must_use]
     pub fn disk_bytes(&self) -> u64 {
-        disk_bytes(&self.dir)
+        disk_bytes(self.dir.path())
     }
 
     /// Sends SIGTERM to the server and waits for it to exit.

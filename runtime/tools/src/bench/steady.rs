@@ -1,11 +1,10 @@
-//! Runs the constant-load workloads, such as `pairs`, `hot-channel`, `fan-out` and `slow-readers`.
+//! Runs the constant-load workloads: `pairs`, `fan-out` and `offline-group`.
 //!
 //! A phase is a warm-up followed by a measurement window at the same send rate. A receiver is a client connection that
 //! receives the messages of a channel.
 
 use anyhow::Result;
 use clap::ValueEnum;
-use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
@@ -17,11 +16,9 @@ use super::costs::CostMeter;
 use super::message::MessageFactory;
 use super::phase::PhaseStats;
 use super::plan::Plan;
-use super::report::{self, Report, mib};
+use super::report::{self, Report};
 use super::saturate;
-use super::server::Counters;
 use super::target::Target;
-use super::thresholds;
 use super::verify::{ExpectedChannel, verify_and_report};
 
 /// Sends messages to the channels of `plan` at `--rate` or with `--in-flight`, and returns the report. With
@@ -100,84 +97,7 @@ pub fn measure(args: &Args, target: &Target, channels: &mut ChannelLoad, report:
     }
     results["resident_bytes"] = json!(report.add_memory(target.process));
     report.set("results", results);
-    if let Some(phase) = &phase {
-        thresholds::check_steady(report, args, phase);
-    }
     Ok(())
-}
-
-/// Runs the `slow-readers` workload: a baseline phase, then a phase at the same rate in which some receivers are
-/// stalled (have stopped reading from their sockets).
-///
-/// # Errors
-/// Fails if the run cannot be set up, or if polling the sockets or an API request fails.
-pub fn run_slow_readers(args: &Args, target: &Target, messages: &MessageFactory, plan: Plan) -> Result<Report> {
-    let receivers = plan.channels[0].receivers.clone();
-    let slow_count = ((receivers.len() as f64 * args.stalled / 100.0).ceil() as usize).clamp(1, receivers.len() - 1);
-    let mut channels = start(args, target, messages, plan)?;
-    let mut report = Report::new(&workload_name(args.workload));
-    let resident = || target.process.and_then(|p| p.resident_bytes().ok());
-    let mut memory = vec![resident()];
-    let baseline = run_phase(args, target, &mut channels)?;
-    if channels.outstanding() > 0 {
-        // Some SENDACKs or deliveries of the baseline phase never arrived, so there is no valid baseline to compare
-        // with.
-        finish(args, target, messages, channels, &mut report)?;
-        return Ok(report);
-    }
-    memory.push(resident());
-    let metrics = target.metrics();
-    let counters_before = metrics.as_deref().and_then(Counters::read);
-    // Choose receivers evenly across the group, so that they are also spread over the server's data structures.
-    channels.stall((0..slow_count).map(|i| receivers[i * receivers.len() / slow_count]));
-    eprintln!("{slow_count} of {} receivers stopped reading", receivers.len());
-    let with_stalled = run_phase(args, target, &mut channels)?;
-    memory.push(resident());
-    let (stalled, closed) = channels.stalled_counts();
-    report.add_row("all reading", "");
-    let before = report.add_phase(&baseline);
-    report.add_row(
-        "some stalled",
-        format!("{stalled} of {} receivers; the server closed {closed} of them", receivers.len()),
-    );
-    let after = report.add_phase(&with_stalled);
-    let mut lagged = BTreeMap::new();
-    if let (Some(before), Some(after)) = (counters_before, metrics.as_deref().and_then(Counters::read)) {
-        let deltas = after.since(&before);
-        lagged = ["connections_lagged", "connections_caught_up", "recvs_missed", "recvs_caught_up"]
-            .map(|name| (name, deltas.get(&format!("wukongim_{name}_total")).copied().unwrap_or(0.0)))
-            .into();
-        let lag_count = lagged["connections_lagged"];
-        let caught_up = lagged["connections_caught_up"];
-        report.add_row("", format!("connections started lagging {lag_count} times and caught up {caught_up} times"));
-    }
-    let p99_growth = |select: fn(&PhaseStats) -> &super::phase::Latency| {
-        let [before, after] = [&baseline, &with_stalled].map(|phase| select(phase).value_at_quantile(0.99) as f64);
-        (after / before.max(1.0) - 1.0) * 100.0
-    };
-    let recv = p99_growth(|phase| &phase.recv);
-    let last = p99_growth(|phase| &phase.last_recv);
-    report.add_row("P99 change", format!("RECV {recv:+.0} %, last RECV {last:+.0} % (receivers that kept reading)"));
-    if let [Some(start), Some(middle), Some(end)] = memory[..] {
-        let text = format!(
-            "{:.1} MiB at the start, {:.1} after the baseline, {:.1} with stalled receivers",
-            mib(start),
-            mib(middle),
-            mib(end)
-        );
-        report.add_row("server memory", text);
-    }
-    report.set(
-        "results",
-        json!({
-            "all_read": before, "some_stalled": after, "stalled": stalled, "closed_by_server": closed,
-            "lagged": lagged,
-            "recv_p99_growth_percent": recv, "last_recv_p99_growth_percent": last, "resident_bytes": memory,
-        }),
-    );
-    thresholds::check_slow_readers(&mut report, recv);
-    finish(args, target, messages, channels, &mut report)?;
-    Ok(report)
 }
 
 pub(super) fn workload_name(workload: Workload) -> String {

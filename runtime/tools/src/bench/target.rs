@@ -1,6 +1,5 @@
 //! The server under test: its addresses and login settings, and the HTTP API calls that prepare a run.
 
-use super::webhook::WebhookReceiver;
 use anyhow::{Context, Result, anyhow, ensure};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
 
@@ -43,8 +42,6 @@ pub struct Target {
     pub version: u8,
     /// The server's process, or `None` if it is remote or its PID is unknown.
     pub process: Option<Process>,
-    /// The webhook receiver, if the run has one.
-    pub webhook: Option<WebhookReceiver>,
     /// The nodes of a local cluster, or `None` for a single server. If set, `addr` and `http` refer to the first node.
     pub nodes: Option<Nodes>,
 }

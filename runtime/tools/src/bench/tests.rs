@@ -9,7 +9,6 @@ use super::*;
 
 fn target(fault: Fault) -> Target {
     Target {
-        webhook: None,
         nodes: None,
         addr: fake::start(fault),
         http: None,
@@ -138,15 +137,11 @@ fn login_errors_suggest_fix() {
 }
 
 #[test]
-fn idle_and_first_ack_workloads_produce_results() {
+fn idle_workload_produces_results() {
     let (messages, own_target) =
         (MessageFactory::new(random()), Target { process: Some(Process::current()), ..target(Fault::None) });
     let report = idle::run(&own_target, &messages, 100, Duration::from_millis(100)).unwrap();
     assert!(!report.has_failed() && report.json()["results"]["user_bytes_per_connection"].is_number());
-    let report = first_ack::run(&own_target, &messages, 50, 64).unwrap();
-    assert_eq!(report.json()["results"]["first_ack"]["count"], 50);
-    let bad = first_ack::run(&target(Fault::Gap), &messages, 120, 64).unwrap();
-    assert!(bad.has_failed());
 }
 
 #[test]
@@ -176,5 +171,5 @@ fn sustained_rate_requires_low_latency_and_no_backlog() {
 
 #[test]
 fn report_names_workload_as_on_command_line() {
-    assert_eq!(steady::workload_name(args::Workload::HotChannel), "hot-channel");
+    assert_eq!(steady::workload_name(args::Workload::FanOut), "fan-out");
 }

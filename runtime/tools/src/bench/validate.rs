@@ -56,9 +56,6 @@ fn check_values(args: &Args) -> Result<()> {
     if args.seconds == 0 || args.repeat() == 0 || args.in_flight == Some(0) {
         bail!("--seconds, --repeat and --in-flight must be above 0");
     }
-    if args.workload == Workload::SlowReaders && args.receivers() < 2 {
-        bail!("--receivers 1: the slow-readers workload needs at least 2, one stalled and one reading");
-    }
     if args.workload == Workload::OfflineGroup && args.members() <= args.receivers() {
         let members = args.members();
         let receivers = args.receivers();
@@ -66,11 +63,6 @@ fn check_values(args: &Args) -> Result<()> {
     }
     if args.payload == 0 || args.payload > PAYLOAD_MAX {
         bail!("--payload {}: expected 1 to {PAYLOAD_MAX} bytes", args.payload);
-    }
-    for (name, percent) in [("--stalled", args.stalled), ("--offline", args.offline)] {
-        if !(0.0..100.0).contains(&percent) {
-            bail!("{name} {percent}: expected a percentage of at least 0 and below 100");
-        }
     }
     if args.seconds > RUN_SECONDS_MAX {
         bail!("--seconds {}: expected at most {RUN_SECONDS_MAX}", args.seconds);
@@ -81,10 +73,7 @@ fn check_values(args: &Args) -> Result<()> {
         }
     }
     if args.messages() < args.channels() as u64
-        && matches!(
-            args.workload,
-            Workload::OfflineSync | Workload::Restart | Workload::Search | Workload::Sync | Workload::Aged
-        )
+        && matches!(args.workload, Workload::OfflineSync | Workload::Search | Workload::Sync | Workload::Aged)
     {
         bail!("--messages must be at least --channels, so that each channel has a message");
     }
@@ -94,35 +83,26 @@ fn check_values(args: &Args) -> Result<()> {
 /// Checks that the users suffice to form the channels.
 fn check_shared_users(args: &Args) -> Result<()> {
     let (name, channels) = match (args.workload, args.users) {
-        (Workload::Sparse | Workload::Sync | Workload::Mixed | Workload::Aged, _) => ("--channels", args.channels()),
+        (Workload::Sparse | Workload::Sync | Workload::Aged, _) => ("--channels", args.channels()),
         (Workload::Pairs, Some(_)) => ("--pairs", args.pairs),
-        (_, Some(users)) => bail!("--users {users} applies only to the workloads sparse, sync, mixed, aged and pairs"),
+        (_, Some(users)) => bail!("--users {users} applies only to the workloads sparse, sync, aged and pairs"),
         (_, None) => return Ok(()),
     };
     let users = args.users();
-    let members = args.members();
     if channels > shared_pairs_max(users) {
         let max = shared_pairs_max(users);
         bail!("{name} {channels}: {users} users form at most {max} channels; raise --users or lower {name}");
-    }
-    if args.workload == Workload::Mixed && members > users {
-        bail!("--members {members}: a group cannot have more members than --users {users}; lower --members");
     }
     Ok(())
 }
 
 /// Checks that the workload supports the selected way to pace its load.
 fn check_pacing(args: &Args) -> Result<()> {
-    use Workload::{
-        Aged, FanOut, HotChannel, HttpSend, ManyChannels, Mixed, OfflineGroup, Pairs, SlowReaders, Sparse, Sync,
-    };
+    use Workload::{Aged, FanOut, HttpSend, OfflineGroup, Pairs, Sparse, Sync};
     if matches!(args.workload, HttpSend | Sync) && (args.rate.is_some() || args.saturate || args.in_flight.is_some()) {
         bail!("http-send and sync are closed loop: use --callers instead of --rate, --saturate and --in-flight");
     }
-    let is_paced = matches!(
-        args.workload,
-        Pairs | HotChannel | ManyChannels | FanOut | SlowReaders | Sparse | Mixed | OfflineGroup | Aged
-    );
+    let is_paced = matches!(args.workload, Pairs | FanOut | Sparse | OfflineGroup | Aged);
     if args.in_flight.is_some() && !is_paced {
         bail!("this workload does not support --in-flight: remove it");
     }
@@ -142,31 +122,19 @@ fn check_server(args: &Args) -> Result<()> {
     if args.states.contains(&ChannelState::Restarted) && !args.self_host {
         bail!("--states restarted restarts the server: add --self-host");
     }
-    if matches!(args.workload, Workload::Restart | Workload::Aged) && !args.self_host {
+    if args.workload == Workload::Aged && !args.self_host {
         bail!("this workload restarts the server: add --self-host");
     }
     if args.workload == Workload::Search && !args.self_host {
         bail!("the search workload rebuilds the server's index: add --self-host");
     }
-    if args.nodes > 1 && matches!(args.workload, Workload::Restart | Workload::Search) {
-        bail!("the restart and search workloads measure a single node: remove --nodes");
+    if args.nodes > 1 && args.workload == Workload::Search {
+        bail!("the search workload measures a single node: remove --nodes");
     }
     if args.nodes < 3 && args.workload == Workload::Failover {
         bail!("the failover workload kills a node of a local cluster: add --self-host --nodes 3");
     }
-    if args.store.is_some() && args.workload != Workload::Restart {
-        bail!("--store requires --workload restart");
-    }
-    let creates_groups = matches!(
-        args.workload,
-        Workload::HotChannel
-            | Workload::ManyChannels
-            | Workload::FanOut
-            | Workload::OfflineSync
-            | Workload::SlowReaders
-            | Workload::Mixed
-            | Workload::OfflineGroup
-    );
+    let creates_groups = matches!(args.workload, Workload::FanOut | Workload::OfflineSync | Workload::OfflineGroup);
     let api_uses = [
         (creates_groups, "this workload creates groups"),
         (matches!(args.workload, Workload::HttpSend | Workload::Sync), "this workload sends its requests"),

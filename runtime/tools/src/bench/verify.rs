@@ -66,6 +66,7 @@ impl ExpectedChannel {
     }
 
     /// Builds the expected contents of a channel with one sender whose `count` messages were all accepted.
+    #[cfg(test)]
     #[must_use]
     pub fn all_accepted(index: u32, spec: &ChannelSpec, count: u64) -> ExpectedChannel {
         let check = spec.new_check();
@@ -175,31 +176,6 @@ pub fn verify(
         total += verifier.count;
     }
     Ok(total)
-}
-
-/// Checks that the last accepted message of each channel is stored at the expected seq, and that no message follows it.
-/// Valid only for channels with one sender and no rejected messages.
-///
-/// # Errors
-/// Fails if an API request fails or its response is malformed.
-pub fn verify_last_messages(
-    target: &Target,
-    messages: &MessageFactory,
-    expected: &[ExpectedChannel],
-    violations: &mut Violations,
-) -> Result<()> {
-    let api = target.api("reading the channels back")?;
-    for expected in expected {
-        let rows = read_page(&api, expected, expected.accepted, 2)?.messages;
-        let last = expected.accepted.checked_sub(1);
-        let found = rows.iter().map(|row| messages.parse_client_msg_no(row.client_msg_no.as_bytes()));
-        if !found.eq(last.map(|no| Some((expected.index, no)))) {
-            violations.add("stored: wrong last message", || {
-                format!("{}: expected message {last:?} to be the last, got {rows:?}", expected.name)
-            });
-        }
-    }
-    Ok(())
 }
 
 /// Reads up to `limit` messages, starting at seq `from`.

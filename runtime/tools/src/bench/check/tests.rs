@@ -214,14 +214,12 @@ fn group_receivers_get_each_message_once_with_same_seq() {
 }
 
 #[test]
-fn last_delivery_is_flagged_and_stalled_receivers_are_ignored() {
-    let (mut group, mut violations) = (ChannelCheck::new("g".into(), 1, 3), Violations::default());
-    group.mark_stalled(1);
-    group.mark_stalled(1);
+fn last_delivery_is_flagged() {
+    let (mut group, mut violations) = (ChannelCheck::new("g".into(), 1, 2), Violations::default());
     assert_eq!((group.receivers(), group.on_send(5)), (2, 0));
     let recv = Recv { message_id: 1, message_seq: 1, ..Recv::default() };
     assert_eq!(group.on_recv(0, 0, &recv, true, &mut violations), DeliveryOutcome::First { due: 5, is_last: false });
-    assert_eq!(group.on_recv(2, 0, &recv, true, &mut violations), DeliveryOutcome::First { due: 5, is_last: true });
+    assert_eq!(group.on_recv(1, 0, &recv, true, &mut violations), DeliveryOutcome::First { due: 5, is_last: true });
     assert_eq!((group.unacked(), group.undelivered()), (1, 0));
     assert!(violations.is_empty());
 }
