@@ -68,8 +68,9 @@ pairs --nodes 3 --users 1000 --in-flight 1000
 pairs --nodes 3 --users 48 --in-flight 1000
 pairs --users 1000 --in-flight 1000
 pairs --ws --pairs 100 --in-flight 20
+messenger --nodes 3 --users 500 --groups 16 --repeat 1 --phases sync,online,offline,group
 sparse --nodes 3 --users 300 --channels 3000 --states restarted
-sync --nodes 3 --users 100
+sync --users 100
 offline-sync --channels 50 --messages 2000 --repeat 20
 http-send --channels 200
 offline-group --members 2000 --receivers 300 --rate 20

@@ -161,6 +161,22 @@ fn aged_workload_reads_and_extends_the_channels_after_a_restart() {
 }
 
 #[test]
+#[ignore = "slow: a variant of a cluster benchmark"]
+fn messenger_workload_continues_after_restart_and_stores_every_message() {
+    run_in_parallel([1, 3], |nodes| {
+        let json = run_self_hosted(&format!(
+            "--workload messenger --nodes {nodes} --users 40 --members 20 --conversations 4 --groups 2 --repeat 2 \
+             --idle 1 --warmup 0 --verify"
+        ));
+        // The setup sends 8 + 64 + 4 messages, and each round of the phases 8 + 32 + 2 + 2.
+        assert_eq!(json["read_back"], 76 + 2 * 44, "{json}");
+        for phase in ["sync", "online", "offline", "group", "burst"] {
+            assert_costs_are_reported(&json["results"][phase]["costs"], nodes);
+        }
+    });
+}
+
+#[test]
 fn workloads_with_shared_users_and_http_callers_run_against_running_server() {
     let server = Server::start(Options::default());
     let cases = [
@@ -191,6 +207,10 @@ fn invalid_load_parameters_are_rejected_with_remedy() {
         ("--workload restart", "restart was removed; the closest one is `--workload aged`"),
         ("--workload offline-group --members 100", "a sender and 100 receivers; raise it"),
         ("--workload aged", "add --self-host"),
+        ("--workload messenger", "add --self-host"),
+        ("--workload messenger --users 150", "expected a multiple of --members 100"),
+        ("--workload messenger --users 100 --conversations 22", "only 20 users are online"),
+        ("--workload messenger --groups 21", "online and offline need direct chats"),
     ] {
         let output = run_bench(&std::env::temp_dir(), args);
         assert_eq!(output.status.code(), Some(2), "{args}");

@@ -7,6 +7,7 @@ use clap::builder::{EnumValueParser, PossibleValue, TypedValueParser};
 use clap::error::ErrorKind;
 use clap::{Arg, Command, ValueEnum};
 
+use super::messenger::{self, Phase};
 use super::nodes::{ClientDistribution, NODES_MAX};
 use super::phase::Pacing;
 use super::sparse::ChannelState;
@@ -14,6 +15,8 @@ use super::sparse::ChannelState;
 /// The load pattern of a benchmark run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Workload {
+    /// A chat app with JWT login, read receipts, a webhook, push notifications and search (--self-host only)
+    Messenger,
     /// One-to-one chat: in each pair of connected users, one sends to the other
     Pairs,
     /// One sender in a large group whose members are all connected
@@ -76,6 +79,7 @@ impl TypedValueParser for WorkloadParser {
 /// prints FAILED instead of results and exits with code 1.
 ///
 /// Start a temporary local server (the server and the load generator are pinned to separate CPUs):
+///     wukongim bench --workload messenger --self-host
 ///     wukongim bench --workload pairs --self-host --rate 5000
 ///     wukongim bench --workload pairs --self-host --saturate --verify
 ///     wukongim bench --workload fan-out --self-host --receivers 10000 --rate 5
@@ -196,19 +200,38 @@ pub struct Args {
     #[arg(long, help_heading = "Load")]
     pub saturate: bool,
 
-    /// Keep this many messages unacknowledged (closed loop) instead of sending at a fixed rate [default: none; sparse:
-    /// 1000]
+    /// Keep this many messages unacknowledged (closed loop) instead of sending at a fixed rate [default: none; sparse,
+    /// messenger: 1000]
     #[arg(long, value_name = "N", conflicts_with_all = ["rate", "saturate"], help_heading = "Load")]
     pub in_flight: Option<usize>,
 
-    /// Number of concurrent HTTP callers, each with one keep-alive connection (workloads: http-send, sync, aged)
+    /// Number of concurrent HTTP callers, each with one connection (workloads: http-send, sync, aged, messenger)
     #[arg(long, value_name = "N", default_value_t = 64, help_heading = "Load")]
     pub callers: usize,
 
-    /// Number of connected users among whom the channels are formed (workloads: sparse, sync, pairs, aged)
-    /// [default: 1000; aged: 5000; pairs: two for each pair]
+    /// Number of users among whom the channels are formed (workloads: sparse, sync, pairs, aged, messenger). In
+    /// messenger, a fifth of them are online [default: 1000; aged: 5000; messenger: 3000; pairs: two for each pair]
     #[arg(long, value_name = "N", help_heading = "Load")]
     pub users: Option<usize>,
+
+    /// Number of conversations of each offline user, including the groups (workload: messenger)
+    #[arg(long, value_name = "N", default_value_t = 21, help_heading = "Load")]
+    pub conversations: usize,
+
+    /// Number of groups of each user. Groups take less time to set up than direct chats (workload: messenger)
+    #[arg(long, value_name = "N", default_value_t = 1, help_heading = "Load")]
+    pub groups: usize,
+
+    /// Phases to measure (workload: messenger)
+    #[arg(
+        long,
+        value_enum,
+        value_delimiter = ',',
+        value_name = "PHASE,...",
+        default_value = "sync,online,offline,group,burst",
+        help_heading = "Load"
+    )]
+    pub phases: Vec<Phase>,
 
     /// States in which the channels get a message, in this order. The state `new` is always measured first (workload:
     /// sparse) [default: new,evicted; with --self-host also restarted]
@@ -216,7 +239,8 @@ pub struct Args {
     pub states: Vec<ChannelState>,
 
     /// Seconds to wait without sending, so that the server quiesces the channels. sparse waits after each state, and
-    /// includes the wait in the costs; sync, offline-group and aged wait before they measure
+    /// includes the wait in the costs; sync, offline-group and aged wait before they measure. messenger
+    /// waits after its setup and then restarts the server, unless the value is 0
     #[arg(long, value_name = "S", default_value_t = 11, help_heading = "Load")]
     pub idle: u64,
 
@@ -237,7 +261,7 @@ pub struct Args {
     #[arg(long, value_name = "N", help_heading = "Load")]
     pub channels: Option<usize>,
 
-    /// Number of members per group (workload: offline-group) [default: 100000]
+    /// Number of members per group (workloads: offline-group, messenger) [default: 100000; messenger: 100]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(2..=1_000_000), help_heading = "Load")]
     pub members: Option<u32>,
 
@@ -254,15 +278,16 @@ pub struct Args {
     #[arg(long, value_name = "N", help_heading = "Load")]
     pub messages: Option<u64>,
 
-    /// Number of /conversation/sync calls (offline-sync) or queries of each kind (search) [default: 200]
+    /// Number of /conversation/sync calls (offline-sync), queries of each kind (search) or rounds of each phase
+    /// (messenger) [default: 200; messenger: 3]
     #[arg(long, value_name = "N", help_heading = "Load")]
     pub repeat: Option<usize>,
 
-    /// Stop the server with SIGKILL instead of SIGTERM before each restart (workloads: sparse, aged)
+    /// Stop the server with SIGKILL instead of SIGTERM before each restart (workloads: sparse, aged, messenger)
     #[arg(long, help_heading = "Load")]
     pub kill: bool,
 
-    /// Payload size in bytes. Payloads are pseudo-random and therefore incompressible
+    /// Payload size in bytes. Payloads are pseudo-random and incompressible, except for the texts of messenger
     #[arg(long, value_name = "BYTES", default_value_t = 256, help_heading = "Load")]
     pub payload: usize,
 
@@ -270,8 +295,15 @@ pub struct Args {
     #[arg(long, value_name = "S", default_value_t = 20, help_heading = "Load")]
     pub seconds: u64,
 
-    /// Seconds of load at the full rate before the measurement starts
-    #[arg(long, value_name = "S", default_value_t = 5, help_heading = "Load")]
+    /// Seconds of load at the full rate before the measurement starts. messenger waits without load, by default for 70
+    /// seconds, because a retention pass follows each start of the server by a minute
+    #[arg(
+        long,
+        value_name = "S",
+        default_value_t = 5,
+        default_value_if("workload", "messenger", "70"),
+        help_heading = "Load"
+    )]
     pub warmup: u64,
 
     /// After the run, read every channel back and check that each message is stored exactly once
@@ -308,20 +340,25 @@ impl Args {
     /// Returns the pacing that `--in-flight` or `--rate` selects, or the workload's default.
     #[must_use]
     pub fn pacing(&self) -> Pacing {
-        let default = (self.workload == Workload::Sparse && self.rate.is_none()).then_some(1000);
+        let default =
+            (matches!(self.workload, Workload::Sparse | Workload::Messenger) && self.rate.is_none()).then_some(1000);
         self.in_flight.or(default).map_or(Pacing::Rate(self.rate()), Pacing::InFlight)
     }
 
-    /// Returns `--users` (the number of connected users), or the default.
+    /// Returns `--users` (the number of users), or the workload's default.
     #[must_use]
     pub fn users(&self) -> usize {
-        self.users.unwrap_or(if self.workload == Workload::Aged { 5000 } else { 1000 })
+        self.users.unwrap_or(match self.workload {
+            Workload::Aged => 5000,
+            Workload::Messenger => 3000,
+            _ => 1000,
+        })
     }
 
     /// Returns `--members` (the size of a group), or the workload's default.
     #[must_use]
     pub fn members(&self) -> usize {
-        self.members.map_or(100_000, |members| members as usize)
+        self.members.unwrap_or(if self.workload == Workload::Messenger { 100 } else { 100_000 }) as usize
     }
 
     /// Returns the states that the `sparse` workload measures, in order.
@@ -375,13 +412,14 @@ impl Args {
     /// Returns `--repeat` (how many times a measurement is repeated), or the workload's default.
     #[must_use]
     pub fn repeat(&self) -> usize {
-        self.repeat.unwrap_or(200)
+        self.repeat.unwrap_or(if self.workload == Workload::Messenger { 3 } else { 200 })
     }
 
     /// Returns the number of client connections that the workload opens.
     #[must_use]
     pub fn connections(&self) -> usize {
         match self.workload {
+            Workload::Messenger => messenger::online_users(self) + self.callers,
             Workload::Pairs => self.users.unwrap_or(2 * self.pairs),
             Workload::Sparse => self.users(),
             Workload::Sync => self.users().max(self.callers),

@@ -44,7 +44,15 @@ impl Callers {
     /// Fails if the address of the HTTP API is unknown, or the runtime cannot be created.
     pub fn new(target: &Target, count: usize, route: &'static str) -> Result<Callers> {
         let addrs = target.http_addrs().context("this workload needs the HTTP API: add --http host:port")?;
-        let apis = addrs.iter().cycle().take(count).map(|addr| Api::new(addr).with_manager_token(&target.http_token));
+        Callers::at(addrs, &target.http_token, count, route)
+    }
+
+    /// Creates `count` callers of `route` at `addrs`, which send the manager token `token` unless it is empty.
+    ///
+    /// # Errors
+    /// Fails if the runtime cannot be created.
+    pub fn at(addrs: &[String], token: &str, count: usize, route: &'static str) -> Result<Callers> {
+        let apis = addrs.iter().cycle().take(count).map(|addr| Api::new(addr).with_manager_token(token));
         Ok(Callers { apis: apis.collect(), runtime: Builder::new_current_thread().enable_all().build()?, route })
     }
 

@@ -9,7 +9,7 @@ mod responses;
 
 use anyhow::{Result, anyhow};
 use std::collections::HashMap;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::time::{Duration, Instant};
 
 use wukong_client::OutgoingMessage;
@@ -29,7 +29,7 @@ const SEND_BURST_MAX: u32 = 128;
 /// The maximum number of unacknowledged messages while [`ChannelLoad::fill`] sends at full speed.
 const FILL_UNACKED_MAX: usize = 2_000;
 /// The maximum number of unacknowledged messages while [`ChannelLoad::start`] creates the channels.
-const CREATE_UNACKED_MAX: usize = 256;
+pub const CREATE_UNACKED_MAX: usize = 256;
 /// [`ChannelLoad::send_batch`] gives up if the server does not respond for this long.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest wait for socket events while no message is due.
@@ -76,6 +76,8 @@ pub struct ChannelLoad {
     net: ConnPool,
     messages: MessageFactory,
     channels: Vec<TrackedChannel>,
+    /// The indexes of the channels that get messages, in round-robin order. At first, all channels are selected.
+    pub selected: Range<usize>,
     /// The uid of each connection.
     uids: Vec<String>,
     /// The last `client_seq` that each connection has used.
@@ -130,6 +132,7 @@ impl ChannelLoad {
         Ok(ChannelLoad {
             net: target.log_in_all(&plan.uids)?,
             messages,
+            selected: 0..channels.len(),
             channels: channels.collect(),
             client_seqs: vec![0; plan.uids.len()],
             uids: plan.uids,
@@ -149,6 +152,16 @@ impl ChannelLoad {
             phase: PhaseStats::new(Pacing::Rate(0.0), 1.0),
             lost_reason: None,
         })
+    }
+
+    /// Closes all connections, so that the nodes of a cluster need not drain them. Call [`reconnect`](Self::reconnect)
+    /// before the next message.
+    ///
+    /// # Errors
+    /// Fails if the poller cannot be created.
+    pub fn disconnect(&mut self) -> Result<()> {
+        self.net = ConnPool::new()?;
+        Ok(())
     }
 
     /// Logs in all users again, after the server was restarted. The checks continue across the restart.
@@ -214,12 +227,14 @@ impl ChannelLoad {
     /// Fails if polling fails or a connection is lost.
     pub fn idle(&mut self, duration: Duration) -> Result<()> {
         let deadline = Instant::now() + duration;
-        while let Some(remaining) = deadline.checked_duration_since(Instant::now()) {
+        loop {
+            let remaining = deadline.saturating_duration_since(Instant::now());
             self.net.flush();
             self.poll_once(remaining.min(POLL_INTERVAL))?;
-            ensure_completed(self.lost_reason.clone())?;
+            if remaining.is_zero() || self.lost_reason.is_some() {
+                return ensure_completed(self.lost_reason.clone());
+            }
         }
-        Ok(())
     }
 
     /// Sends the messages of `schedule` that are due, up to `SEND_BURST_MAX`. Returns the due time of the next message,
@@ -392,7 +407,7 @@ impl ChannelLoad {
 
     /// Queues one message for the next channel. `due` is its scheduled send time.
     fn send(&mut self, due: u64) {
-        let index = (self.sent % self.channels.len() as u64) as usize;
+        let index = self.selected.start + (self.sent % self.selected.len() as u64) as usize;
         let is_measured = self.is_in_window(due);
         let TrackedChannel { spec, check } = &mut self.channels[index];
         let no = check.on_send(due);

@@ -14,12 +14,13 @@ use super::server::{Counters, Process};
 use super::target::Target;
 
 /// The counted costs, as (name in the report, Prometheus counters whose sum is the cost).
-const COUNTED_COSTS: [(&str, &[&str]); 11] = [
+const COUNTED_COSTS: [(&str, &[&str]); 12] = [
     ("rows_written", &["wukongim_storage_rows_total"]),
     ("storage_reads", &["wukongim_storage_loads_inline_total", "wukongim_storage_loads_queued_total"]),
     ("fsyncs", &["wukongim_storage_syncs_total"]),
     ("channels_loaded", &["wukongim_channels_activated_total"]),
     ("slot_entries", &["wukongim_slot_entries_total"]),
+    ("leader_requests", &["wukongim_leader_requests_total"]),
     ("raft_messages", &["wukongim_link_items_out_total"]),
     ("remote_shard_messages", &["wukongim_remote_msgs_out_total"]),
     ("peer_frames", &["wukongim_peer_frames_out_total"]),
@@ -28,7 +29,7 @@ const COUNTED_COSTS: [(&str, &[&str]); 11] = [
     ("remote_pushes", &["wukongim_pushes_remote_total"]),
 ];
 /// The index of the first element of `COUNTED_COSTS` that is about the traffic between nodes.
-const FIRST_PEER_COST: usize = 5;
+const FIRST_PEER_COST: usize = 6;
 /// Threads that use less CPU time per operation are omitted from the report, in microseconds.
 const THREAD_MICROS_MIN: f64 = 0.05;
 
@@ -152,11 +153,9 @@ impl Costs {
         costs
     }
 
-    /// Adds the costs per operation to `report`, and returns them as JSON. The server performed `operations`
-    /// operations during the measurement. `unit` names one operation, such as "message".
-    pub fn report(&self, report: &mut Report, operations: u64, unit: &str) -> Value {
-        let divisor = operations.max(1) as f64;
-        let mut costs = self.per_operation(divisor);
+    /// Like [`report`](Self::report), but without rows for the threads, and without the costs of each node.
+    pub fn report_counts(&self, report: &mut Report, operations: u64, unit: &str) -> Map<String, Value> {
+        let costs = self.per_operation(operations.max(1) as f64);
         let describe = |(name, _): &(&str, &[&str])| match costs[*name].as_f64() {
             Some(cost) => format!("{cost:.3} {}", name.replace('_', " ")),
             None => format!("{} missing", name.replace('_', " ")),
@@ -169,6 +168,14 @@ impl Costs {
         if self.nodes.len() > 1 || costs["peer_frames"].is_number() {
             report.add_row("between nodes", row(peer));
         }
+        costs
+    }
+
+    /// Adds the costs per operation to `report`, and returns them as JSON. The server performed `operations`
+    /// operations during the measurement. `unit` names one operation, such as "message".
+    pub fn report(&self, report: &mut Report, operations: u64, unit: &str) -> Value {
+        let divisor = operations.max(1) as f64;
+        let mut costs = self.report_counts(report, operations, unit);
         let mut add_threads = |label: &str, meaning: &str, combine: fn(f64, f64) -> f64| {
             let threads = self.threads_by_name(divisor, combine);
             let entries: Vec<String> = threads.iter().map(|(name, micros)| format!("{name} {micros:.1}")).collect();

@@ -1,8 +1,11 @@
-//! Generates the `client_msg_no` and the incompressible payload of each benchmark message.
+//! Generates the `client_msg_no` and the payload of each benchmark message.
 
 use aes::Aes128;
 use aes::cipher::{BlockDecrypt, BlockEncrypt, KeyInit};
 use wukong_proto::Text;
+
+use super::corpus::{VOCABULARY_SIZE, Word};
+use super::rng::Rng;
 
 /// Derives the `client_msg_no`s and payloads of one run from a random key.
 ///
@@ -14,6 +17,8 @@ pub struct MessageFactory {
     cipher: Aes128,
     seed: u64,
     run_id: u32,
+    /// If `true`, payloads are text messages. Otherwise they are incompressible bytes.
+    is_text: bool,
 }
 
 impl MessageFactory {
@@ -22,7 +27,19 @@ impl MessageFactory {
     pub fn new(key: [u8; 16]) -> MessageFactory {
         let [a, b, c, d, rest @ ..] = key;
         let seed = u64::from_be_bytes(*rest.first_chunk().expect("12 bytes remain after the run ID"));
-        MessageFactory { cipher: Aes128::new(&key.into()), seed, run_id: u32::from_be_bytes([a, b, c, d]) }
+        MessageFactory {
+            cipher: Aes128::new(&key.into()),
+            seed,
+            run_id: u32::from_be_bytes([a, b, c, d]),
+            is_text: false,
+        }
+    }
+
+    /// Makes each payload the JSON of a text message, whose words follow Zipf's law. A payload then needs at least 23
+    /// bytes.
+    #[must_use]
+    pub fn with_text_payloads(self) -> MessageFactory {
+        MessageFactory { is_text: true, ..self }
     }
 
     /// Returns the run's random ID as 8 hex digits. It makes uids and channel IDs unique across runs.
@@ -69,11 +86,25 @@ impl MessageFactory {
     /// Fills `out` with the payload of message `no` in channel `channel_index`.
     pub fn fill_payload(&self, channel_index: u32, no: u64, out: &mut [u8]) {
         let mut state = mix(self.seed ^ u64::from(channel_index) << 40 ^ no);
+        if self.is_text {
+            return fill_text(Rng::new(state), out);
+        }
         for chunk in out.chunks_mut(8) {
             state = state.wrapping_add(0x9E37_79B9_7F4A_7C15);
             chunk.copy_from_slice(&mix(state).to_le_bytes()[..chunk.len()]);
         }
     }
+}
+
+fn fill_text(mut rng: Rng, out: &mut [u8]) {
+    let mut text = String::from(r#"{"type":1,"content":""#);
+    while text.len() < out.len() {
+        text += &Word { chinese: false, rank: rng.zipf(VOCABULARY_SIZE - 1) }.text();
+        text.push(' ');
+    }
+    text.truncate(out.len().saturating_sub(2));
+    text += "\"}";
+    out.copy_from_slice(&text.as_bytes()[..out.len()]);
 }
 
 /// The SplitMix64 finalizer.
@@ -103,6 +134,15 @@ mod tests {
         for foreign in ["", "hello", "c0ffee", "00000000-0000-0000-0000-0000000000001"] {
             assert_eq!(ours.parse_client_msg_no(foreign.as_bytes()), None);
         }
+    }
+
+    #[test]
+    fn text_payload_is_text_message_of_exact_size() {
+        let mut out = [0; 64];
+        MessageFactory::new([7; 16]).with_text_payloads().fill_payload(1, 2, &mut out);
+        let message: serde_json::Value = serde_json::from_slice(&out).unwrap();
+        assert_eq!(message["type"], 1);
+        assert_eq!(message["content"].as_str().unwrap().split(' ').count(), 6, "{message}");
     }
 
     #[test]

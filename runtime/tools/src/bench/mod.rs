@@ -17,6 +17,7 @@ mod http_send;
 mod idle;
 mod login;
 mod message;
+mod messenger;
 mod net;
 mod nodes;
 mod offline;
@@ -49,6 +50,7 @@ use wukong_client::sys::random;
 
 pub use args::{Args, Workload};
 use message::MessageFactory;
+use messenger::Backend;
 use report::Report;
 use self_host::{LocalServer, StartOptions, pin_to_cpu, raise_fd_limit};
 use server::Process;
@@ -96,7 +98,9 @@ fn try_run(args: &Args, build: &str) -> Result<Report> {
     };
 
     let shards = args.shards.map(|shards| format!("--shards={shards}"));
-    let server_args: Vec<String> = shards.into_iter().chain(args.server_args.clone()).collect();
+    let backend = (args.workload == Workload::Messenger).then(Backend::start).transpose()?;
+    let server_args: Vec<String> =
+        backend.iter().flat_map(Backend::server_args).chain(shards).chain(args.server_args.clone()).collect();
     let mut servers = Vec::new();
     if args.self_host {
         let parent = args.data_dir.clone().unwrap_or_else(std::env::temp_dir);
@@ -122,7 +126,8 @@ fn try_run(args: &Args, build: &str) -> Result<Report> {
             cpu: server_cpu(args, pin_cpu),
             nodes: args.nodes.into(),
             search: args.workload == Workload::Search,
-            token_auth: args.token_auth,
+            client_api: backend.is_some(),
+            token_auth: args.token_auth || backend.is_some(),
         };
         servers = LocalServer::start(&options)?;
     }
@@ -131,7 +136,7 @@ fn try_run(args: &Args, build: &str) -> Result<Report> {
     }
     let target = build_target(args, &servers)?;
     let server_build = target.server_build();
-    let result = run_workload(args, &target, &mut servers, pin_cpu);
+    let result = run_workload(args, &target, backend.as_ref(), &mut servers, pin_cpu);
     let mut report = result.map_err(|reason| {
         servers.iter().fold(reason, |reason, server| anyhow!("{reason:#}\nServer log:\n{}", server.log_tail()))
     })?;
@@ -163,6 +168,7 @@ fn build_target(args: &Args, servers: &[LocalServer]) -> Result<Target> {
         metrics: args.metrics.clone(),
         http_token: args.http_token.clone(),
         token_auth: args.token_auth,
+        jwt_secret: None,
         ws: args.ws,
         version: args.protocol,
         process: None,
@@ -196,7 +202,7 @@ fn parameters(args: &Args, pin_cpu: Option<usize>) -> serde_json::Value {
         "payload": args.payload, "seconds": args.seconds, "warmup": args.warmup,
         "verify": args.verify, "pin": pin_cpu, "server_cpu": server_cpu(args, pin_cpu), "nodes": args.nodes,
         "shards": args.shards, "in_flight": args.in_flight, "callers": args.callers, "users": args.users,
-        "idle": args.idle,
+        "idle": args.idle, "conversations": args.conversations, "groups": args.groups,
     })
 }
 
@@ -217,7 +223,7 @@ fn stop_servers(servers: &mut [LocalServer], report: &mut Report, args: &Args) {
     report.set("disk_bytes", json!(bytes));
     // In these workloads, much of the data describes channels, so the size per message would be misleading.
     let has_few_messages_per_channel =
-        matches!(args.workload, Workload::Sparse | Workload::Sync | Workload::OfflineGroup);
+        matches!(args.workload, Workload::Sparse | Workload::Sync | Workload::OfflineGroup | Workload::Messenger);
     if let Some(accepted) = report.json()["accepted"].as_u64().filter(|n| *n > 0 && !has_few_messages_per_channel) {
         // In `aged`, the process that wrote the messages has exited, so its count of written bytes is unavailable.
         report.add_disk_usage(accepted, bytes, written.filter(|_| args.workload != Workload::Aged));
@@ -227,12 +233,21 @@ fn stop_servers(servers: &mut [LocalServer], report: &mut Report, args: &Args) {
     }
 }
 
-fn run_workload(args: &Args, target: &Target, servers: &mut [LocalServer], pin_cpu: Option<usize>) -> Result<Report> {
+fn run_workload(
+    args: &Args,
+    target: &Target,
+    backend: Option<&Backend>,
+    servers: &mut [LocalServer],
+    pin_cpu: Option<usize>,
+) -> Result<Report> {
     let messages = MessageFactory::new(random());
     let run_id = messages.run_id();
     let receivers = args.receivers();
     let idle_time = Duration::from_secs(args.seconds);
     match args.workload {
+        Workload::Messenger => {
+            messenger::run(args, target, &messages, backend.context("messenger needs a backend")?, servers, pin_cpu)
+        }
         Workload::Pairs => {
             let shared = args.users.map(|users| plan::shared_pairs(&run_id, users, args.pairs));
             steady::run(args, target, &messages, shared.unwrap_or_else(|| plan::pairs(&run_id, args.pairs)))

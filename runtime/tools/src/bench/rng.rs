@@ -11,6 +11,12 @@ impl Default for Rng {
 }
 
 impl Rng {
+    /// Creates a generator whose numbers depend on `seed`.
+    #[must_use]
+    pub fn new(seed: u64) -> Rng {
+        Rng(seed)
+    }
+
     /// Returns a number in `0.0..1.0`.
     pub fn fraction(&mut self) -> f64 {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);

@@ -38,6 +38,8 @@ pub struct LocalServer {
     pub ws: SocketAddr,
     /// The address of the HTTP API.
     pub http: SocketAddr,
+    /// The address of the client API, if [`StartOptions::client_api`] is set.
+    pub client_api: SocketAddr,
 }
 
 /// The options of [`LocalServer::start`].
@@ -54,6 +56,8 @@ pub struct StartOptions<'a> {
     pub token_auth: bool,
     /// If `true`, the server starts with `--search`.
     pub search: bool,
+    /// If `true`, the server serves the client API.
+    pub client_api: bool,
     /// The number of nodes. Two or more form a cluster.
     pub nodes: usize,
 }
@@ -84,7 +88,7 @@ impl LocalServer {
     }
 
     fn spawn(options: &StartOptions<'_>, ports: Ports, env: &[(&str, String)]) -> Result<LocalServer> {
-        let Ports { tcp, ws, http, .. } = ports;
+        let Ports { tcp, ws, http, client_api, .. } = ports;
         let program = match options.program {
             Some(program) => program.to_owned(),
             None => std::env::current_exe().context("cannot find the current executable")?,
@@ -113,6 +117,7 @@ impl LocalServer {
             .env("WK_HTTPADDR", http.to_string())
             .env("WK_TOKENAUTHON", options.token_auth.to_string())
             .env("WK_LOG", "warn")
+            .envs(options.client_api.then(|| ("WK_CLIENTAPI_ADDR", client_api.to_string())))
             .envs(env.iter().cloned())
             .stdin(Stdio::null())
             .stdout(log.try_clone().map_err(write_error)?)
@@ -122,7 +127,7 @@ impl LocalServer {
             command.env(format!("WK_LIMITS_{limit}PERUSER"), "0");
         }
         let child = launch(&mut command, options.cpu)?;
-        Ok(LocalServer { child, command, cpu: options.cpu, dir, _ports: ports, tcp, ws, http })
+        Ok(LocalServer { child, command, cpu: options.cpu, dir, _ports: ports, tcp, ws, http, client_api })
     }
 
     /// Stops all `servers` (with SIGKILL if `kill`, otherwise with SIGTERM), restarts them with the same ports and
@@ -270,6 +275,7 @@ struct Ports {
     tcp: SocketAddr,
     ws: SocketAddr,
     http: SocketAddr,
+    client_api: SocketAddr,
     /// The address for connections from the other nodes of the cluster.
     peer: SocketAddr,
     reservations: Vec<Socket>,
@@ -292,7 +298,14 @@ fn reserve_ports(nodes: usize) -> io::Result<Vec<Ports>> {
             reservations.push(socket);
             Ok(addr)
         };
-        ports.push(Ports { tcp: reserve()?, ws: reserve()?, http: reserve()?, peer: reserve()?, reservations });
+        ports.push(Ports {
+            tcp: reserve()?,
+            ws: reserve()?,
+            http: reserve()?,
+            client_api: reserve()?,
+            peer: reserve()?,
+            reservations,
+        });
     }
     if !platform::CAN_SHARE_BOUND_PORT {
         ports.iter_mut().for_each(|node| node.reservations.clear());

@@ -3,8 +3,13 @@
 use anyhow::{Context, Result, anyhow, ensure};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
 
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use hmac::{Hmac, KeyInit, Mac};
+use serde_json::json;
+use sha2::Sha256;
 use wukong_client::blocking::Api;
-use wukong_client::sys::random;
+use wukong_client::sys::{random, wall_ms};
 use wukong_client::{ApiError, Channel, Login, Token};
 use wukong_types::op;
 
@@ -22,6 +27,8 @@ const CONNS_PER_SOURCE_IP: usize = 20_000;
 const API_THREADS: usize = 8;
 /// The maximum number of members added to a group per API request.
 const MEMBERS_PER_CALL: usize = 1000;
+/// The lifetime of a JWT in seconds. It exceeds any run, because the server closes a connection whose JWT expires.
+const JWT_SECONDS: u64 = 366 * 86_400;
 
 /// The server or local cluster under test.
 #[derive(Clone, Debug)]
@@ -36,6 +43,8 @@ pub struct Target {
     pub http_token: String,
     /// If `true`, each user logs in with a token that is first set through the HTTP API.
     pub token_auth: bool,
+    /// If set, each user logs in with a JWT that is signed with this secret.
+    pub jwt_secret: Option<String>,
     /// If `true`, clients connect over WebSocket instead of TCP.
     pub ws: bool,
     /// The protocol version that clients offer in CONNECT.
@@ -177,11 +186,22 @@ impl Target {
         Target::resolve(addr.rsplit_once("//").map_or(addr, |(_, addr)| addr))
     }
 
+    /// Returns a new JWT of `uid`, or `None` without a `jwt_secret`.
+    #[must_use]
+    pub fn jwt(&self, uid: &str) -> Option<String> {
+        let mac = Hmac::<Sha256>::new_from_slice(self.jwt_secret.as_ref()?.as_bytes()).ok()?;
+        let now = wall_ms() as u64 / 1000;
+        let parts = [json!({ "alg": "HS256" }), json!({ "sub": uid, "iat": now, "exp": now + JWT_SECONDS })];
+        let signed = parts.map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+        let signature = URL_SAFE_NO_PAD.encode(mac.chain_update(&signed).finalize().into_bytes());
+        Some(format!("{signed}.{signature}"))
+    }
+
     /// Returns a `Login` for each of `uids`. Each user has a single device.
-    pub fn logins<'a>(&self, uids: &'a [String], token: &'a str) -> impl Iterator<Item = Login> + 'a {
+    pub fn logins<'a>(&'a self, uids: &'a [String], token: &'a str) -> impl Iterator<Item = Login> + 'a {
         let version = self.version;
         uids.iter().map(move |uid| Login {
-            token: token.to_owned(),
+            token: self.jwt(uid).unwrap_or_else(|| token.to_owned()),
             device_id: format!("{uid}-1"),
             version,
             ..Login::new(uid)

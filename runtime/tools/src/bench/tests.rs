@@ -15,6 +15,7 @@ fn target(fault: Fault) -> Target {
         metrics: None,
         http_token: String::new(),
         token_auth: false,
+        jwt_secret: None,
         ws: false,
         version: 5,
         process: None,

@@ -3,6 +3,7 @@
 use anyhow::{Result, anyhow, bail};
 
 use super::args::{Args, Workload};
+use super::messenger;
 use super::plan::shared_pairs_max;
 use super::sparse::ChannelState;
 
@@ -84,8 +85,9 @@ fn check_values(args: &Args) -> Result<()> {
 fn check_shared_users(args: &Args) -> Result<()> {
     let (name, channels) = match (args.workload, args.users) {
         (Workload::Sparse | Workload::Sync | Workload::Aged, _) => ("--channels", args.channels()),
+        (Workload::Messenger, _) => return messenger::check_args(args),
         (Workload::Pairs, Some(_)) => ("--pairs", args.pairs),
-        (_, Some(users)) => bail!("--users {users} applies only to the workloads sparse, sync, aged and pairs"),
+        (_, Some(users)) => bail!("--users {users} applies only to sparse, sync, aged, pairs and messenger"),
         (_, None) => return Ok(()),
     };
     let users = args.users();
@@ -98,13 +100,16 @@ fn check_shared_users(args: &Args) -> Result<()> {
 
 /// Checks that the workload supports the selected way to pace its load.
 fn check_pacing(args: &Args) -> Result<()> {
-    use Workload::{Aged, FanOut, HttpSend, OfflineGroup, Pairs, Sparse, Sync};
+    use Workload::{Aged, FanOut, HttpSend, Messenger, OfflineGroup, Pairs, Sparse, Sync};
     if matches!(args.workload, HttpSend | Sync) && (args.rate.is_some() || args.saturate || args.in_flight.is_some()) {
         bail!("http-send and sync are closed loop: use --callers instead of --rate, --saturate and --in-flight");
     }
-    let is_paced = matches!(args.workload, Pairs | FanOut | Sparse | OfflineGroup | Aged);
+    let is_paced = matches!(args.workload, Pairs | FanOut | Sparse | OfflineGroup | Aged | Messenger);
     if args.in_flight.is_some() && !is_paced {
         bail!("this workload does not support --in-flight: remove it");
+    }
+    if args.workload == Messenger && (args.rate.is_some() || args.saturate) {
+        bail!("the messenger workload is closed loop: use --in-flight instead of --rate and --saturate");
     }
     if args.workload == Sparse && args.saturate {
         bail!("the sparse workload sends as fast as possible unless --rate is set: remove --saturate");
@@ -122,7 +127,7 @@ fn check_server(args: &Args) -> Result<()> {
     if args.states.contains(&ChannelState::Restarted) && !args.self_host {
         bail!("--states restarted restarts the server: add --self-host");
     }
-    if args.workload == Workload::Aged && !args.self_host {
+    if matches!(args.workload, Workload::Aged | Workload::Messenger) && !args.self_host {
         bail!("this workload restarts the server: add --self-host");
     }
     if args.workload == Workload::Search && !args.self_host {

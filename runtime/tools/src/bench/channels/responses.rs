@@ -4,11 +4,16 @@ use anyhow::{Context, Result};
 use std::time::Duration;
 
 use wukong_client::Event;
-use wukong_proto::{Recv, SendAck};
+use wukong_proto::{Flags, Recv, SendAck};
 
 use super::{ChannelLoad, TrackedChannel};
 use crate::bench::check::{AckOutcome, DeliveryOutcome};
 use crate::bench::net::{ConnIndex, NetEvent, NetEventKind};
+
+/// Returns `true` for a transient command of the server itself, such as a read receipt. It needs no RECVACK.
+fn is_hint(recv: &Recv) -> bool {
+    recv.flags.with(Flags::NO_PERSIST) == recv.flags && recv.from_uid.is_empty()
+}
 
 impl ChannelLoad {
     /// Returns `true` if `time` is in the current measurement window.
@@ -24,6 +29,7 @@ impl ChannelLoad {
             let at = at.saturating_duration_since(self.start).as_nanos() as u64;
             match kind {
                 NetEventKind::Event(Event::SendAck(ack)) => self.on_ack(conn, &ack, at),
+                NetEventKind::Event(Event::Recv(recv)) if is_hint(&recv) => {}
                 NetEventKind::Event(Event::Recv(recv)) => self.on_recv(conn, &recv, at),
                 NetEventKind::Event(Event::Pong) => {}
                 NetEventKind::Event(other) => {
