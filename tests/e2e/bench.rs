@@ -1,6 +1,8 @@
 //! Runs each workload of `wukongim bench` at a small scale, and checks that the workload reports results and loses no
 //! messages.
 
+mod messenger_costs;
+
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
