@@ -77,13 +77,16 @@ fn fold_letter(cluster: &str, folded: &mut String) {
     ComposingNormalizerBorrowed::new_nfc().normalize_iter(kept).for_each(|c| push(folded, c));
 }
 
+fn fold_ascii(c: char) -> char {
+    if c.is_ascii_alphanumeric() || ASCII_SYMBOLS.contains(c) { c.to_ascii_lowercase() } else { SEPARATOR }
+}
+
 /// Appends the folded form of one grapheme cluster, which is a character together with its marks and modifiers.
 fn fold_cluster(cluster: &str, folded: &mut String) {
     let mut rest = cluster.chars();
     let Some(first) = rest.next() else { return };
     if cluster.len() == 1 {
-        let is_kept = first.is_ascii_alphanumeric() || ASCII_SYMBOLS.contains(first);
-        push(folded, if is_kept { first.to_ascii_lowercase() } else { SEPARATOR });
+        push(folded, fold_ascii(first));
     } else if cluster.len() == first.len_utf8() && has::<UnifiedIdeograph>(first) {
         // A shortcut for Chinese text, which `fold_letter` would not change.
         folded.push(first);
@@ -105,7 +108,12 @@ fn fold_cluster(cluster: &str, folded: &mut String) {
 /// Returns the folded form of a text.
 pub fn fold(text: &str) -> String {
     let mut folded = String::with_capacity(text.len());
-    text.graphemes(true).for_each(|cluster| fold_cluster(cluster, &mut folded));
+    if text.is_ascii() {
+        // The same result, without the search for cluster boundaries, which takes most of the time.
+        text.chars().for_each(|c| push(&mut folded, fold_ascii(c)));
+    } else {
+        text.graphemes(true).for_each(|cluster| fold_cluster(cluster, &mut folded));
+    }
     folded
 }
 
@@ -270,6 +278,11 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn ascii_text_is_folded_like_a_part_of_other_text(text in "([\\x00-\\x7F]|\r\n){0,12}") {
+            prop_assert_eq!(fold(&text) + "京", fold(&(text + "京")));
+        }
+
         #[test]
         fn folding_ignores_canonical_decomposition(text in "[a-zA-ZÀ-žΆ-ώЁ-ёẠ-ỹが-ぽ가-낗ก-๎क-ॡ .]{0,12}") {
             prop_assert_eq!(fold(&nfd(&text)), fold(&text));
