@@ -5,9 +5,9 @@
 //! the index's entries, both for queries and for removal. This covers every cause: a deletion request, a retention
 //! rule, expiry and an erasure.
 
-use crate::entry::name_hash;
+use crate::entry::{Entry, name_hash};
 use crate::logs::{self, Log};
-use crate::{Error, Search, SearchRpc, limits};
+use crate::{Error, Search, SearchRpc, blocks, limits};
 use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,15 +57,15 @@ pub struct PurgeProgress {
 
 /// One page of the entries of a [`Subject`].
 #[derive(Default)]
-struct SubjectEntries {
+pub(super) struct SubjectEntries {
     /// The logs that have such entries, each with their seqs.
-    seqs: Vec<(Log, Vec<u64>)>,
+    pub seqs: Vec<(Log, Vec<u64>)>,
     /// The rowid at which the next page starts, or `None` on the last page.
-    next: Option<i64>,
+    pub next: Option<i64>,
 }
 
 /// Returns the page of the entries of `subject` that starts at the rowid `from`.
-fn read_entries(subject: &Subject, db: &Connection, from: i64) -> rusqlite::Result<SubjectEntries> {
+pub(super) fn read_entries(subject: &Subject, db: &Connection, from: i64) -> rusqlite::Result<SubjectEntries> {
     let db = db.unchecked_transaction()?;
     let mut page = SubjectEntries::default();
     let (mut candidates, uid) = match subject {
@@ -75,8 +75,7 @@ fn read_entries(subject: &Subject, db: &Connection, from: i64) -> rusqlite::Resu
     candidates.sort_by_key(|log| log.id);
     let has_more_logs = uid.is_some() && candidates.len() == limits::PURGE_LOGS;
     page.next = candidates.last().filter(|_| has_more_logs).map(|last| last.rowids().end() + 1);
-    let mut select =
-        db.prepare_cached("SELECT id, sender, audience FROM messages WHERE id BETWEEN ? AND ? ORDER BY id")?;
+    let mut select = db.prepare_cached("SELECT entries FROM blocks WHERE id BETWEEN ? AND ? ORDER BY id")?;
     let mut scanned = 0;
     let mut found = 0;
     let mut stopped_at = None;
@@ -84,17 +83,19 @@ fn read_entries(subject: &Subject, db: &Connection, from: i64) -> rusqlite::Resu
         let is_named = |uid: &str| kind::names(&log.channel, uid);
         let only_user = uid.filter(|uid| !is_named(uid)).map(name_hash);
         let mut seqs = Vec::new();
-        let mut rows = select.query([from.max(*log.rowids().start()), *log.rowids().end()])?;
-        while let Some(row) = rows.next()? {
-            let (id, sender, viewers): (i64, i64, Option<Vec<u8>>) = row.try_into()?;
-            if scanned == limits::PURGE_SCAN_ROWS || found + seqs.len() == limits::DELETE_BATCH_ROWS {
-                stopped_at = Some(id);
-                break;
+        let (first, last) = log.rowids().into_inner();
+        let start = if from > first { blocks::start_of(&db, first, from)? } else { first };
+        'blocks: for entries in select.query_map([start, last], blocks::entries_of)? {
+            for Entry { id, sender, audience, .. } in entries?.into_iter().filter(|entry| entry.id >= from) {
+                if scanned == limits::PURGE_SCAN_ROWS || found + seqs.len() == limits::DELETE_BATCH_ROWS {
+                    stopped_at = Some(id);
+                    break 'blocks;
+                }
+                scanned += 1;
+                let recipients = audience.iter().flat_map(|all| all.chunks(8)).filter(|v| *v != sender.to_be_bytes());
+                let is_selected = only_user.is_none_or(|user| user == sender || recipients.eq([user.to_be_bytes()]));
+                seqs.extend(is_selected.then(|| logs::seq_of(id)));
             }
-            scanned += 1;
-            let recipients = viewers.iter().flat_map(|all| all.chunks(8)).filter(|v| *v != sender.to_be_bytes());
-            let is_selected = only_user.is_none_or(|user| user == sender || recipients.eq([user.to_be_bytes()]));
-            seqs.extend(is_selected.then(|| logs::seq_of(id)));
         }
         found += seqs.len();
         page.seqs.extend((!seqs.is_empty()).then_some((log, seqs)));

@@ -1,9 +1,8 @@
-//! Converts a message to its *entry*: the row that the index stores for it.
+//! Converts a message to its *entry*: the data that the index stores for it.
 //!
 //! If you change the entries, increment `FORMAT` in `index.rs`.
 
 use crate::{payload, text};
-use rusqlite::{Connection, Row, params};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use wukong_api::ids::ChannelKey;
@@ -73,8 +72,8 @@ impl Field {
     }
 }
 
-/// One row of the table `messages`. The fields are in the order of the columns.
-#[derive(Default)]
+/// The data of one message. It is stored in a block (`blocks.rs`).
+#[derive(Default, Serialize, Deserialize)]
 pub struct Entry {
     /// The rowid, which consists of the log and the seq. See [`crate::logs::Log::rowid`].
     pub id: i64,
@@ -86,8 +85,7 @@ pub struct Entry {
     pub second: i64,
     /// The result of [`Document::bytes`].
     pub bytes: usize,
-    /// The result of [`Document::revision`]. For a message that was never edited, it is the number of ended lanes. The
-    /// column is named `lanes`.
+    /// The result of [`Document::revision`]. For a message that was never edited, it is the number of ended lanes.
     pub revision: u64,
     /// The Unix millisecond after which the message is expired, or `None` if it never expires. 0 if it is recalled.
     pub expires_ms: Option<u64>,
@@ -100,6 +98,7 @@ pub struct Entry {
     /// The concatenated [`name_hash`] of each user who may see the message, or `None` if the whole channel may see it.
     pub audience: Option<Vec<u8>>,
     /// One line for each string of the message: the [`Field::label`], followed by the folded string.
+    #[serde(skip)]
     pub text: String,
 }
 
@@ -174,58 +173,14 @@ impl Entry {
         });
     }
 
-    /// Returns the [`Field::label`] and the folded text of each string of the message.
-    pub fn strings(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.text.lines().filter_map(|line| line.split_at_checked(LABEL_LEN))
-    }
-
     /// Returns `true` if the audience of the message does not exclude the user whose [`name_hash`] is `user`.
     pub fn is_visible_to(&self, user: i64) -> bool {
         let user = user.to_be_bytes();
         self.audience.as_ref().is_none_or(|hashes| hashes.chunks(user.len()).any(|hash| hash == user))
     }
+}
 
-    /// Returns [`Self::text`] from a result of `SELECT * FROM messages`, without copying it.
-    pub(crate) fn text_of<'a>(row: &'a Row) -> rusqlite::Result<&'a str> {
-        Ok(row.get_ref(11)?.as_str()?)
-    }
-
-    /// Reads the result of `SELECT * FROM messages`.
-    pub fn from_row(row: &Row) -> rusqlite::Result<Self> {
-        Ok(Self {
-            id: row.get(0)?,
-            message_id: row.get(1)?,
-            arrival_ms: row.get(2)?,
-            second: row.get(3)?,
-            bytes: row.get(4)?,
-            revision: row.get(5)?,
-            expires_ms: row.get(6)?,
-            sender: row.get(7)?,
-            topic: row.get(8)?,
-            payload_type: row.get(9)?,
-            audience: row.get(10)?,
-            text: row.get(11)?,
-        })
-    }
-
-    /// Inserts the entry, or replaces the entry with the same rowid.
-    pub fn save(&self, db: &Connection) -> rusqlite::Result<()> {
-        let row = params![
-            self.id,
-            self.message_id,
-            self.arrival_ms,
-            self.second,
-            self.bytes,
-            self.revision,
-            self.expires_ms,
-            self.sender,
-            self.topic,
-            self.payload_type,
-            self.audience,
-            self.text
-        ];
-        db.prepare_cached("INSERT OR REPLACE INTO messages VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)")?
-            .execute(row)
-            .map(drop)
-    }
+/// Returns the [`Field::label`] and the folded text of each string in an [`Entry::text`].
+pub fn strings(text: &str) -> impl Iterator<Item = (&str, &str)> {
+    text.lines().filter_map(|line| line.split_at_checked(LABEL_LEN))
 }

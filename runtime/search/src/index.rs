@@ -21,7 +21,7 @@ use wukong_util::resources::Resources;
 use wukong_util::sync::lock;
 
 /// The format version of the tables, the folded text and the tokens. An index with a different version is rebuilt.
-const FORMAT: u32 = 3;
+const FORMAT: u32 = 4;
 /// The files of the index. The database file is listed first, so that it is deleted first. If a crash then leaves the
 /// other files behind, they have no effect.
 const FILES: [&str; 6] = ["index.db", "index.db-wal", "index.db-shm", "index.db-journal", COPY_FILES[0], COPY_FILES[1]];

@@ -4,6 +4,7 @@
 //! accepted it. If search is disabled, this crate creates no threads or files.
 
 mod backlog;
+mod blocks;
 mod cluster;
 mod deletions;
 mod entry;

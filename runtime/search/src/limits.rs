@@ -46,9 +46,21 @@ pub const FILE_DESCRIPTORS: u64 = 2 * (QUERY_THREADS as u64 + 3) + 2;
 /// convert a time range to a rowid range.
 pub const PERIOD_SECONDS: i64 = 3_600;
 
-/// Number of messages from which a channel has postings (an inverted index). Scanning this many messages costs about as
-/// much as two lookups in the postings.
+/// Number of messages from which a channel has postings (an inverted index). A query scans a smaller channel.
 pub const POSTINGS_ENTRIES_MIN: u64 = 1_024;
+/// Maximum number of messages in a *block*, which is one row of the index. A query reads the whole block for each
+/// candidate, so larger blocks make queries slower, especially those with several words.
+pub const BLOCK_ENTRIES_MAX: usize = 8;
+/// Maximum size in bytes of the texts and audiences in a block of several messages. An edit or a deletion writes them
+/// again. Two such blocks fit into one SQLite page.
+pub const BLOCK_BYTES_MAX: usize = 1_700;
+/// Number of messages at which the *tail* of a channel gets postings. The tail has the newest messages, and every query
+/// scans it.
+pub const TAIL_ENTRIES_MAX: usize = 256;
+/// Size in bytes of the text at which the tail of a channel gets postings.
+pub const TAIL_BYTES_MAX: usize = 128 * 1024;
+/// Maximum number of grams that are remembered in order to omit the duplicates in a block.
+pub const RECENT_GRAMS_MAX: usize = 4_096;
 /// Maximum length in characters of a *gram*, which is a substring that has postings.
 pub const GRAM_CHARS_MAX: usize = 3;
 /// Maximum length of a gram in bytes of UTF-8. This allows two Chinese characters, which are as selective as three

@@ -1,6 +1,6 @@
 //! A search query: its conditions, and the highlighting of its results.
 
-use crate::entry::{CONTENT_FIELD, Entry, Field, name_hash};
+use crate::entry::{CONTENT_FIELD, Entry, Field, name_hash, strings};
 use crate::payload;
 use crate::text::{highlight, parse_terms};
 use serde_json::Value;
@@ -40,7 +40,7 @@ pub(super) struct Filter {
     /// pair must match.
     pub field_terms: Vec<(String, Vec<String>)>,
     /// A term that every match contains, or empty if there is none. A scan uses it to skip most other entries early.
-    pub required_term: String,
+    required_term: String,
     /// The accepted payload types. Empty accepts any type.
     pub payload_types: Vec<i64>,
     /// The [`name_hash`] of the required sender. `None` accepts any sender.
@@ -56,18 +56,23 @@ pub(super) struct Filter {
 }
 
 impl Filter {
-    /// Returns `true` if the entry meets all conditions, is not expired, and has no audience that excludes the user.
-    pub fn accepts(&self, entry: &Entry) -> bool {
+    /// Returns `true` if an [`Entry::text`] meets the conditions on the text.
+    pub fn accepts_text(&self, text: &str) -> bool {
         let has_terms = |(label, terms): &(String, Vec<String>)| {
-            terms.iter().all(|term| entry.strings().any(|(field, text)| field == label && text.contains(term.as_str())))
+            terms.iter().all(|term| strings(text).any(|(field, text)| field == label && text.contains(term.as_str())))
         };
+        self.field_terms.is_empty()
+            || text.contains(self.required_term.as_str()) && self.field_terms.iter().any(has_terms)
+    }
+
+    /// Returns `true` if the entry meets all other conditions, is not expired, and is visible to the user.
+    pub fn accepts(&self, entry: &Entry) -> bool {
         self.time_range_secs.contains(&entry.second)
             && entry.expires_ms.is_none_or(|expires_ms| expires_ms >= self.now_ms)
             && entry.is_visible_to(self.user)
             && self.sender.is_none_or(|sender| sender == entry.sender)
             && self.topic.is_none_or(|topic| Some(topic) == entry.topic)
             && (self.payload_types.is_empty() || entry.payload_type.is_some_and(|t| self.payload_types.contains(&t)))
-            && (self.field_terms.is_empty() || self.field_terms.iter().any(has_terms))
     }
 }
 

@@ -1,5 +1,7 @@
 //! Tests the tables and the scan of the search index on a database in memory.
 
+mod blocks;
+
 use crate::deletions::LogStates;
 use crate::entry::Document;
 use crate::limits::{MATCH_COUNT_MAX, POSTINGS_ENTRIES_MIN};
@@ -53,10 +55,10 @@ fn fill(db: &Connection, channel: &str, seqs: RangeInclusive<u64>, text: &str) {
     add(db, seqs.map(|seq| document(channel, seq, text)));
 }
 
-/// Adds an empty message with the seq 1, and gives the log postings although it is small.
+/// Adds an empty message with the seq 1, and gives all entries of the log postings although it is small.
 fn start_log_with_postings(db: &Connection, channel: &str) {
     fill(db, channel, 1..=1, "");
-    db.execute("UPDATE logs SET has_postings = 1 WHERE channel_id = ?", [channel]).unwrap();
+    db.execute("UPDATE logs SET tail_seq = 1000 WHERE channel_id = ?", [channel]).unwrap();
 }
 
 fn query(text: &str) -> Query {
@@ -117,8 +119,9 @@ fn late_delivery_of_older_version_does_not_replace_edit_or_recall() {
 fn matches_in_foreign_channel_do_not_add_to_query_cost() {
     let db = open();
     fill(&db, "small", 1..=30, "a needle");
-    fill(&db, "large", 1..=POSTINGS_ENTRIES_MIN, "some hay");
-    fill(&db, "large", 2_000..=2_029, "a needle");
+    // Each of the 30 matches is in another block.
+    let text = |seq| if seq % 32 == 0 && seq <= 30 * 32 { "a needle" } else { "some hay" };
+    add(&db, (1..=POSTINGS_ENTRIES_MIN).map(|seq| document("large", seq, text(seq))));
     let costs = || {
         let texts = ["needle", "nee", "dl", "l"];
         Vec::from_iter(["small", "large"].iter().flat_map(|id| texts.map(|t| pages_read(&db, &[*id], &query(t), 30))))
@@ -143,7 +146,7 @@ fn query_reads_small_part_of_own_large_channel() {
         fill(&db, "own", batch * 4_000 + 4..=(batch + 1) * 4_000 + 3, &filler);
     }
     let full_scan: i32 =
-        db.query_row("SELECT count(*) FROM dbstat WHERE name = 'messages'", [], |row| row.get(0)).unwrap();
+        db.query_row("SELECT count(*) FROM dbstat WHERE name = 'blocks'", [], |row| row.get(0)).unwrap();
     let first_minutes = Query { time_range_secs: 0..=START_SECS + 600, ..query("") };
     let other_sender = Query { from_uid: "cat".to_owned(), ..query("lorem") };
     for (query, matches) in [
@@ -206,7 +209,7 @@ fn removing_all_entries_leaves_no_rows() {
     assert_eq!(remove(&log, 3..u64::MAX), POSTINGS_ENTRIES_MIN as usize - 2);
     assert_eq!(find(&db, &["g"], &query("hello")), [2, 1]);
     assert_eq!(remove(&log, 1..3), 2);
-    for table in ["logs", "messages", "periods", "postings"] {
+    for table in ["logs", "blocks", "periods", "postings"] {
         assert!(!db.prepare(&format!("SELECT 1 FROM {table}")).unwrap().exists([]).unwrap(), "{table}");
     }
     // The next log gets the same id. A repeated removal must not affect it.
