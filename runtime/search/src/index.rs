@@ -259,7 +259,11 @@ impl Index {
     ///
     /// Queries continue while the copy is written. The caller must not write to the index at the same time.
     pub(super) fn compact(&self) -> Result<(), Error> {
-        self.commit(|db, _| db.execute("INSERT INTO postings (postings) VALUES ('optimize')", []))?;
+        // If a merge of all segments is in progress, `optimize` only finishes it, and its earlier output keeps the
+        // tokens of rows that were deleted since. The second call removes them, and does nothing if there are none.
+        for _ in 0..2 {
+            self.commit(|db, _| db.execute("INSERT INTO postings (postings) VALUES ('optimize')", []))?;
+        }
         let result = self.replace_with_copy();
         result.and(remove_files(&self.dir, &COPY_FILES))
     }

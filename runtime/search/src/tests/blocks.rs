@@ -116,6 +116,31 @@ fn malformed_block_is_reported_as_corruption() {
     }
 }
 
+#[test]
+fn compaction_during_a_merge_of_the_postings_leaves_no_removed_gram() {
+    let dir = tempfile::tempdir().unwrap();
+    let index = open_index(dir.path());
+    let text = |seq: u64| if seq == 1 { "$".to_owned() } else { (seq * 7_919).to_string() };
+    for batch in [1..=1_024, 1_025..=1_280] {
+        index.add(batch.map(|seq| document("g", seq, &text(seq))).collect()).unwrap();
+    }
+    let path = dir.path().join("search/index.db");
+    let db = Connection::open(&path).unwrap();
+    // Merge only the first page of tokens, which starts with the gram `$` of log 1.
+    db.execute("INSERT INTO postings (postings, rank) VALUES ('merge', -1)", []).unwrap();
+    let log = log_of(&db, "g");
+    drop(db);
+    let has_gram_after_compaction = || {
+        index.compact().unwrap();
+        std::fs::read(&path).unwrap().windows(3).any(|bytes| bytes == b"1g$")
+    };
+    // Remove the whole block, so that no new segment is written.
+    index.remove(&[(log, seqs(1..1 + BLOCK_ENTRIES_MAX as u64))]).unwrap();
+    assert!(!has_gram_after_compaction());
+    index.add(vec![document("g", 1, "$")]).unwrap();
+    assert!(has_gram_after_compaction());
+}
+
 /// One version of a message.
 #[derive(Clone)]
 struct Message {
