@@ -570,6 +570,7 @@ impl Shard {
             &mut CallEnv {
                 call: 0,
                 read_group: 0,
+                spawned: Vec::new(),
                 batches: &mut self.outbound_batches,
                 ctx,
                 slots,

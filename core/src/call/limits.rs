@@ -9,5 +9,10 @@ use core::time::Duration;
 pub const LIST_CHANGE_TIME_MIN: Duration = Duration::from_secs(3);
 /// Timeout of an item of a page of subcalls. The other items wait for it, so it is far below [`CALL_TIMEOUT`].
 pub const PAGE_ITEM_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum number of messages, or of rows of deleted seqs, in one load of that request. Each can exceed 500 KiB.
+/// Maximum wait of such an item for a missing leader.
+pub const PAGE_ITEM_LEADER_WAIT: Duration = Duration::from_millis(300);
+/// Number of pending calls from which a shard starts no subcall and no spawned call. All shards may send subcalls to
+/// one, which must still serve its API calls.
+pub const DEPENDENT_CALLS_MAX: usize = CALLS_MAX / 2;
+/// Maximum number of messages, or of rows of deleted seqs, in one load of a call. Each can exceed 500 KiB.
 pub const LARGE_ROWS_PER_LOAD_MAX: usize = 8;

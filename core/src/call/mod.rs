@@ -49,6 +49,7 @@ use crate::time::Instant;
 use crate::user::Users;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
+use alloc::vec::Vec;
 use bytes::Bytes;
 use list_order::{ListHold, ListOrder, ordered_change};
 use read_batches::PendingRead;
@@ -70,6 +71,8 @@ pub struct CallEnv<'a> {
     /// The number of the call in whose batches the reads of the running call travel.
     pub read_group: u64,
     pub batches: &'a mut OutboundBatches,
+    /// The first steps of the calls that the running step has spawned.
+    pub(crate) spawned: Vec<Box<dyn Continuation>>,
     pub ctx: &'a mut Router,
     pub slots: &'a mut Slots,
     pub ids: &'a mut MessageIdAllocator,
@@ -201,7 +204,8 @@ impl CallEnv<'_> {
 
     /// Starts a read whose response the call gets from [`wait::ANY_READ`].
     pub(crate) fn send_read(&mut self, job: ReadJob) {
-        self.send_read_by(job, Instant::NEVER);
+        let give_up_at = if self.is_page_item() { self.leader_deadline(limits::CALL_TIMEOUT) } else { Instant::NEVER };
+        self.send_read_by(job, give_up_at);
     }
 
     /// Like [`Self::send_read`], but waits for a missing leader only until `give_up_at`. A job that skips the
@@ -282,17 +286,14 @@ impl Calls {
 
     /// Starts a call. Exactly one response is sent to `reply_to`, at the latest after `limits::CALL_TIMEOUT`.
     pub fn start(&mut self, env: &mut CallEnv<'_>, reply_to: Caller, request: ApiRequest) {
-        if self.pending.len() >= limits::CALLS_MAX {
+        if self.pending.len() >= reply_to.calls_max() {
             return reply_to.respond(env.ctx, ApiResponse::Refused(Refusal::Busy));
         }
         if env.ctx.disk.space_low && request.properties().is_write {
             env.ctx.counters.overload.space_refusals += 1;
             return reply_to.respond(env.ctx, ApiResponse::Refused(Refusal::Store(StoreFault::Full)));
         }
-        self.last_call += 1;
-        let call = self.last_call;
-        env.call = call;
-        env.read_group = reply_to.read_group(call);
+        self.assign_number(env, reply_to);
         let result = match request {
             ApiRequest::ChangeList(change) if self.list_order.add(env, &change) => {
                 let unblocked = wait::UNBLOCKED.holding_list(ListHold::UntilDeadline);
@@ -303,6 +304,18 @@ impl Calls {
             }
             request => execute(env, request),
         };
+        self.finish_first_step(env, reply_to, result);
+    }
+
+    fn assign_number(&mut self, env: &mut CallEnv<'_>, reply_to: Caller) {
+        self.last_call += 1;
+        env.call = self.last_call;
+        env.read_group = reply_to.read_group(env.call);
+    }
+
+    /// Sets the deadline of the new call.
+    fn finish_first_step(&mut self, env: &mut CallEnv<'_>, reply_to: Caller, result: StepResult) {
+        let call = env.call;
         let is_pending = matches!(result, Ok(NextAction::Wait(..)));
         if is_pending && matches!(reply_to, Caller::Page(_)) {
             let deadline = env.ctx.now.mono + limits::PAGE_ITEM_TIMEOUT;
@@ -313,11 +326,11 @@ impl Calls {
             self.deadlines.push_back((deadline, call));
             env.ctx.arm_by(CallTimer::Deadlines, &mut self.timer, deadline);
         }
-        self.finish_step(env.ctx, call, reply_to, result);
+        self.finish_step(env, call, reply_to, result);
     }
 
-    /// Keeps a call pending or responds to it, depending on the `result` of its step.
-    fn finish_step(&mut self, ctx: &mut Router, call: u64, reply_to: Caller, result: StepResult) {
+    /// Keeps a call pending or responds to it, depending on the `result` of its step. Then starts the spawned calls.
+    fn finish_step(&mut self, env: &mut CallEnv<'_>, call: u64, reply_to: Caller, result: StepResult) {
         if !matches!(result, Ok(NextAction::Wait(_, Some(_)))) {
             self.list_order.finish(call);
         }
@@ -325,8 +338,15 @@ impl Calls {
             Ok(NextAction::Wait(next, list_hold)) => {
                 self.pending.insert(call, PendingCall { reply_to, next, list_hold });
             }
-            Ok(NextAction::Respond(response)) => reply_to.respond(ctx, response),
-            Err(refusal) => reply_to.respond(ctx, ApiResponse::Refused(refusal)),
+            Ok(NextAction::Respond(response)) => reply_to.respond(env.ctx, response),
+            Err(refusal) => reply_to.respond(env.ctx, ApiResponse::Refused(refusal)),
+        }
+        while let Some(first) = env.spawned.pop() {
+            if self.pending.len() < Caller::Spawned.calls_max() {
+                self.assign_number(env, Caller::Spawned);
+                let result = first.resume(env, CallInput::Unblocked);
+                self.finish_first_step(env, Caller::Spawned, result);
+            }
         }
     }
 
@@ -400,6 +420,6 @@ impl Calls {
         if is_load && result.as_ref().err() == Some(&CORRUPT) {
             env.ctx.report_undecodable_row();
         }
-        self.finish_step(env.ctx, call, reply_to, result);
+        self.finish_step(env, call, reply_to, result);
     }
 }

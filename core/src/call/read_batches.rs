@@ -1,7 +1,7 @@
 //! Sends the reads that a call starts in one turn as one leader request per shard. The leader's side is in
 //! `shard/read_batches.rs`.
 //!
-//! A batch is only an attempt. Each read that it does not serve is repeated as a leader request of its own, which
+//! A batch is best effort. Each read that it does not serve is repeated as a leader request of its own, which
 //! follows a change of the leader and waits for a missing one. The items of a page (`subcalls.rs`) share their batches.
 //! Other calls never do, so that the slow reads of one user cannot delay another.
 
@@ -28,7 +28,7 @@ pub struct PendingRead {
 
 impl PendingRead {
     /// Sends the read as a leader request of its own.
-    pub fn send_alone(self, ctx: &mut Router) {
+    pub fn send_unbatched(self, ctx: &mut Router) {
         let request = match self.read {
             BatchedRead::Read(job) => ShardRequest::Read(job),
             BatchedRead::Unchanged { slot, probes } => {
@@ -79,7 +79,7 @@ impl OutboundBatches {
     pub(super) fn push(&mut self, ctx: &mut Router, group: u64, read: PendingRead) {
         let leader = ctx.slot_leader(read.slot).shard;
         if leader == ShardAddr::NONE || !ctx.can_batch_reads() {
-            return read.send_alone(ctx);
+            return read.send_unbatched(ctx);
         }
         self.queued.entry((group, leader)).or_default().push(read);
     }
@@ -97,7 +97,7 @@ impl OutboundBatches {
 
     fn send(&mut self, ctx: &mut Router, reads: Vec<PendingRead>) {
         if reads.len() < 2 || self.sent_count + reads.len() > LEADER_REQUESTS_MAX {
-            return reads.into_iter().for_each(|read| read.send_alone(ctx));
+            return reads.into_iter().for_each(|read| read.send_unbatched(ctx));
         }
         self.last_batch += 1;
         self.sent_count += reads.len();

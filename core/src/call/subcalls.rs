@@ -5,15 +5,17 @@
 //! reads share batches (`read_batches.rs`). They also rely on the parent's confirmation of the slot's leadership.
 
 use super::step::{Pending, Step};
-use super::{CallEnv, CallInput, StepResult};
+use super::{CallEnv, CallInput, StepResult, limits};
 use crate::api::{ApiRequest, ApiResponse, RequestSpec, ResponseData};
 use crate::error::Refusal;
 use crate::ids::{Address, CallId, SlotId};
 use crate::output::Output;
 use crate::router::Router;
 use crate::shard_msg::{CallPart, ShardRequest, ShardResponse, Subcall};
+use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use core::time::Duration;
 
 /// The receiver of a call's response.
 #[derive(Clone, Copy, Debug)]
@@ -24,6 +26,8 @@ pub enum Caller {
     Parent(Address<CallPart>),
     /// A call on this shard that runs a page.
     Page(CallPart),
+    /// The response of a spawned call has no receiver.
+    Spawned,
 }
 
 impl Caller {
@@ -36,6 +40,14 @@ impl Caller {
         if let Self::Page(parent) = self { parent.call } else { call }
     }
 
+    /// Returns the number of pending calls from which a shard starts no call for this caller.
+    pub(super) const fn calls_max(self) -> usize {
+        match self {
+            Self::Api(_) => limits::CALLS_MAX,
+            Self::Parent(_) | Self::Page(_) | Self::Spawned => limits::DEPENDENT_CALLS_MAX,
+        }
+    }
+
     pub(super) fn respond(self, ctx: &mut Router, response: ApiResponse) {
         match self {
             Self::Api(to) if to.shard == ctx.me() => ctx.push_output(Output::ApiResponse { call: to.id, response }),
@@ -44,6 +56,7 @@ impl Caller {
                 ctx.respond(to.shard, ShardResponse::Subcall { parent: to.id, response: Box::new(response) });
             }
             Self::Page(parent) => Self::Parent(ctx.local_address(parent)).respond(ctx, response),
+            Self::Spawned => {}
         }
     }
 }
@@ -61,6 +74,21 @@ impl CallEnv<'_> {
     fn subcall(&self, part: u32, request: ApiRequest, is_page_item: bool) -> ShardRequest {
         let reply_to = self.ctx.local_address(CallPart { call: self.call, part });
         ShardRequest::Subcall(Box::new(Subcall { reply_to, request, is_page_item }))
+    }
+
+    /// Runs `first` as the first step of a new call, whose response is dropped. Under overload, it does not run.
+    pub(crate) fn spawn(&mut self, first: impl Step<()>) {
+        self.spawned.push(Box::new(move |env: &mut CallEnv<'_>, _: CallInput| first(env, ())));
+    }
+
+    /// Returns whether the running call is an item of a page.
+    pub(crate) const fn is_page_item(&self) -> bool {
+        self.read_group != self.call
+    }
+
+    /// Returns the end of a `wait` for a missing leader that starts now. An item of a page waits less.
+    pub(crate) fn leader_deadline(&self, wait: Duration) -> Instant {
+        self.ctx.now.mono + if self.is_page_item() { wait.min(limits::PAGE_ITEM_LEADER_WAIT) } else { wait }
     }
 
     /// Executes `request` at the leader of `slot`. Needs feature level 2.

@@ -36,14 +36,14 @@ struct InboundBatch {
 pub(super) struct InboundBatches {
     /// The batches by local number. A higher number never has an earlier deadline.
     batches: BTreeMap<u64, InboundBatch>,
-    /// The number of reads in `batches`.
+    /// The number of reads in `batches`, and of those that are still running after the timeout of their batch.
     read_count: usize,
     last_batch: u64,
     timer: TimerState,
 }
 
 impl InboundBatches {
-    /// Returns the number of reads in the batches that have no response yet.
+    /// Returns the number of reads that are running, or whose batch has no response yet.
     pub const fn in_flight(&self) -> usize {
         self.read_count
     }
@@ -101,7 +101,10 @@ impl Shard {
     }
 
     pub(super) fn on_batched_read_done(&mut self, batch: u64, index: u32, response: Box<ReadResponse>) {
-        let Some(inbound) = self.inbound_batches.batches.get_mut(&batch) else { return };
+        let Some(inbound) = self.inbound_batches.batches.get_mut(&batch) else {
+            self.inbound_batches.read_count -= 1;
+            return;
+        };
         let fits = inbound.bytes + response.bytes() <= limits::READ_BATCH_BYTES_MAX;
         inbound.bytes += if fits { response.bytes() } else { 0 };
         let result = if fits { BatchedResult::Read(response) } else { BatchedResult::Unserved };
@@ -118,8 +121,10 @@ impl Shard {
     }
 
     fn respond_to_batch(&mut self, batch: u64) {
-        let Some(InboundBatch { reply_to, results, .. }) = self.inbound_batches.batches.remove(&batch) else { return };
-        self.inbound_batches.read_count -= results.len();
+        let Some(inbound) = self.inbound_batches.batches.remove(&batch) else { return };
+        let InboundBatch { reply_to, unconfirmed, results, pending, .. } = inbound;
+        let running = pending - unconfirmed.values().map(Vec::len).sum::<usize>();
+        self.inbound_batches.read_count -= results.len() - running;
         self.ctx.respond(reply_to.shard, ShardResponse::Reads { batch: reply_to.id, results });
     }
 
@@ -140,7 +145,7 @@ impl Shard {
         for read in self.outbound_batches.finish(batch) {
             match results.next().and_then(|result| read.accept(result)) {
                 Some(input) => self.resume_call(read.call, input),
-                None if self.calls.is_pending(read.call) => read.send_alone(&mut self.ctx),
+                None if self.calls.is_pending(read.call) => read.send_unbatched(&mut self.ctx),
                 None => {}
             }
         }

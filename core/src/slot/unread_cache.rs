@@ -1,7 +1,7 @@
 //! Caches the conversations of recently counted users with their unread counts, so that a badge need not scan them.
 //!
 //! The slot's overlay reports each applied write, so the user's own state is always current. A count is valid while its
-//! channel has not changed since its mark, which only the channel's leader knows.
+//! channel has not changed since the count began (its `ChangeMark`). Only the channel's leader knows that.
 //!
 //! A call *checks out* a user's entry, and returns it with the new counts. If another call checks it out or a write
 //! concerns the user in the meantime, the result of the first call is dropped.

@@ -128,6 +128,18 @@ fn newest_message_is_notified_once_after_the_delay_and_a_crash() {
 }
 
 #[test]
+fn conversation_is_notified_again_after_the_loss_of_its_batch() {
+    let mut n = node();
+    send(&mut n, text("ann", "1"));
+    n.idle_for_secs(5);
+    n.disk.0.retain(|(family, key), _| *family != Family::Meta || key[2] != table::NOTIFICATION_BATCH);
+    assert_eq!(notify_after(&mut n, 6), "");
+    n.advance(3_600 * SECOND);
+    send(&mut n, text("ann", "2"));
+    assert_eq!(notify_after(&mut n, 6), "bob/phone:2");
+}
+
+#[test]
 fn pages_list_each_entry_once_if_batches_are_full_or_numerous() {
     let mut n = node();
     let slot = slot_of("bob", n.config.slots);

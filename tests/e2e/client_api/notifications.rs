@@ -184,7 +184,7 @@ fn burst_goes_to_gorush_in_batches_with_badges() {
     wait_until("all notifications", || count("sent") == 399 && count("expired") == 1);
     let sent = gorush.notifications();
     assert!(sent.len() == 400 && sent.iter().all(|notification| notification["badge"] == 1), "{sent:?}");
-    // One request for each of the 64 slots, and a second one if a slot has more than 16 recipients.
+    // One request for each of the 64 slots, and a second one if a slot has more than 8 recipients.
     assert!(gorush.calls().len() <= 2 * 64, "{}", gorush.calls().len());
 }
 
@@ -194,7 +194,7 @@ fn hung_service_gets_few_requests_and_delays_no_other_service() {
     // The backlog exceeds the 256 notifications that fit in memory.
     let server =
         start_with_backlog(&hung, with_web_push(&healthy.origin).env("WK_NOTIFICATIONS_DELAY", "500ms"), 50, 6);
-    wait_until("no room for another batch", || hung.notifications().len() > 16);
+    wait_until("no capacity for another batch", || hung.notifications().len() > 24);
     assert_eq!(register(&server, "u0", &subscription(&healthy.origin)), "200");
     backend(&server, "/message/send", &json!({"channel_id": "u0", "channel_type": 1, "payload": payload("hello")}));
     healthy.call(0);
@@ -221,7 +221,7 @@ fn backlog_of_a_hung_service_stays_on_disk() {
         let is_hung = matches!(reply, Reply::NoResponse);
         let service = Service::start(move |_| reply.clone());
         let server = start_with_backlog(&service, options().env("WK_LIMITS_MESSAGESPERUSER", "0"), 500, 40);
-        let expected = if is_hung { 17 } else { 20_000 };
+        let expected = if is_hung { 25 } else { 20_000 };
         wait_until("the first attempts", || service.notifications().len() >= expected);
         // Neither measurement includes the first attempts, whose end a hung service does not show.
         std::thread::sleep(Duration::from_secs(if is_hung { 8 } else { 0 }));

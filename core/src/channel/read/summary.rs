@@ -23,6 +23,7 @@ use crate::store::{Family, Query, QueryResult, Record, keys};
 use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
+use bytes::Bytes;
 
 /// The data about one channel that reads have loaded since its last change.
 #[derive(Clone, Debug)]
@@ -37,11 +38,11 @@ pub(in crate::channel) struct Summary {
 #[derive(Clone, Debug)]
 struct LogSummary {
     last_seq: u64,
-    /// No message above this seq has an audience, or is missing from [`HiddenSeqs::uncounted`].
+    /// Above this seq, no message has an audience, and [`HiddenSeqs::uncounted`] lists every uncounted message.
     unlisted_to: u64,
     /// `None` if all messages count as unread.
     hidden: Option<Box<HiddenSeqs>>,
-    /// The viewers so far.
+    /// The last own message of each user who has read this summary.
     senders: Vec<Sender>,
     /// The newest visible message of an active group, which each of its members needs for a notification.
     newest: Option<Box<Record>>,
@@ -60,6 +61,7 @@ struct Sender {
     uid_hash: u64,
     /// The seq of the message. It may be too low if it is not above `known_above`.
     last_seq: u64,
+    /// The read position above which the log was searched for the user's messages.
     known_above: u64,
 }
 
@@ -150,6 +152,18 @@ impl LogSummary {
     }
 }
 
+/// Copies a record without extras, so that it does not keep a larger buffer in memory.
+fn detached(record: &Record) -> Record {
+    Record {
+        from_uid: record.from_uid.detached(),
+        client_msg_no: record.client_msg_no.detached(),
+        topic: record.topic.detached(),
+        stream_no: record.stream_no.detached(),
+        payload: Bytes::copy_from_slice(&record.payload),
+        ..record.clone()
+    }
+}
+
 impl Summary {
     fn heap_bytes(&self) -> usize {
         let roles = self.record.as_ref().is_some_and(|record| record.roles.is_some());
@@ -222,14 +236,14 @@ impl Channels {
         let uid_hash = self.changes.summaries.hash_of(job.viewer.login_uid());
         let is_shared = !kind::is_two_party(job.channel.kind)
             && newest.size() <= limits::SUMMARY_MESSAGE_BYTES_MAX
-            && newest.audience().is_empty()
+            && newest.extras.is_none()
             && !newest.setting.stream()
             && self.by_key.contains_key(&job.channel);
         self.update_summary(ctx, slots, job, |summary| {
             let Some(log) = summary.log.as_mut().filter(|log| log.last_seq == response.last) else { return };
             log.add_sender(Sender { uid_hash, last_seq: response.own_last, known_above: *read_to });
             if is_shared && log.newest.is_none() {
-                log.newest = Some(Box::new(newest.clone()));
+                log.newest = Some(Box::new(detached(newest)));
             }
         });
     }

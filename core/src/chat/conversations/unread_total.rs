@@ -39,7 +39,9 @@ struct CountUnreadCall {
     /// The indexes of the conversations to read.
     changed: Vec<usize>,
     reads: ParallelReads,
-    is_partial: bool,
+    /// Whether the user has more conversations than one call adds up.
+    is_truncated: bool,
+    has_unavailable: bool,
     /// The time from which a channel without a leader is omitted.
     give_up_at: Instant,
 }
@@ -56,8 +58,9 @@ impl Execute for CountUnread {
             counted: Vec::new(),
             changed: Vec::new(),
             reads: ParallelReads::default(),
-            is_partial: false,
-            give_up_at: env.ctx.now.mono + limits::LIST_LEADER_WAIT,
+            is_truncated: false,
+            has_unavailable: false,
+            give_up_at: env.leader_deadline(limits::LIST_LEADER_WAIT),
         });
         match cached.filter(|user| !user.is_truncated || call.exceeds_limit(env, user)) {
             Some(user) => {
@@ -121,7 +124,7 @@ impl CountUnreadCall {
     fn probe(mut self: Box<Self>, env: &mut CallEnv<'_>) -> StepResult {
         let conversations = &self.user.conversations;
         let mut counted = Vec::from_iter((0..conversations.len()).filter(|index| self.counts(&conversations[*index])));
-        self.is_partial = counted.len() > env.ctx.config.conversations_max as usize;
+        self.is_truncated = counted.len() > env.ctx.config.conversations_max as usize;
         counted.truncate(env.ctx.config.conversations_max as usize);
         let mut probes = Probes::default();
         for (id, index) in (0..).zip(&counted) {
@@ -169,7 +172,7 @@ impl CountUnreadCall {
                     unread_count(&self.request.uid, &row, &response)
                 }
                 Err(Refusal::Busy | Refusal::Timeout) => {
-                    self.is_partial = true;
+                    self.has_unavailable = true;
                     0
                 }
                 Err(refusal) => return Err(refusal),
@@ -182,7 +185,7 @@ impl CountUnreadCall {
     }
 
     fn finish(self, env: &mut CallEnv<'_>) -> StepResult {
-        let mut total = UnreadTotal { is_partial: self.is_partial, ..UnreadTotal::default() };
+        let mut total = UnreadTotal { is_partial: self.is_truncated || self.has_unavailable, ..UnreadTotal::default() };
         for unread in self.counted.iter().map(|index| self.user.conversations[*index].unread) {
             total.unread = total.unread.saturating_add(unread);
             total.conversations += u64::from(unread > 0);
@@ -190,6 +193,7 @@ impl CountUnreadCall {
         let uid = &self.request.uid;
         let slot = env.slot_of(uid);
         env.slots.return_conversations(&env.ctx.config, (slot, uid), env.call, self.user);
-        respond(total)
+        // A badge that is too low is worse than none, which leaves the previous one.
+        if self.has_unavailable && env.is_page_item() { Err(Refusal::Busy) } else { respond(total) }
     }
 }

@@ -16,7 +16,8 @@ pub const TARGET_SAMPLE_ROWS: u32 = 4;
 pub const NOTIFICATION_FALLBACK_SCAN: u64 = 50;
 /// Maximum number of messages before recalled mentions that one call searches. Each conversation gets an equal share.
 pub const MENTIONS_FALLBACK_SCAN: u64 = 1_000;
-/// Maximum number of batches that one request for due notifications loads. The first one may have no new entry.
+/// Maximum number of batches that one request for due notifications loads. The first one may have no new entry, so a
+/// page has at least 16 entries unless the queue ends.
 pub const DUE_BATCHES_PAGE: u32 = 17;
 /// Age in milliseconds above which a message causes no push notification.
 pub const NOTIFICATION_AGE_MAX_MS: u64 = 86_400_000;

@@ -101,9 +101,10 @@ fn advance_receipt(
         let applied = if is_leader { env.propose(slot, command)? } else { env.propose_at_leader(slot, command) };
         applied.then(move |env, outcome| {
             env.ctx.counters.receipts.receipts_recorded += 1;
-            let Outcome::ReadSeqs(seqs) = outcome else { return next(env, read_seq) };
-            notify::ReadMessages { reader: uid, channel, is_leader }
-                .notify(env, *seqs, move |env, ()| next(env, read_seq))
+            if let Outcome::ReadSeqs(seqs) = outcome {
+                env.spawn(move |env, ()| notify::ReadMessages { reader: uid, channel, is_leader }.notify(env, *seqs));
+            }
+            next(env, read_seq)
         })
     })
 }

@@ -1,11 +1,10 @@
 //! Tells users that their messages were read. The channel's slot has already selected the messages, so that a large
 //! group causes few notifications (`tables/receipts.rs`).
 //!
-//! The receipt is durable and notifications are best effort, so a failed read does not fail the call.
+//! The receipt is durable and notifications are best effort, so they run as a spawned call.
 
 use super::limits;
-use crate::call::step::Step;
-use crate::call::{CallEnv, StepResult, wait};
+use crate::call::{CallEnv, StepResult, respond, wait};
 use crate::channel::hint_users;
 use crate::ids::{ChannelKey, access, kind};
 use crate::shard_msg::{Access, ContactMetadata, ReadJob, ReadKind};
@@ -32,13 +31,13 @@ impl ReadMessages {
         ReadJob { skips_confirmation: self.is_leader, ..env.user_job(action, part, self.channel.clone(), uid, kind) }
     }
 
-    /// Notifies the other user of a direct chat, or the senders of the messages `seqs` in a group. Then runs `next`.
-    pub fn notify(self, env: &mut CallEnv<'_>, seqs: SeqSet, next: impl Step<()>) -> StepResult {
+    /// Notifies the other user of a direct chat, or the senders of the messages `seqs` in a group.
+    pub fn notify(self, env: &mut CallEnv<'_>, seqs: SeqSet) -> StepResult {
         if let Some((a, b)) = kind::pair(&self.channel) {
             let Some(peer) = [a, b].into_iter().find(|uid| **uid != *self.reader).map(Text::from) else {
-                return next(env, ());
+                return respond(());
             };
-            return self.notify_peer(env, peer, seqs.last(), next);
+            return self.notify_peer(env, peer, seqs.last());
         }
         let kind = ReadKind::Window {
             start: seqs.last(),
@@ -59,26 +58,26 @@ impl ReadMessages {
             }
             senders.truncate(limits::RECEIPT_SENDERS_MAX);
             // The notifications of a group name no reader.
-            Self { reader: Text::EMPTY, ..self }.check_senders(env, senders, next)
+            Self { reader: Text::EMPTY, ..self }.check_senders(env, senders)
         })
     }
 
     /// Notifies the other user of a direct chat, unless that user has blocked the reader.
-    fn notify_peer(self, env: &mut CallEnv<'_>, peer: Text, read_seq: u64, next: impl Step<()>) -> StepResult {
+    fn notify_peer(self, env: &mut CallEnv<'_>, peer: Text, read_seq: u64) -> StepResult {
         if env.has_default_contact_rules(&peer) {
-            return self.check_senders(env, alloc::vec![(peer, read_seq)], next);
+            return self.check_senders(env, alloc::vec![(peer, read_seq)]);
         }
         env.check_contact(&peer, &self.reader, false);
         wait::CONTACT.then(move |env, (_, found)| {
             if found.denied || found.unreadable || found.retry_later {
-                return next(env, ());
+                return respond(());
             }
-            self.check_senders(env, alloc::vec![(peer, read_seq)], next)
+            self.check_senders(env, alloc::vec![(peer, read_seq)])
         })
     }
 
     /// Notifies those of `senders` who may read the channel's receipts.
-    fn check_senders(self, env: &mut CallEnv<'_>, senders: Senders, next: impl Step<()>) -> StepResult {
+    fn check_senders(self, env: &mut CallEnv<'_>, senders: Senders) -> StepResult {
         let mut jobs = Vec::new();
         for (part, (uid, _)) in (0..).zip(&senders) {
             let mut job = self.job(env, Action::ReadReceipts, part, uid, ReadKind::END);
@@ -89,22 +88,16 @@ impl ReadMessages {
             }
             jobs.push(job);
         }
-        env.authorize_all(jobs, move |env, sent: Result<(), _>| {
+        env.authorize_all(jobs, move |_, sent: Result<(), _>| {
             let pending = if sent.is_ok() { senders.len() } else { 0 };
-            self.notify_allowed(env, senders, pending, next)
+            self.notify_allowed(senders, pending)
         })
     }
 
     /// Waits for the `pending` checks of `senders`.
-    fn notify_allowed(
-        self,
-        env: &mut CallEnv<'_>,
-        senders: Senders,
-        pending: usize,
-        next: impl Step<()>,
-    ) -> StepResult {
+    fn notify_allowed(self, senders: Senders, pending: usize) -> StepResult {
         if pending == 0 {
-            return next(env, ());
+            return respond(());
         }
         wait::ANY_READ.then(move |env, (part, read)| {
             let is_allowed = read.result.is_ok() && !read.is_outsider();
@@ -115,7 +108,7 @@ impl ReadMessages {
                 let hint = Hint::MessageRead { read_seq, uid: self.reader.clone() };
                 hint_users(env.ctx, &self.channel, &[sender], &hint);
             }
-            self.notify_allowed(env, senders, pending - 1, next)
+            self.notify_allowed(senders, pending - 1)
         })
     }
 }

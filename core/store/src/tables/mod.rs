@@ -393,7 +393,7 @@ tables! {
                 let clamp = clamp.require(row.mentioned_seq).seq(&mut row.done_seq).seq(&mut row.first_seq);
                 row.ahead.iter_mut().fold(clamp.seq(&mut row.last_seq), |clamp, (_, seq)| clamp.seq(seq))
             });
-        /// The pending push notifications, by the time of their next attempt.
+        /// The pending push notifications that date from feature level 1, or did not fit in their batch.
         NOTIFICATION_QUEUE = 0x83, "pending notifications",
             notification_queue(due_ms: U64, conversation: Md5) -> notifications::DueNotification, owner: System;
         /// The pinned messages of each channel.

@@ -209,6 +209,21 @@ fn marking_as_read_takes_two_commands() {
 }
 
 #[test]
+fn marking_as_read_does_not_wait_for_the_slot_of_the_sender() {
+    let mut c = cluster(|_| {});
+    let node = leader_of(&c, "bob");
+    let fits = |peer: &String| leader_of(&c, &compose(peer, "bob")) == node && leader_of(&c, peer) != node;
+    let peer = (0..).map(|n| format!("u{n}")).find(fits).expect("other nodes lead slots");
+    call_ok(&mut c, [text(&peer, ("bob", 1))]);
+    c.advance(12 * SECOND);
+    c.freeze(leader_of(&c, &peer));
+    let mark = MarkRead { uid: "bob".into(), channel_id: peer.as_str().into(), channel_type: 1, seq: 1 };
+    c.node(node).feed(0, Input::Call { call: CallId(1), request: mark.into() });
+    c.advance(SECOND / 5);
+    assert_eq!(c.node(node).responses, [ApiResponse::Done]);
+}
+
+#[test]
 fn cached_counts_follow_changes_under_another_leader() {
     let mut c = cluster(|_| {});
     let peer =

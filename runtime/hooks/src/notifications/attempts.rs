@@ -1,6 +1,6 @@
 //! Runs the attempts for a page of due notifications: prepares them, sends them, and records their results.
 //!
-//! An entry that fails or is slow in its page continues alone. A page of one entry uses the requests of feature level 1.
+//! An entry that fails or is slow continues alone. A page of one entry uses the requests of feature level 1.
 
 use super::content::{Content, Details};
 use super::limits::{DECISION_AGE_MAX, FINISH_LINGER, TIMEOUT};
@@ -18,23 +18,23 @@ use wukong_api::api::notifications::{
 use wukong_util::sync::lock;
 
 /// Marks an entry as in flight until it is dropped.
-struct InFlight {
+struct InFlightEntry {
     notifier: Arc<Notifier>,
     entry: DueNotification,
     _permit: OwnedSemaphorePermit,
 }
 
-impl Drop for InFlight {
+impl Drop for InFlightEntry {
     fn drop(&mut self) {
         lock(&self.notifier.in_flight).remove(&self.entry);
     }
 }
 
 /// An attempt, with the devices that have no result yet.
-type Attempt = (InFlight, PreparedNotification);
+type Attempt = (InFlightEntry, PreparedNotification);
 
 /// A notification for one device.
-pub(super) struct Outgoing {
+pub(super) struct OutgoingNotification {
     /// The position of its attempt in the page.
     position: usize,
     pub registration: Registration,
@@ -42,7 +42,7 @@ pub(super) struct Outgoing {
 }
 
 impl Notifier {
-    /// Starts the attempts for those `entries` of one slot that are not in flight. Waits while too many others are.
+    /// Starts an attempt for each of `entries` that has none. Waits until `ATTEMPTS_MAX` allows all of them.
     pub(super) async fn start_page(self: &Arc<Self>, mut entries: Vec<DueNotification>) -> Option<()> {
         entries.retain(|entry| !lock(&self.in_flight).contains(entry));
         if entries.is_empty() {
@@ -53,27 +53,23 @@ impl Notifier {
         for entry in entries {
             let permit = permits.split(1)?;
             lock(&self.in_flight).insert(entry.clone());
-            page.push(InFlight { notifier: self.clone(), entry, _permit: permit });
+            page.push(InFlightEntry { notifier: self.clone(), entry, _permit: permit });
         }
         self.spawn_page(page);
         Some(())
     }
 
-    fn spawn_page(self: &Arc<Self>, page: Vec<InFlight>) {
+    fn spawn_page(self: &Arc<Self>, page: Vec<InFlightEntry>) {
         tokio::spawn(self.clone().run_page(page));
     }
 
-    async fn run_page(self: Arc<Self>, page: Vec<InFlight>) {
+    async fn run_page(self: Arc<Self>, page: Vec<InFlightEntry>) {
         let started_at = Instant::now();
         let mut attempts = self.prepare(page).await;
-        let is_available = |target| self.service_of(target).is_some_and(PushService::is_available);
-        let sendable = Vec::from_iter(
-            attempts
-                .iter()
-                .map(|(_, prepared)| prepared)
-                .filter(|prepared| prepared.devices.iter().any(|device| is_available(&device.registration.target))),
-        );
-        if sendable.is_empty() {
+        let prepared = attempts.iter().map(|(_, prepared)| prepared);
+        let sendable = Vec::from_iter(prepared.filter(|prepared| !prepared.devices.is_empty()));
+        let mut targets = sendable.iter().flat_map(|prepared| &prepared.devices).map(|d| &d.registration.target);
+        if !targets.any(|target| self.service_of(target).is_some_and(PushService::is_available)) {
             return self.send_page(attempts, &Details::default()).await;
         }
         // Without the key, Web Push is retried later.
@@ -87,8 +83,8 @@ impl Notifier {
         self.send_page(attempts, &details).await;
     }
 
-    /// Returns the attempts that remain in the page.
-    async fn prepare(self: &Arc<Self>, mut page: Vec<InFlight>) -> Vec<Attempt> {
+    /// Prepares the page. An entry without a result moves to a page of its own.
+    async fn prepare(self: &Arc<Self>, mut page: Vec<InFlightEntry>) -> Vec<Attempt> {
         if page.len() < 2 {
             let Some(in_flight) = page.pop() else { return Vec::new() };
             let entry = in_flight.entry.clone();
@@ -137,15 +133,16 @@ impl Notifier {
         }
     }
 
-    /// Groups the notifications into requests. Only gorush accepts several, and ignores those of a disabled platform.
-    fn batches(&self, attempts: &[Attempt], details: &Details) -> Vec<Vec<Outgoing>> {
-        let mut batches: Vec<Vec<Outgoing>> = Vec::new();
+    /// Groups the notifications into requests. A request to gorush has one platform, because gorush silently drops the
+    /// notifications of a disabled one.
+    fn batches(&self, attempts: &[Attempt], details: &Details) -> Vec<Vec<OutgoingNotification>> {
+        let mut batches: Vec<Vec<OutgoingNotification>> = Vec::new();
         for (position, (in_flight, prepared)) in attempts.iter().enumerate() {
             for device in &prepared.devices {
                 let target = &device.registration.target;
                 let size_max = self.service_of(target).map_or(1, |service| service.batch_max);
                 let content = details.content(&in_flight.entry, device);
-                let outgoing = Outgoing { position, registration: device.registration.clone(), content };
+                let outgoing = OutgoingNotification { position, registration: device.registration.clone(), content };
                 let last = batches.iter_mut().rfind(|batch| batch[0].registration.target.platform == target.platform);
                 match last.filter(|batch| batch.len() < size_max) {
                     Some(batch) => batch.push(outgoing),
@@ -157,13 +154,16 @@ impl Notifier {
     }
 
     /// A result is `None` if no request was made, because the service is unavailable or this node does not allow it.
-    async fn send_batch(self: Arc<Self>, batch: Vec<Outgoing>) -> Vec<(Outgoing, Option<SendResult>)> {
+    async fn send_batch(
+        self: Arc<Self>,
+        batch: Vec<OutgoingNotification>,
+    ) -> Vec<(OutgoingNotification, Option<SendResult>)> {
         let mut results = self.request_service(&batch).await.unwrap_or_default().into_iter();
         batch.into_iter().map(|outgoing| (outgoing, results.next())).collect()
     }
 
-    async fn request_service(&self, batch: &[Outgoing]) -> Option<Vec<SendResult>> {
-        let Outgoing { registration: Registration { target, .. }, content, .. } = batch.first()?;
+    async fn request_service(&self, batch: &[OutgoingNotification]) -> Option<Vec<SendResult>> {
+        let OutgoingNotification { registration: Registration { target, .. }, content, .. } = batch.first()?;
         let settings = &self.settings;
         let service = self.service_of(target)?;
         let _permits = service.acquire(batch.len()).await?;
@@ -173,7 +173,7 @@ impl Notifier {
             let url = settings.gorush_url.as_ref()?.url_for_event(None);
             gorush::send(service, (url, settings.ios_topic.as_deref()), batch).await
         };
-        // A request counts for one user, so that a single failed batch causes no pause.
+        // All results count for the first user, so one failed request cannot pause the service.
         results.iter().for_each(|result| service.record(&content.uid, result));
         Some(results)
     }

@@ -2,7 +2,7 @@
 
 use super::Notifier;
 use super::limits::{BODY_BYTES_MAX, PAGE_LOOKUPS_MAX, PREVIEW_CHARS_MAX, TIMEOUT};
-use super::lookups::Missing;
+use super::lookups::PendingLookups;
 use serde::Serialize;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -13,6 +13,7 @@ use wukong_api::api::notifications::{
     CountBadges, DeviceNotification, DueNotification, NotificationTarget, PreparedNotification,
 };
 use wukong_api::api::{CountUnread, ReadProfile};
+use wukong_api::error::Refusal;
 use wukong_api::ids::channel::{SYSTEM_UID, person_key};
 use wukong_api::ids::{ChannelKey, channel_type, kind};
 use wukong_net::concurrent;
@@ -73,12 +74,15 @@ impl Notifier {
     }
 }
 
-/// Counts the unread messages of users of one slot. Those without a result in the page are counted one by one.
-async fn count_badges(core: Arc<dyn ShardApi>, mut missing: Missing<Text, u64>) {
-    let uids = Vec::from_iter(missing.iter().map(|(uid, _)| uid.clone()));
-    if uids.len() > 1 {
-        let mut totals = core.request(CountBadges { uids }, TIMEOUT).await.unwrap_or_default().into_iter();
-        missing.retain(|(_, badge)| totals.next().flatten().map(|total| badge.send(Some(total.unread))).is_none());
+/// Counts the unread messages of users of one slot.
+async fn count_badges(core: Arc<dyn ShardApi>, missing: PendingLookups<Text, u64>) {
+    let uids = missing.iter().map(|(uid, _)| uid.clone()).collect();
+    let page = core.request(CountBadges { uids }, TIMEOUT).await;
+    if !matches!(page, Err(Refusal::FeatureLevelTooLow { .. })) {
+        for ((_, badge), total) in missing.iter().zip(page.unwrap_or_default()) {
+            badge.send_replace(total.map(|total| total.unread));
+        }
+        return;
     }
     let core = &core;
     let count = |(uid, badge): (Text, watch::Sender<_>)| async move {
@@ -88,7 +92,7 @@ async fn count_badges(core: Arc<dyn ShardApi>, mut missing: Missing<Text, u64>) 
     concurrent::map(missing, PAGE_LOOKUPS_MAX, count).await;
 }
 
-async fn read_names(core: Arc<dyn ShardApi>, missing: Missing<ChannelKey, Text>) {
+async fn read_names(core: Arc<dyn ShardApi>, missing: PendingLookups<ChannelKey, Text>) {
     let core = &core;
     let read = |(channel, name): (ChannelKey, watch::Sender<_>)| async move {
         let view = core.request(ReadProfile { viewer: Actor::Backend, channel }, TIMEOUT).await;

@@ -1,6 +1,6 @@
 //! Sends notifications to APNs, FCM and Huawei through gorush, which holds the vendors' keys.
 
-use super::attempts::Outgoing;
+use super::attempts::OutgoingNotification;
 use super::content::Content;
 use super::limits::TTL_SECS;
 use super::service::{PushService, SendError, SendResult};
@@ -17,7 +17,7 @@ const REJECTED: [&str; 4] = ["baddevicetoken", "devicetokennotfortopic", "not a 
 pub(super) async fn send(
     service: &PushService,
     (url, topic): (String, Option<&str>),
-    batch: &[Outgoing],
+    batch: &[OutgoingNotification],
 ) -> Vec<SendResult> {
     let notifications = Vec::from_iter(batch.iter().enumerate().map(|(index, sent)| notification(index, sent, topic)));
     let body = json!({"notifications": notifications}).to_string();
@@ -35,7 +35,11 @@ pub(super) async fn send(
     results(&Vec::from_iter(batch.iter().map(|sent| sent.registration.target.address.as_str())), &response)
 }
 
-fn notification(index: usize, Outgoing { registration, content, .. }: &Outgoing, topic: Option<&str>) -> Value {
+fn notification(
+    index: usize,
+    OutgoingNotification { registration, content, .. }: &OutgoingNotification,
+    topic: Option<&str>,
+) -> Value {
     let target = &registration.target;
     let id = content.collapse_id(target);
     let data = json!(Content { title: None, body: None, ..content.clone() });
@@ -64,21 +68,21 @@ fn results(tokens: &[&str], response: &Value) -> Vec<SendResult> {
     for log in response["logs"].as_array().into_iter().flatten().filter(|log| log["type"] == "failed-push") {
         let error = log["error"].as_str().unwrap_or_default();
         let is_any = |parts: &[&str]| parts.iter().any(|part| error.to_ascii_lowercase().contains(*part));
-        let suspects = suspects(tokens, log);
-        let text = suspects.iter().fold(error.to_owned(), |text, index| text.replace(tokens[*index], "TOKEN"));
+        let candidates = candidates(tokens, log);
+        let text = candidates.iter().fold(error.to_owned(), |text, index| text.replace(tokens[*index], "TOKEN"));
         // A failure that may belong to another device must not end a registration.
-        let error = match suspects.len() {
+        let error = match candidates.len() {
             1 if is_any(&EXPIRED) => SendError::Expired,
             1 if is_any(&REJECTED) => SendError::Rejected(text),
             _ => SendError::Failed(text),
         };
-        suspects.into_iter().for_each(|index| results[index] = Err(error.clone()));
+        candidates.into_iter().for_each(|index| results[index] = Err(error.clone()));
     }
     results
 }
 
 /// Returns the indexes of the `tokens` that a failure may belong to. By default, gorush masks both ends of its token.
-fn suspects(tokens: &[&str], log: &Value) -> Vec<usize> {
+fn candidates(tokens: &[&str], log: &Value) -> Vec<usize> {
     if let Some(index) = log["notif_id"].as_str().and_then(|id| id.parse().ok()).filter(|index| *index < tokens.len()) {
         return vec![index];
     }

@@ -5,8 +5,8 @@ use std::time::Duration;
 /// Maximum number of notifications in memory. All others wait on disk.
 pub const ATTEMPTS_MAX: usize = 256;
 /// Maximum number of notifications in the concurrent requests to one push service. One request to gorush has at most
-/// half of them.
-pub const SERVICE_REQUESTS_MAX: usize = 32;
+/// a quarter of them, because gorush responds only after the last one.
+pub const SERVICE_NOTIFICATIONS_MAX: usize = 32;
 /// Maximum wait for one of those requests to end. The notification is then retried later.
 pub const SERVICE_WAIT: Duration = Duration::from_secs(1);
 /// Number of users whose requests must find a service overloaded in a row before it gets a pause. Users choose their
@@ -30,8 +30,8 @@ pub const PREVIEW_CHARS_MAX: usize = 200;
 /// Maximum size in bytes of a notification's JSON. Web Push allows 3,993, and APNs needs room for its own fields.
 pub const BODY_BYTES_MAX: usize = 3_000;
 /// Maximum number of pages whose unread messages are counted concurrently.
-pub const BADGE_COUNTS_MAX: usize = 16;
-/// Maximum number of concurrent requests for the names of one page, and for the badges that it counts one by one.
+pub const BADGE_PAGES_MAX: usize = 16;
+/// Maximum number of concurrent requests for the names of one page, and for its badges at feature level 1.
 pub const PAGE_LOOKUPS_MAX: usize = 8;
 /// Time from the start of a lookup until notifications stop waiting for it. It exceeds the time after which the core
 /// returns a page without its slow items.

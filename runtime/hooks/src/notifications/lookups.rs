@@ -9,7 +9,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout_at};
 
 /// The keys to look up, each with the sender for its value. Dropping a sender ends its lookup.
-pub(super) type Missing<K, V> = Vec<(K, watch::Sender<Option<V>>)>;
+pub(super) type PendingLookups<K, V> = Vec<(K, watch::Sender<Option<V>>)>;
 
 /// A running or finished lookup.
 #[derive(Clone)]
@@ -35,7 +35,7 @@ impl<K: Ord + Clone, V: Clone> LookupCache<K, V> {
 
     /// Starts one task that runs `load` for those of `keys` that have no lookup. The returned future yields the values
     /// that were found in time.
-    pub fn get<L: FnOnce(Missing<K, V>) -> F, F: Future<Output = ()> + Send + 'static>(
+    pub fn get<L: FnOnce(PendingLookups<K, V>) -> F, F: Future<Output = ()> + Send + 'static>(
         &mut self,
         keys: BTreeSet<K>,
         load: L,
@@ -83,7 +83,7 @@ mod tests {
     use std::future::pending;
 
     /// Finds the length of each key, but never finishes the lookup of "eve".
-    async fn load(mut missing: Missing<&'static str, usize>) {
+    async fn load(mut missing: PendingLookups<&'static str, usize>) {
         missing.retain(|(key, sender)| *key == "eve" || sender.send(Some(key.len())).is_err());
         if !missing.is_empty() {
             pending::<()>().await;

@@ -18,7 +18,7 @@ pub use web_push::subscription_keys;
 use crate::webhook::limits::{FILE_DESCRIPTORS_PER_CALL, HTTP_IDLE_TIMEOUT};
 use crate::webhook::{self, Address, SetupError};
 use crate::{ConfigSource, Hub, default_name};
-use limits::{ATTEMPTS_MAX, BADGE_COUNTS_MAX, NAME_TTL, SERVICE_REQUESTS_MAX, TIMEOUT};
+use limits::{ATTEMPTS_MAX, BADGE_PAGES_MAX, NAME_TTL, SERVICE_NOTIFICATIONS_MAX, TIMEOUT};
 use lookups::LookupCache;
 use reqwest::{Client, Url};
 use service::PushService;
@@ -66,7 +66,9 @@ impl NotificationSettings {
     /// Returns the number of file descriptors that the connections to all push services can use.
     #[must_use]
     pub fn file_descriptors(&self) -> usize {
-        (self.hosts().len() + usize::from(self.gorush_url.is_some())) * SERVICE_REQUESTS_MAX * FILE_DESCRIPTORS_PER_CALL
+        (self.hosts().len() + usize::from(self.gorush_url.is_some()))
+            * SERVICE_NOTIFICATIONS_MAX
+            * FILE_DESCRIPTORS_PER_CALL
     }
 
     fn services(&self, webhooks: &webhook::Settings, concurrency: usize) -> Result<Vec<PushService>, SetupError> {
@@ -126,7 +128,7 @@ impl Notifier {
         if !settings.is_enabled() {
             return Ok(None);
         }
-        let concurrency = (SERVICE_REQUESTS_MAX * file_descriptors / settings.file_descriptors().max(1)).max(1);
+        let concurrency = (SERVICE_NOTIFICATIONS_MAX * file_descriptors / settings.file_descriptors().max(1)).max(1);
         let notifier = Arc::new(Self {
             core,
             settings: settings.clone(),
@@ -135,7 +137,7 @@ impl Notifier {
             attempt_permits: Arc::new(Semaphore::new(ATTEMPTS_MAX)),
             in_flight: Mutex::default(),
             // A count that is younger than the delay includes the message that has caused the notification.
-            badges: Mutex::new(LookupCache::new(settings.delay, BADGE_COUNTS_MAX)),
+            badges: Mutex::new(LookupCache::new(settings.delay, BADGE_PAGES_MAX)),
             names: Mutex::new(LookupCache::new(NAME_TTL, ATTEMPTS_MAX)),
         });
         hub.register(Receiver::NOTIFICATIONS, &default_name(Receiver::NOTIFICATIONS), notifier.clone());

@@ -60,7 +60,7 @@ pub(super) struct PushService {
 
 impl PushService {
     pub fn new(host: Option<WebPushHost>, client: Client, concurrency: usize) -> Self {
-        let batch_max = if host.is_some() { 1 } else { concurrency.div_ceil(2) };
+        let batch_max = if host.is_some() { 1 } else { concurrency.div_ceil(4) };
         Self { host, client, batch_max, permits: Semaphore::new(concurrency), state: Mutex::default() }
     }
 
@@ -72,7 +72,7 @@ impl PushService {
         PushServiceStatus { host: self.name(), ..lock(&self.state).status.clone() }
     }
 
-    /// Returns `false` during a pause, and while hung requests leave no room for a full batch.
+    /// Returns `false` during a pause, and while hung requests leave no capacity for a full batch.
     pub fn is_available(&self) -> bool {
         let state = lock(&self.state);
         let is_recent = state.last_request_at.is_some_and(|at| at.elapsed() < SERVICE_WAIT);

@@ -24,7 +24,7 @@ fn check_page<T>(items: &[T], check: impl Fn(&T) -> CheckResult) -> CheckResult 
 /// without a result must be prepared alone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PrepareNotifications {
-    /// The entries. Those of another slot than the first one get no result.
+    /// The entries. An entry outside the first one's slot gets no result.
     pub entries: Vec<DueNotification>,
 }
 
@@ -38,7 +38,7 @@ impl Validate for PrepareNotifications {
 /// same order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CountBadges {
-    /// The users. Those of another slot than the first one get no result.
+    /// The users. A user outside the first one's slot, or with an unavailable channel, gets no result.
     pub uids: Vec<Text>,
 }
 
@@ -51,7 +51,7 @@ impl Validate for CountBadges {
 /// Records the results of several attempts with one slot entry. See [`FinishNotification`](super::FinishNotification).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FinishNotifications {
-    /// The results. Those of another slot than the first one are ignored.
+    /// The results. A result outside the first one's slot is ignored.
     pub attempts: Vec<NotificationAttempt>,
     /// See [`FinishNotification::delay_ms`](super::FinishNotification::delay_ms).
     pub delay_ms: u32,

@@ -18,6 +18,9 @@ use wukong_proto::Text;
 /// Maximum number of conversations in a [`NotificationBatch`]. All replicas must compute the same rows, so a change of
 /// this limit needs new command types.
 pub const BATCH_CONVERSATIONS_MAX: usize = 256;
+/// Time in milliseconds by which a notification must be overdue for a new message to queue it again. Its batch may have
+/// been lost in a salvage. Like the limit above, this one is part of the commands.
+const OVERDUE_MAX_MS: u64 = 3_600_000;
 
 /// The entries of a slot's queue that are due at the time in the row's key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -58,8 +61,8 @@ struct QueueUpdate {
 }
 
 impl QueueUpdate {
-    /// Applies `change` to the state of a conversation, whose row was `stored` before the command. The result of
-    /// `change` tells whether the conversation needs an entry at its due time.
+    /// Applies `change` to the state of a conversation, whose row was `stored` before the command. `change` returns
+    /// `true` if the conversation needs an entry at its new due time.
     fn change_state(
         &mut self,
         (uid, channel): (&Text, &ChannelKey),
@@ -179,6 +182,9 @@ impl SlotCommand for BatchCommand {
                     update.change_state((&new.uid, &new.channel), stored, |state| {
                         let old_due_ms = state.due_ms;
                         state.add_messages(new, *due_ms);
+                        if state.due_ms > 0 && state.due_ms.saturating_add(OVERDUE_MAX_MS) < state.last_due_ms {
+                            state.due_ms = state.last_due_ms;
+                        }
                         state.due_ms != old_due_ms
                     })?;
                 }
