@@ -5,7 +5,8 @@
 //! - The phases with reads and direct messages send one message at a time. Their counts are therefore close to those
 //!   without any batching, and timing can hardly raise them.
 //! - The burst comes from only three messages. Its notifications are therefore due together, however slowly the host
-//!   sends, and each slot queues them in at most three batches.
+//!   sends, and each slot queues them in at most three batches. A slow host still finishes them in more steps, so the
+//!   core's `cluster::messenger_costs` has the exact limit of their slot entries.
 //!
 //! A slow host omits badges, which have a deadline, and so makes fewer leader requests. The limits allow for all
 //! badges. The small phases get nearly all of them on any host, so they also limit the cost of a badge.
@@ -19,11 +20,11 @@ const COUNTS: [&str; 3] = ["leader_requests", "slot_entries", "rows_written"];
 /// The highest `COUNTS` of each phase, summed over the nodes. They are per sync in `sync`, per notification in
 /// `burst`, and otherwise per message.
 const MESSENGER_COUNT_LIMITS: [(&str, [f64; 3]); 5] = [
-    ("sync", [25.0, 1.1, 80.0]),
-    ("online", [20.0, 10.0, 175.0]),
-    ("offline", [42.0, 9.5, 155.0]),
-    ("group", [2950.0, 240.0, 3300.0]),
-    ("burst", [37.0, 1.7, 24.0]),
+    ("sync", [9.0, 1.1, 80.0]),
+    ("online", [17.0, 10.0, 175.0]),
+    ("offline", [20.0, 9.5, 155.0]),
+    ("group", [1000.0, 240.0, 3300.0]),
+    ("burst", [5.0, 0.6, 12.0]),
 ];
 
 /// The `COUNTS` of quiescing one channel. The channels of the setup quiesce after 10 s, in whichever phase runs then.
