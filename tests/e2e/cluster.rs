@@ -308,7 +308,7 @@ fn assert_failover_metrics(survivor: &Server) {
 fn three_nodes_lead_on_all_of_three_shards() {
     let cluster = Cluster::start(&Options::default().arg("--shards=3"));
     let node = &cluster.nodes[0];
-    wait_until("the node to lead its share of the slots", || node.metric("slots_led") == 22);
+    wait_until("the node to lead its share of the slots", || node.metric("cluster_slots_led") == 22);
     let api = node.api();
     for n in 0..60 {
         let message = json!({"from_uid": "ann", "channel_id": format!("g{n}"), "channel_type": 2, "payload": "aGk="});

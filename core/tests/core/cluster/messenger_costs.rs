@@ -248,6 +248,24 @@ fn cached_counts_follow_changes_under_another_leader() {
     let mark = MarkRead { uid: "bob".into(), channel_id: peer.as_str().into(), channel_type: 1, seq: 1 };
     while_away(&mut c, "bob", mark.into());
     assert_eq!(badge(&mut c, "bob"), 1);
+
+    // A node that misses the message finds no change of the channel when it leads again.
+    let slot = slot_of(compose(&peer, "bob"), SLOTS);
+    let leader = leader_of(&c, &compose(&peer, "bob"));
+    let other = (leader + 1) % 3;
+    c.advance(72 * SECOND);
+    assert_eq!(badge(&mut c, "bob"), 1);
+    transfer(&mut c, slot, other);
+    (0..3).filter(|n| *n != leader).for_each(|n| c.partition(leader, n));
+    c.advance(5 * SECOND);
+    assert_eq!(request(&mut c, other, text(&peer, ("bob", 1))).reason, ReasonCode::SUCCESS);
+    c.advance(12 * SECOND);
+    c.heal();
+    c.advance(SECOND);
+    if slot_leader(&c, slot) != Some(leader) {
+        transfer(&mut c, slot, leader);
+    }
+    assert_eq!(badge(&mut c, "bob"), 2);
 }
 
 #[test]
