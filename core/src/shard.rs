@@ -642,6 +642,7 @@ impl Shard {
             AppliedChange::Logout(logout) => users.on_logout(ctx, slot, index, &logout),
             AppliedChange::Erasure(channel) => channels.on_messages_erased(&channel),
             AppliedChange::HookTasks(changed) => self.feeds.on_tasks_changed(ctx, slot, changed),
+            AppliedChange::HookBatches(batches) => self.feeds.on_batches_added(ctx, slot, &batches),
             // The list of system accounts has changed. Reload it, which also sends it to the other shards.
             AppliedChange::System if should_broadcast => self.system_accounts.read(ctx),
             AppliedChange::System => {}

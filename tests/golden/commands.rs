@@ -1,6 +1,6 @@
 //! Samples of the slot commands.
 
-use crate::rows::{deletions, hook_task, seqs, topology};
+use crate::rows::{deletions, hook_task, message_range, seqs, topology};
 use crate::sampler::{Sampler, build, variants};
 use crate::suite::{Suite, check_levels, hex};
 use wukong_api::ids::{Epoch, SlotId};
@@ -15,6 +15,7 @@ use wukong_api::tables::config_entry::ConfigEntry;
 use wukong_api::tables::conversations::settings::PatchSettings;
 use wukong_api::tables::conversations::versions::StoreStamps;
 use wukong_api::tables::conversations::{ChangeConversation, ConversationOp};
+use wukong_api::tables::hook_batches::{AddHookBatches, BatchId, BatchedTaskId, NewRange};
 use wukong_api::tables::hooks::{HookChange, HookCommand, StreamHookParams};
 use wukong_api::tables::levels::LevelCommand;
 use wukong_api::tables::members::groups::GroupCommand;
@@ -95,6 +96,9 @@ fn command(s: &Sampler<'_>) -> Command {
         NotificationBatch { 0: variants!(s, BatchCommand {
             Add { conversations, due_ms }, Finish { attempts, next_ms },
         }) },
+        HookBatches { 0: build!(s, AddHookBatches {
+            now_ms, ranges: vec![build!(s, NewRange { range: message_range(s), last, may_be_duplicate })],
+        }) },
     }}
 }
 
@@ -169,7 +173,13 @@ fn hook_change(s: &Sampler<'_>) -> HookChange {
         RemoveDeadLetter { index, part, retry },
         Status { receiver, uid, epoch, update },
         ResyncStatus { receiver, uid, epoch, conns },
+        MarkBatchDelivered { task: batched_task(s), up_to },
+        Unbatch { task: batched_task(s), name },
     }}
+}
+
+fn batched_task(s: &Sampler<'_>) -> BatchedTaskId {
+    build!(s, BatchedTaskId { batch: build!(s, BatchId { index, part }), part, feed })
 }
 
 fn retention_command(s: &Sampler<'_>) -> RetentionCommand {

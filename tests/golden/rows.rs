@@ -25,6 +25,7 @@ use wukong_api::store::{Family, Record};
 use wukong_api::tables::config_entry::ConfigEntry;
 use wukong_api::tables::conversations::settings::ConversationSettingsRow;
 use wukong_api::tables::files::{FileRow, UploadQuota};
+use wukong_api::tables::hook_batches::{HookBatch, MessageRange};
 use wukong_api::tables::members::groups::GroupQuota;
 use wukong_api::tables::members::profiles::Profile;
 use wukong_api::tables::notifications::{
@@ -113,6 +114,12 @@ pub fn hook_task(s: &Sampler<'_>) -> HookTask {
     let tasks = FeedKind::ALL.map(|kind| HookTask { feed: Feed { kind, ..FEED }, ..task.clone() });
     let valid = tasks.into_iter().find(|task| HookTask::decode(&task.to_bytes()).as_ref() == Ok(task));
     valid.unwrap_or_else(|| panic!("the sample must be valid: {task:?}"))
+}
+
+/// Builds a range with one message, for the webhook.
+pub fn message_range(s: &Sampler<'_>) -> MessageRange {
+    let cursors = vec![(Feed { to: Receiver::WEBHOOK, kind: FeedKind::Offline }, 6)];
+    build!(s, MessageRange { channel, generation, pending_to: 7, offline, cursors: cursors })
 }
 
 fn message_events(s: &Sampler<'_>) -> MessageEvents {
@@ -228,6 +235,9 @@ fn add_meta_rows(suite: &mut Suite) {
         "notification-state": keys::notification_state(SLOT, "u", &channel()) => s.value::<NotificationState>();
         "notification-queue": s.value::<DueNotification>().key(SLOT) => s.value::<DueNotification>();
         "notification-batch": keys::notification_batch(SLOT, 6) => build!(s, NotificationBatch { conversations });
+        "hook-batch": keys::hook_batch(SLOT, 6, 7)
+            => build!(s, HookBatch { since_ms, ranges: vec![(7, message_range(s))] });
+        "batch-cursor": keys::batch_cursor(SLOT, &channel()) => build!(s, HookCursor { generation, seq });
         "deleted-sender": keys::deleted_sender(SLOT, 6, "u") => build!(s, Counter { value });
         "updated-to": keys::updated_to(SLOT, 6) => build!(s, Counter { value });
         "recent-deletions": keys::recent_deletions(SLOT, 6) => s.value::<RecentDeletions>();

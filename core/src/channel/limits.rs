@@ -226,6 +226,8 @@ pub const SUMMARY_ROLES_BYTES: usize = KIB;
 /// Maximum number of lists of offline recipients per channel that are not stored as hook tasks yet. At the limit, the
 /// channel's pushes wait until the lists are stored.
 pub const OFFLINE_LISTS_MAX: usize = 1_024;
+/// Time after a slot's last command with hook tasks during which its offline tasks wait for others to share the next.
+pub const OFFLINE_BATCH_DELAY: Duration = Duration::from_millis(200);
 /// Maximum number of one sender's messages that wait for interceptors in one channel.
 pub const INTERCEPT_PER_CHANNEL_MAX: usize = PENDING_ACKS_MAX;
 

@@ -149,17 +149,23 @@ impl HookDispatcher {
     /// deleted.
     pub fn on_task_changed(&mut self, ctx: &Ctx, slot: SlotId, key: Bytes, task: Option<HookTask>) {
         self.task_scan.on_changed(&key);
-        // Once the tasks in memory use half of the memory limit, a new task is left on disk for the scan to find.
-        // Otherwise new tasks would starve the older tasks that wait on disk.
-        if task.is_some()
-            && 2 * self.tasks.memory_usage() >= ctx.config.page_sizes.hook_tasks as usize
-            && !self.tasks.contains(&key)
-        {
+        if task.is_some() && self.is_memory_half_full(ctx) && self.tasks.id_of(&key).is_none() {
             self.backlog_bytes +=
                 task.filter(|task| task.feed.kind == FeedKind::Offline).map_or(0, |task| task.bytes());
             return self.task_scan.request_scan(slot);
         }
         self.tasks.sync_row(ctx, slot, key, task);
+    }
+
+    /// Returns whether the tasks in memory use half of the memory limit. A new task is then left on disk for the scan
+    /// to find. Otherwise new tasks would starve the older tasks that wait on disk.
+    pub const fn is_memory_half_full(&self, ctx: &Ctx) -> bool {
+        2 * self.tasks.memory_usage() >= ctx.config.page_sizes.hook_tasks as usize
+    }
+
+    /// Returns whether `slot` may have task rows of this feed that are not in memory.
+    pub fn may_have_unloaded_rows(&self, slot: SlotId) -> bool {
+        self.task_scan.is_scanning(slot)
     }
 
     /// Handles a page from the scan of the hook task table or of the table of reported connections. `results` is `None`
@@ -178,7 +184,7 @@ impl HookDispatcher {
                 table::reported_conns::parse(&key)
                     .into_iter()
                     .for_each(|(_, uid)| updates.add_status(ctx, self.config.feed.to, uid, None));
-            } else if !self.tasks.contains(&key) {
+            } else if self.tasks.id_of(&key).is_none() {
                 match HookTask::decode(&row) {
                     Ok(task) => {
                         self.backlog_bytes = self.backlog_bytes.saturating_sub(task.bytes());
@@ -223,12 +229,12 @@ impl HookDispatcher {
             self.tasks.delay(read.remove().task_id, now + limits::READ_RETRY_INTERVAL);
         }
         self.limit_backlog(ctx);
-        let mut next_run_at = self.tasks.process_deadlines(now);
+        let mut next_run_at = self.tasks.process_deadlines(now).min(self.tasks.unbatch_old_tasks(ctx, updates));
         if self.enabled && (!shutting_down || self.should_run_during_shutdown()) {
             if self.tasks.memory_usage() < ctx.config.page_sizes.hook_tasks as usize {
                 next_run_at = next_run_at.min(self.task_scan.load_next_page(ctx, feed, table::HOOK_TASK));
             }
-            if !self.reported_conns_scan.is_done() && updates.in_flight() < limits::HOOK_ROWS {
+            if !self.reported_conns_scan.is_done() && !updates.is_congested() {
                 next_run_at =
                     next_run_at.min(self.reported_conns_scan.load_next_page(ctx, feed, table::REPORTED_CONNS));
             }

@@ -10,6 +10,13 @@ use core::time::Duration;
 /// A full call usually ends in the middle of a channel's messages, and the remainder would otherwise need its own call.
 /// The overhead of one call equals the cost of about a hundred messages.
 pub const HOOK_PARTIAL_BATCH_DELAY: Duration = Duration::from_millis(50);
+/// Time after which a pending task moves from its batch to a row of its own. This limits the number of batches. It is
+/// shorter than [`HOOK_OBSOLETE_DELAY`], so that the scan for obsolete tasks finds all of them.
+pub const HOOK_BATCH_AGE_MAX: Duration = Duration::from_secs(5);
+/// Maximum size in bytes of a page of batches that a new leader unbatches.
+pub const HOOK_BATCH_BYTES: u32 = 64 * KIB as u32;
+/// Time for which the result of a call to an idempotent receiver waits to share a slot entry with other changes.
+pub const HOOK_IDEMPOTENT_DELAY: Duration = Duration::from_secs(1);
 /// Backoff after the first failed hook call. Each further failure doubles it.
 pub const HOOK_BACKOFF_MIN: Duration = Duration::from_millis(25);
 /// Initial backoff of a *poison candidate*, that is, an item that failed when it was the only item in a call. Each

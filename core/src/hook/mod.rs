@@ -7,12 +7,15 @@
 //! status changes. The items for messages that are not stored are an exception: these *transient* items exist only in
 //! memory.
 //!
+//! The tasks of new messages start in *batches*, which many channels and feeds share (`batches.rs`).
+//!
 //! Each feed has a `HookDispatcher`. The dispatcher learns of a task when the slot applies the task, or from disk when
 //! this shard becomes the slot's leader. It thus sees only committed tasks, so the next leader can continue every one
 //! of them. A task is normally retained until the receiver accepts its items or they become a dead letter. A status
 //! task that grows too large drops its oldest items.
 
 mod backoff;
+mod batches;
 mod dispatcher;
 mod drain;
 mod failing_senders;
@@ -43,6 +46,7 @@ use crate::tables::hooks::ChangedHookTask;
 use crate::time::Instant;
 use crate::user::Users;
 use alloc::vec::Vec;
+use batches::BatchRecovery;
 use dispatcher::HookDispatcher;
 use drain::SlotDrain;
 use obsolete::ObsoleteTasks;
@@ -55,6 +59,7 @@ pub struct Feeds {
     dispatchers: BTreeMap<Feed, HookDispatcher>,
     updates: TaskUpdates,
     obsolete: ObsoleteTasks,
+    recovery: BatchRecovery,
     /// The slots whose leadership this shard is about to give up.
     drains: BTreeMap<SlotId, SlotDrain>,
     /// Whether `HookRun::Feeds` is in the run queue.
@@ -73,6 +78,7 @@ impl Feeds {
             dispatchers,
             updates: TaskUpdates::default(),
             obsolete,
+            recovery: BatchRecovery::default(),
             drains: BTreeMap::new(),
             scheduled: false,
             shutting_down: false,
@@ -110,6 +116,7 @@ impl Feeds {
         let Some(epoch) = slots.leader_epoch(slot) else { return };
         self.updates.on_leadership_won(slot, epoch);
         self.obsolete.on_leadership_won(ctx, slot);
+        self.recovery.on_leadership_won(ctx, slot);
         self.dispatchers
             .values_mut()
             .for_each(|dispatcher| dispatcher.on_leadership_won(ctx, &mut self.updates, users, slot));
@@ -129,6 +136,7 @@ impl Feeds {
     pub fn on_leadership_lost(&mut self, ctx: &mut Ctx, slot: SlotId) {
         self.updates.on_leadership_lost(slot);
         self.obsolete.on_leadership_lost(slot);
+        self.recovery.on_leadership_lost(slot);
         self.dispatchers.values_mut().for_each(|dispatcher| dispatcher.on_leadership_lost(slot));
         self.resume_slot(ctx, slot);
         self.schedule(ctx);
@@ -140,6 +148,7 @@ impl Feeds {
             return;
         }
         for ChangedHookTask { feed, key, task } in changed {
+            self.updates.on_task_changed(&key, task.as_ref());
             self.with_dispatcher(ctx, feed, |dispatcher, ctx, _| dispatcher.on_task_changed(ctx, slot, key, task));
         }
     }
@@ -231,18 +240,28 @@ impl Feeds {
             next_run_at = next_run_at.min(self.obsolete.run(ctx, &self.updates));
         }
         next_run_at = next_run_at.min(self.updates.flush(ctx, slots, self.shutting_down));
+        // Without feeds, the batches wait like all other tasks.
+        if !self.shutting_down && !self.dispatchers.is_empty() {
+            next_run_at = next_run_at.min(self.recovery.run(ctx, &self.updates));
+        }
         ctx.arm(HookTimer::Feeds, &mut self.timer, next_run_at);
     }
 
     /// Returns the status of every configured feed.
     pub fn states(&self) -> Vec<FeedState> {
-        self.dispatchers.values().filter(|dispatcher| dispatcher.enabled).map(HookDispatcher::state).collect()
+        let states = self.dispatchers.values().filter(|dispatcher| dispatcher.enabled).map(HookDispatcher::state);
+        states.map(|state| FeedState { more: state.more || self.may_have_batched_tasks(state.feed), ..state }).collect()
+    }
+
+    /// Returns whether `feed` may have tasks that are neither in memory nor in rows of their own.
+    fn may_have_batched_tasks(&self, feed: Feed) -> bool {
+        !self.recovery.is_done() || self.updates.is_unbatching_for(feed)
     }
 
     /// Returns the named in-flight counters of the feeds.
     pub fn in_flight(&self) -> [(&'static str, usize); 2] {
-        let pending =
-            self.dispatchers.values().filter(|dispatcher| dispatcher.enabled).map(HookDispatcher::in_flight).sum();
+        let enabled = self.dispatchers.values().filter(|dispatcher| dispatcher.enabled);
+        let pending = enabled.map(|dispatcher| dispatcher.in_flight() + usize::from(!self.recovery.is_done())).sum();
         [("pending hook tasks", pending), ("uncommitted hook task updates", self.updates.in_flight())]
     }
 

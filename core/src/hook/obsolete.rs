@@ -71,7 +71,7 @@ impl ObsoleteTasks {
         if ctx.now.mono < self.not_before {
             return self.not_before;
         }
-        if updates.in_flight() >= limits::HOOK_ROWS {
+        if updates.is_congested() {
             return ctx.now.mono + limits::HOOK_OBSOLETE_PAGE_INTERVAL;
         }
         let from = from.clone();

@@ -15,8 +15,8 @@ use crate::ids::{ChannelKey, Feed, FeedKind};
 use crate::router::Router;
 use crate::shard_msg::{Deliveries, Delivery, Notification, Push, Uids};
 use crate::store::Record;
-use crate::store::hooks::{HookTask, OfflineRecipient, TaskSubject};
-use crate::tables::hooks::HookChange;
+use crate::store::hooks::OfflineRecipient;
+use crate::tables::hook_batches::{MessageRange, NewRange};
 use crate::user::Users;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -129,34 +129,27 @@ pub fn report_transient(ctx: &mut Router, deliveries: &Deliveries, recipients: &
     notifications.into_iter().for_each(|notification| ctx.notify(ctx.me(), notification));
 }
 
-/// Builds the changes that enqueue offline hook tasks for `seqs` in one generation of a channel. Drops the events
+/// Builds the offline hook tasks for `seqs` in one generation of a channel. Drops the events
 /// of a feed whose backlog is full.
-pub fn build_task_changes(
+pub fn build_tasks(
     ctx: &mut Ctx,
     (channel, generation): (&ChannelKey, u64),
     seqs: &Range<u64>,
     recipients: &[(Feed, OfflineRecipient)],
-) -> Vec<HookChange> {
+) -> Vec<NewRange> {
     if seqs.is_empty() || recipients.is_empty() {
         return Vec::new();
     }
-    let to_change = |(config, offline, is_last): (&FeedConfig, Vec<OfflineRecipient>, bool)| {
-        let subject = TaskSubject::Log { channel: channel.clone(), generation, offline };
-        let task = HookTask {
-            feed: config.feed,
-            delivered_to: seqs.start - 1,
-            pending_to: seqs.end - 1,
-            since_ms: 0,
-            subject,
-        };
-        HookChange::Enqueue { task, last: is_last }
+    let to_task = |(config, offline, last): (&FeedConfig, Vec<OfflineRecipient>, bool)| {
+        let cursors = alloc::vec![(config.feed, seqs.start - 1)];
+        let range = MessageRange { channel: channel.clone(), generation, pending_to: seqs.end - 1, offline, cursors };
+        NewRange { range, last, may_be_duplicate: true }
     };
-    let mut changes: Vec<HookChange> = chunk_by_feed(ctx, recipients).into_iter().map(to_change).collect();
-    changes.retain(|change| {
-        let HookChange::Enqueue { task, .. } = change else { return true };
-        let Some(dropped) = ctx.hooks.full_feeds.get_mut(&task.feed) else { return true };
+    let mut tasks: Vec<NewRange> = chunk_by_feed(ctx, recipients).into_iter().map(to_task).collect();
+    tasks.retain(|task| {
+        let Some(dropped) = ctx.hooks.full_feeds.get_mut(&task.range.cursors[0].0) else { return true };
         *dropped += seqs.end - seqs.start;
         false
     });
-    changes
+    tasks
 }

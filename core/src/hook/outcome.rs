@@ -179,6 +179,7 @@ impl HookDispatcher {
         up_to: u64,
         cause: DeadLetterCause,
     ) {
+        self.tasks.unbatch(ctx, updates, task_id);
         let Some(state) = self.tasks.by_id.get_mut(&task_id) else { return };
         let item_count = up_to.saturating_sub(state.delivered_to);
         state.delivered_to += item_count;

@@ -61,6 +61,11 @@ impl TableScanner {
         }
     }
 
+    /// Returns whether a scan of `slot` is queued or in progress.
+    pub fn is_scanning(&self, slot: SlotId) -> bool {
+        self.queue.iter().chain(&self.current).any(|scan| scan.slot == slot)
+    }
+
     pub fn is_done(&self) -> bool {
         self.queue.is_empty() && !self.loading
     }

@@ -29,6 +29,7 @@ use crate::map::{BTreeMap, BTreeSet};
 use crate::router::Router;
 use crate::store::hooks::{HookTask, OfflineRecipient};
 use crate::store::{Record, keys};
+use crate::tables::hook_batches::{BatchedTask, BatchedTaskId};
 use crate::tables::hooks::HookChange;
 use crate::time::Instant;
 use alloc::boxed::Box;
@@ -64,6 +65,8 @@ pub(super) enum TaskSource {
 #[derive(Clone, Debug)]
 pub(super) struct TaskState {
     pub source: TaskSource,
+    /// The task's location while it is in a batch, or `None` once its move to a row of its own is queued.
+    batched: Option<BatchedTaskId>,
     /// The last position that needs no further delivery. This value is ahead of the row's `delivered_to` until the slot
     /// has applied the corresponding update.
     pub delivered_to: u64,
@@ -105,6 +108,7 @@ impl TaskState {
     const fn new(source: TaskSource, delivered_to: u64, now: Instant) -> Self {
         Self {
             source,
+            batched: None,
             delivered_to,
             dead_lettered_to: 0,
             items: VecDeque::new(),
@@ -164,7 +168,10 @@ impl TaskState {
     /// Marks the positions up to and including `up_to` as delivered.
     pub fn advance(&mut self, ctx: &Router, updates: &mut TaskUpdates, up_to: u64) {
         if up_to > self.delivered_to {
-            self.record_change(ctx, updates, |name| HookChange::MarkDelivered { name, up_to });
+            match self.batched.zip(self.slot()) {
+                Some((task, slot)) => updates.mark_batch_delivered(ctx, slot, task, up_to),
+                None => self.record_change(ctx, updates, |name| HookChange::MarkDelivered { name, up_to }),
+            }
             self.delivered_to = up_to;
             self.poison_failures = None;
         }
@@ -177,6 +184,7 @@ impl TaskState {
         updates: &mut TaskUpdates,
         make_change: impl FnOnce(Bytes) -> HookChange,
     ) {
+        debug_assert!(self.batched.is_none(), "a task in a batch has no row of its own");
         if let TaskSource::Stored { slot, key, .. } = &self.source {
             updates.add(ctx, *slot, make_change(keys::hook::task_name(key)), limits::HOOK_LINGER);
         }
@@ -227,6 +235,8 @@ pub(super) struct TaskTable {
     pub transient_read_queue: VecDeque<u64>,
     last_read_was_transient: bool,
     pub ready: ReadyQueue,
+    /// The tasks that were added from batches, oldest first, as (time at which to unbatch, task ID).
+    batched: VecDeque<(Instant, u64)>,
     /// Tasks that wait for a retry, as (retry time, task ID).
     delayed: BTreeSet<(Instant, u64)>,
     /// Tasks whose first item is a poison candidate that is ready for its next probe.
@@ -246,8 +256,9 @@ pub(super) struct TaskTable {
 }
 
 impl TaskTable {
-    pub fn contains(&self, key: &Bytes) -> bool {
-        self.by_key.contains_key(key)
+    /// Returns the ID of the stored task with this key, or `None` if that task is not in memory.
+    pub fn id_of(&self, key: &Bytes) -> Option<u64> {
+        self.by_key.get(key).copied()
     }
 
     /// Returns the memory usage in the units of `memory_units`. Tasks with a poison candidate count only as far as they
@@ -291,6 +302,7 @@ impl TaskTable {
             }
             (Some(task_id), Some(task)) => {
                 let Some(state) = self.by_id.get_mut(&task_id) else { return };
+                debug_assert!(state.batched.is_none(), "a task in a batch is delivered beside a row of its channel");
                 // The row is ahead of memory if a full task for online status changes has dropped undelivered items to
                 // add newer ones. The dropped items are lost.
                 self.counts.lost += task.delivered_to.saturating_sub(state.delivered_to);
@@ -301,6 +313,32 @@ impl TaskTable {
                 }
             }
         }
+    }
+
+    /// Adds a task that stays in its batch. No task with the same key may exist.
+    pub fn add_batched(&mut self, ctx: &Ctx, slot: SlotId, BatchedTask { id, key, task }: BatchedTask) {
+        self.sync_row(ctx, slot, key, Some(task));
+        self.by_id.get_mut(&self.last_id).into_iter().for_each(|state| state.batched = Some(id));
+        self.batched.push_back((ctx.now.mono + limits::HOOK_BATCH_AGE_MAX, self.last_id));
+    }
+
+    /// Queues the move of a task to a row of its own, if it is in a batch. Its delivery continues meanwhile.
+    pub fn unbatch(&mut self, ctx: &Ctx, updates: &mut TaskUpdates, task_id: u64) {
+        if let Some(state) = self.by_id.get_mut(&task_id)
+            && let (Some(id), TaskSource::Stored { slot, key, task }) = (state.batched.take(), &state.source)
+        {
+            updates.unbatch(ctx, *slot, &BatchedTask { id, key: key.clone(), task: task.clone() });
+        }
+    }
+
+    /// Unbatches the tasks that have reached `HOOK_BATCH_AGE_MAX`. Returns the time of the next one, or `NEVER`.
+    pub fn unbatch_old_tasks(&mut self, ctx: &Ctx, updates: &mut TaskUpdates) -> Instant {
+        while let Some((_, task_id)) =
+            self.batched.pop_front_if(|(at, task_id)| *at <= ctx.now.mono || !self.by_id.contains_key(task_id))
+        {
+            self.unbatch(ctx, updates, task_id);
+        }
+        self.batched.front().map_or(Instant::NEVER, |(at, _)| *at)
     }
 
     /// Adds a task for an item that is not stored. Counts the item as lost instead if the transient buffer is full, or
@@ -403,6 +441,8 @@ impl TaskTable {
         state.idle = is_awaiting_dead_letter || (state.items.is_empty() && state.delivered_to >= state.pending_to());
         match state.source {
             TaskSource::Transient { .. } if state.idle => self.remove(task_id),
+            // The slot reports no changes of batches.
+            TaskSource::Stored { .. } if state.idle && state.batched.is_some() => self.remove(task_id),
             TaskSource::Stored { .. } if state.idle => {}
             _ if state.held => {}
             _ if state.poison_failures.is_some() => self.poison_candidates.push_back(task_id),

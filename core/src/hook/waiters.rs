@@ -2,7 +2,7 @@
 
 use super::Feeds;
 use super::intercept::Interceptors;
-use crate::ids::Feed;
+use crate::ids::{Feed, SlotId};
 use crate::router::Router;
 use crate::slot::Slots;
 use crate::store::QueryResult;
@@ -34,6 +34,8 @@ pub enum HookLoad {
     FeedRows { feed: Feed, table: u8 },
     /// A page of the hook tasks of a receiver that no longer exists.
     ObsoleteTasks,
+    /// A page of the hook batches of a slot.
+    Batches { slot: SlotId, load_id: u64 },
 }
 
 impl HookLoad {
@@ -42,6 +44,7 @@ impl HookLoad {
         match self {
             Self::FeedRows { feed, table } => feeds.on_rows(ctx, feed, table, results),
             Self::ObsoleteTasks => feeds.on_obsolete_rows(ctx, results),
+            Self::Batches { slot, load_id } => feeds.on_batch_rows(ctx, slot, load_id, results),
         }
     }
 }

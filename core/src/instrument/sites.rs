@@ -111,6 +111,8 @@ sites! {
     DeletionsCached = HARMLESS 1,
     /// A round of hook tasks is spread over its whole length, as at a high message rate.
     HookRoundSpread = HARMLESS 1,
+    /// A hook task moves from its batch to a row of its own before its first call.
+    HookTaskUnbatched = HARMLESS 4,
 }
 
 impl Site {

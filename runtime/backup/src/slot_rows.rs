@@ -19,6 +19,7 @@ use wukong_api::store::Family;
 use wukong_api::store::keys::{self, table};
 use wukong_api::store::rows::{ChannelHead, Counter, EpochMarkerRow, GenerationRow, RowFormat};
 use wukong_api::store::updates::UpdateRow;
+use wukong_api::tables::hook_batches::HookBatch;
 use wukong_api::tables::{Command, Table};
 
 const _: () = assert!(
@@ -70,6 +71,9 @@ pub fn scan_slot(
                 channel.replaced.insert(row.key_suffix()?, message_id);
             }
         }
+        if table_id == Some(table::HOOK_BATCH) {
+            return without_search_tasks(row)?.map_or(Ok(()), &mut visit);
+        }
         // The target row names the stores that the slot should have in this cluster.
         if table_id == Some(table::TARGET) || is_search_index_row(&row) { Ok(()) } else { visit(row) }
     })?;
@@ -86,6 +90,13 @@ fn is_search_index_row(row: &Row) -> bool {
     // The key starts with the slot (2 bytes), the table (1 byte) and the id of the hook receiver (2 bytes).
     let [_, _, table::HOOK_TASK | table::FEED_CURSOR, high, low, ..] = row.key[..] else { return false };
     Receiver(u16::from_be_bytes([high, low])).is_search()
+}
+
+/// Removes the tasks of the search index from a hook batch. Returns `None` if no task remains.
+fn without_search_tasks(row: Row) -> Result<Option<Row>> {
+    let mut batch = row.decode::<HookBatch>()?;
+    batch.retain(|_, (feed, _)| !feed.to.is_search());
+    Ok((!batch.ranges.is_empty()).then(|| Row { value: batch.to_bytes(), ..row }))
 }
 
 /// Visits these rows of each channel: the head row (the summary of the log), the dirty flag (set if the head row may be

@@ -14,3 +14,5 @@ pub const RETENTION_SCAN_CHANNELS_MAX: u32 = 512;
 /// Maximum time for which one request of a retention pass checks channels. It is well below the timeout of a call,
 /// because a request that times out makes no progress.
 pub const RETENTION_SCAN_TIME_MAX: Duration = Duration::from_secs(2);
+/// Maximum number of hook batches in a slot during a scan of its hook rows. With more, the scan is refused as busy.
+pub const HOOK_BATCHES_MAX: u32 = 4_096;

@@ -235,12 +235,8 @@ impl Channel {
         }
         while let Some(push) = pending.pop_accepted() {
             offline::report_transient(ctx, &push.deliveries, &push.offline);
-            let tasks = offline::build_task_changes(
-                ctx,
-                (&self.key, self.replica.head().row().generation),
-                &push.seqs,
-                &push.offline,
-            );
+            let tasks =
+                offline::build_tasks(ctx, (&self.key, self.replica.head().row().generation), &push.seqs, &push.offline);
             self.on_accepted_by_all(ctx, queues, index, push.seqs.end.saturating_sub(1), tasks);
         }
     }

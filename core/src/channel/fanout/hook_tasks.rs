@@ -19,7 +19,8 @@
 //! 3. When a channel's slice starts, the channel moves to `TaskQueues::ready`. The tasks of the ready channels are
 //!    then proposed together, in slot commands (entries of the slot's Raft log).
 //!
-//! The length of a round is called the *batch delay*. Offline tasks do not wait for a round.
+//! The length of a round is called the *batch delay*. Offline tasks do not wait for a round. They wait only if their
+//! slot has just had a command (see [`SlotQueue`]).
 
 use crate::channel::limits;
 use crate::channel::read::CachedRowIds;
@@ -31,8 +32,8 @@ use crate::map::BTreeMap;
 use crate::raft::group::RaftGroup;
 use crate::router::Router;
 use crate::slot::{SlotWaiter, Slots};
-use crate::store::hooks::{HookTask, TaskSubject};
-use crate::tables::hooks::{HookChange, HookCommand};
+use crate::tables::hook_batches::{AddHookBatches, MessageRange, NewRange};
+use crate::tables::hooks::HookCommand;
 use crate::tables::{Command, Outcome};
 use crate::time::Instant;
 use alloc::collections::VecDeque;
@@ -52,7 +53,13 @@ pub(super) struct PendingHookTasks {
     /// must be dropped when the replica stops leading.
     pub cached_rows: CachedRowIds,
     /// The offline tasks that are not committed yet, in seq order.
-    offline_tasks: VecDeque<HookChange>,
+    offline_tasks: VecDeque<NewRange>,
+    /// The first seq that this leader has appended. Earlier leaders may have enqueued the messages before it.
+    first_appended_seq: Option<u64>,
+    /// The last seq for which this leader has proposed message tasks.
+    messages_proposed_to: u64,
+    /// The last seq for which this leader has proposed an offline task.
+    offline_proposed_to: u64,
     /// The ID of the in-flight slot command that includes this channel's tasks.
     in_flight: Option<u64>,
     /// `true` if the channel's slice has started, so the channel's next command includes its message tasks.
@@ -61,6 +68,8 @@ pub(super) struct PendingHookTasks {
     in_batching_list: bool,
     /// `true` if the channel is in `TaskQueues::ready`.
     in_ready_list: bool,
+    /// `true` if the channel is in [`SlotQueue::waiting`].
+    in_slot_queue: bool,
 }
 
 /// The channels of a shard that have hook tasks to propose, by slab index.
@@ -76,6 +85,23 @@ impl PendingHookTasks {
     /// Returns `true` if pushes must pause until the queued offline tasks are committed.
     pub fn is_full(&self) -> bool {
         self.offline_tasks.len() >= limits::OFFLINE_LISTS_MAX
+    }
+
+    /// Records that this leader has appended `seq`.
+    pub fn on_appended(&mut self, seq: u64) {
+        self.first_appended_seq.get_or_insert(seq);
+    }
+
+    /// Returns whether the messages after `delivered_to` may have tasks already, if this leader has proposed such tasks
+    /// up to `proposed_to`.
+    fn may_be_duplicate(&self, delivered_to: u64, proposed_to: u64) -> bool {
+        let is_redelivered = self.first_appended_seq.is_none_or(|first| delivered_to + 1 < first);
+        is_redelivered || delivered_to < proposed_to
+    }
+
+    /// Returns whether the tasks that may be proposed now can wait for those of other channels.
+    fn can_wait(&self) -> bool {
+        !self.slice_started && self.offline_tasks.len() < limits::OFFLINE_LISTS_MAX / 4
     }
 
     /// Queues the channel for a proposal of its hook tasks. No tasks are needed if `distributed` has reached
@@ -111,23 +137,46 @@ struct ChannelPart {
     up_to: u64,
 }
 
-/// Collects the hook changes of several channels into one slot command.
+/// The channels of one slot whose offline tasks wait to share a command.
+#[derive(Clone, Debug, Default)]
+struct SlotQueue {
+    /// The end of the wait, which each command of the slot sets.
+    due_at: Instant,
+    /// The slab indexes of the channels. They also join any earlier command of the slot.
+    waiting: Vec<u32>,
+}
+
+/// Collects the hook tasks of several channels into one slot command.
 #[derive(Debug, Default)]
 struct CommandBuilder {
-    changes: Vec<HookChange>,
+    ranges: Vec<NewRange>,
+    /// The number of tasks in `ranges`.
+    task_count: usize,
     bytes: usize,
     parts: Vec<ChannelPart>,
 }
 
 impl CommandBuilder {
-    fn push(&mut self, change: HookChange) {
-        self.bytes += change.bytes();
-        self.changes.push(change);
+    fn push(&mut self, new: NewRange) {
+        self.task_count += new.range.cursors.len();
+        self.bytes += new.range.bytes() * new.range.cursors.len();
+        self.ranges.push(new);
+    }
+
+    /// Removes the tasks, and returns the command that enqueues them.
+    fn take_command(&mut self, ctx: &Ctx) -> Command {
+        let ranges = core::mem::take(&mut self.ranges);
+        let now_ms = ctx.steady_ms();
+        if ctx.feature_level() >= 2 {
+            Command::HookBatches(AddHookBatches { now_ms, ranges })
+        } else {
+            Command::Hooks(HookCommand { now_ms, changes: ranges.iter().flat_map(NewRange::to_changes).collect() })
+        }
     }
 
     const fn is_full(&self, ctx: &Ctx) -> bool {
         let sizes = &ctx.config.page_sizes;
-        self.changes.len() >= sizes.hook_rows as usize || self.bytes >= sizes.hook_rows_bytes as usize
+        self.task_count >= sizes.hook_rows as usize || self.bytes >= sizes.hook_rows_bytes as usize
     }
 }
 
@@ -175,6 +224,9 @@ pub(super) struct HookTaskBatcher {
     /// The channels of the current round whose slice has not started yet. They are sorted by slot, so that a slice
     /// needs few slot commands.
     round_channels: Vec<u32>,
+    slot_queues: BTreeMap<SlotId, SlotQueue>,
+    /// The earliest `due_at` of the slot queues with waiting channels, or `None` if no channel waits.
+    slot_queues_due_at: Option<Instant>,
     /// The start time of the next slice.
     next_slice_at: Instant,
     schedule: SliceSchedule,
@@ -213,11 +265,12 @@ impl HookTaskBatcher {
         };
     }
 
-    /// Returns the time of the next proposal, or `Instant::NEVER` if no channel is ready or waiting for its slice.
+    /// Returns the time of the next proposal, or `Instant::NEVER` if no channel waits for one.
     fn next_proposal_at(&self) -> Instant {
-        match (self.queues.ready.is_empty(), self.round_channels.is_empty()) {
-            (true, true) => Instant::NEVER,
-            (true, false) if !self.flush_now => self.earliest_proposal_at.max(self.next_slice_at),
+        let next_slice_at = (!self.round_channels.is_empty()).then_some(self.next_slice_at);
+        match (self.queues.ready.is_empty(), next_slice_at.into_iter().chain(self.slot_queues_due_at).min()) {
+            (true, None) => Instant::NEVER,
+            (true, Some(due_at)) if !self.flush_now => self.earliest_proposal_at.max(due_at),
             _ => self.earliest_proposal_at,
         }
     }
@@ -267,7 +320,7 @@ impl Channel {
         queues: &mut TaskQueues,
         index: u32,
         up_to: u64,
-        tasks: Vec<HookChange>,
+        tasks: Vec<NewRange>,
     ) {
         let has_offline_tasks =
             self.fanout.hook_tasks.as_ref().is_some_and(|pending| !pending.offline_tasks.is_empty());
@@ -296,61 +349,48 @@ impl Channel {
 
     /// Adds the channel's offline tasks to `builder`, and also its message tasks if its slice has started. Offline
     /// tasks that do not fit are left for a later command.
-    fn add_hook_tasks(&self, ctx: &Ctx, index: u32, builder: &mut CommandBuilder) {
-        let Some(pending) = self.fanout.hook_tasks.as_deref() else { return };
+    fn add_hook_tasks(&mut self, ctx: &Ctx, index: u32, builder: &mut CommandBuilder) {
         let delivered_to = self.distributed();
+        let cursors = Vec::from_iter(self.stored_feeds(ctx).map(|feed| (feed, delivered_to)));
+        let Some(pending) = self.fanout.hook_tasks.as_deref_mut() else { return };
         let mut part = ChannelPart { index, offline_count: 0, up_to: pending.accepted_seq };
-        for change in &pending.offline_tasks {
-            if let (HookChange::Enqueue { task, .. }, true) = (change, builder.is_full(ctx)) {
+        for task in &pending.offline_tasks {
+            if builder.is_full(ctx) {
                 // `distributed` must stay below the messages of the tasks that do not fit.
-                part.up_to = task.delivered_to;
+                part.up_to = task.range.delivered_to();
                 break;
             }
-            builder.push(change.clone());
+            let may_be_duplicate = pending.may_be_duplicate(task.range.delivered_to(), pending.offline_proposed_to);
+            pending.offline_proposed_to = pending.offline_proposed_to.max(task.range.pending_to);
+            builder.push(NewRange { may_be_duplicate, ..task.clone() });
             part.offline_count += 1;
         }
-        for feed in self.stored_feeds(ctx) {
-            if !pending.slice_started || part.up_to <= delivered_to {
-                // The command has no message tasks for this channel, so it must not advance `distributed`.
-                part.up_to = delivered_to;
-                break;
-            }
-            let subject = TaskSubject::Log {
-                channel: self.key.clone(),
-                generation: self.replica.head().row().generation,
-                offline: Vec::new(),
-            };
-            // `last` tells the slot that no more tasks follow for these seqs, so it can advance the feed's cursor.
-            let last = true;
-            // The slot sets `since_ms` when it applies the command.
-            builder.push(HookChange::Enqueue {
-                task: HookTask { feed, delivered_to, pending_to: part.up_to, since_ms: 0, subject },
-                last,
-            });
+        if !cursors.is_empty() && pending.slice_started && part.up_to > delivered_to {
+            let may_be_duplicate = pending.may_be_duplicate(delivered_to, pending.messages_proposed_to);
+            pending.messages_proposed_to = pending.messages_proposed_to.max(part.up_to);
+            let channel = self.key.clone();
+            let generation = self.replica.head().row().generation;
+            let range = MessageRange { channel, generation, pending_to: part.up_to, offline: Vec::new(), cursors };
+            builder.push(NewRange { range, last: true, may_be_duplicate });
+        } else if !cursors.is_empty() {
+            // The command has no message tasks for this channel, so it must not advance `distributed`.
+            part.up_to = delivered_to;
         }
-        debug_assert!(
-            self.is_covered(ctx, pending, part, builder),
-            "`distributed` would pass a message without its task"
-        );
+        debug_assert!(self.is_covered(ctx, part, builder), "`distributed` would pass a message without its task");
         builder.parts.push(part);
     }
 
     /// Returns whether `builder` has all hook tasks of the messages that `part` marks as distributed.
-    fn is_covered(&self, ctx: &Ctx, pending: &PendingHookTasks, part: ChannelPart, builder: &CommandBuilder) -> bool {
-        fn task_of(change: &HookChange) -> Option<&HookTask> {
-            if let HookChange::Enqueue { task, .. } = change { Some(task) } else { None }
-        }
-        let covers = |task: &HookTask| {
-            matches!(&task.subject, TaskSubject::Log { channel, .. } if *channel == self.key)
-                && task.delivered_to <= self.distributed()
-                && task.pending_to >= part.up_to
-        };
-        let has_task = |feed| builder.changes.iter().rev().filter_map(task_of).any(|t| t.feed == feed && covers(t));
-        let mut omitted = pending.offline_tasks.iter().skip(part.offline_count).filter_map(task_of);
+    fn is_covered(&self, ctx: &Ctx, part: ChannelPart, builder: &CommandBuilder) -> bool {
+        let Some(pending) = self.fanout.hook_tasks.as_deref() else { return false };
+        let last = builder.ranges.last().map(|new| &new.range);
+        let range = last.filter(|range| range.channel == self.key && range.pending_to >= part.up_to);
+        let has_task = |feed| range.is_some_and(|range| range.cursors.contains(&(feed, self.distributed())));
+        let mut omitted = pending.offline_tasks.iter().skip(part.offline_count);
         part.up_to <= self.distributed()
             || (part.up_to <= pending.accepted_seq
                 && self.stored_feeds(ctx).all(has_task)
-                && omitted.all(|task| task.delivered_to >= part.up_to))
+                && omitted.all(|task| task.range.delivered_to() >= part.up_to))
     }
 }
 
@@ -387,6 +427,7 @@ impl Channels {
             self.fanout.hook_batcher.earliest_proposal_at = now + limits::HOOK_LINGER;
             let count = self.fanout.hook_batcher.advance_slices(now);
             self.start_slice(count);
+            self.apply_slot_queues(now);
             self.propose_hook_tasks(ctx, slots);
         }
         let batcher = &mut self.fanout.hook_batcher;
@@ -410,6 +451,38 @@ impl Channels {
         }
     }
 
+    /// Moves the ready channels that can wait to the queues of their slots. Then makes the channels in those queues
+    /// ready whose wait has ended, or whose slot has a command anyway.
+    fn apply_slot_queues(&mut self, now: Instant) {
+        let batcher = &mut self.fanout.hook_batcher;
+        batcher.queues.ready.retain(|index| {
+            let Some(channel) = self.slab.get_mut(*index as usize) else { return false };
+            let Some(pending) = channel.fanout.hook_tasks.as_mut().filter(|pending| pending.in_ready_list) else {
+                return false;
+            };
+            let queue = batcher.slot_queues.entry(channel.slot).or_default();
+            if !pending.can_wait() {
+                queue.due_at = now;
+            }
+            pending.in_ready_list = queue.due_at <= now;
+            if !pending.in_ready_list && !core::mem::replace(&mut pending.in_slot_queue, true) {
+                queue.waiting.push(*index);
+            }
+            pending.in_ready_list
+        });
+        let due = batcher.slot_queues.values_mut().filter(|queue| batcher.flush_now || queue.due_at <= now);
+        for index in due.flat_map(|queue| queue.waiting.drain(..)) {
+            let Some(channel) = self.slab.get_mut(index as usize) else { continue };
+            let distributed = channel.distributed();
+            if let Some(pending) = &mut channel.fanout.hook_tasks {
+                pending.in_slot_queue = false;
+                pending.schedule_tasks(&mut batcher.queues, index, distributed);
+            }
+        }
+        let waiting = batcher.slot_queues.values().filter(|queue| !queue.waiting.is_empty());
+        batcher.slot_queues_due_at = waiting.map(|queue| queue.due_at).min();
+    }
+
     fn propose_hook_tasks(&mut self, ctx: &mut Router, slots: &mut Slots) {
         let mut builders: BTreeMap<SlotId, CommandBuilder> = BTreeMap::new();
         for index in core::mem::take(&mut self.fanout.hook_batcher.queues.ready) {
@@ -417,7 +490,7 @@ impl Channels {
             if !self.hook_tasks_mut(index).is_some_and(|pending| core::mem::take(&mut pending.in_ready_list)) {
                 continue;
             }
-            let channel = &self.slab[index as usize];
+            let channel = &mut self.slab[index as usize];
             let slot = channel.slot;
             let builder = builders.entry(channel.slot).or_default();
             channel.add_hook_tasks(ctx, index, builder);
@@ -430,10 +503,12 @@ impl Channels {
         }
     }
 
-    fn propose_hook_command(&mut self, ctx: &mut Router, slots: &mut Slots, slot: SlotId, builder: CommandBuilder) {
+    fn propose_hook_command(&mut self, ctx: &mut Router, slots: &mut Slots, slot: SlotId, mut builder: CommandBuilder) {
         self.fanout.hook_batcher.last_command_id += 1;
         let command_id = self.fanout.hook_batcher.last_command_id;
-        let command = Command::Hooks(HookCommand { now_ms: ctx.steady_ms(), changes: builder.changes });
+        let command = builder.take_command(ctx);
+        let delay = ctx.config.hooks.batch_delay.unwrap_or(Duration::MAX).min(limits::OFFLINE_BATCH_DELAY);
+        self.fanout.hook_batcher.slot_queues.entry(slot).or_default().due_at = ctx.now.mono + delay;
         let proposed = !ctx.is_write_queue_full()
             && slots.propose(ctx, slot, command, SlotWaiter::HookTasks { number: command_id });
         for part in &builder.parts {

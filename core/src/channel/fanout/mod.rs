@@ -142,8 +142,10 @@ impl Fanout {
         self.hook_tasks.as_ref().map(|tasks| &tasks.cached_rows)
     }
 
-    /// Returns the cache ids of the newest log rows, and creates the channel's hook state if necessary.
-    pub fn cached_rows_mut(&mut self) -> &mut CachedRowIds {
-        &mut self.hook_tasks.get_or_insert_default().cached_rows
+    /// Records that this leader has appended `seq` for the feeds to read. Returns the cache ids of the newest log rows.
+    pub fn on_appended_for_feeds(&mut self, seq: u64) -> &mut CachedRowIds {
+        let tasks = self.hook_tasks.get_or_insert_default();
+        tasks.on_appended(seq);
+        &mut tasks.cached_rows
     }
 }

@@ -105,7 +105,8 @@ impl Reads {
     /// Caches the row that a channel's leader has appended at `seq`, if a feed is expected to read it.
     pub fn cache_row(&mut self, ctx: &Router, fanout: &mut Fanout, seq: u64, row: &Bytes) {
         if let readers @ 1.. = reader_count(ctx) {
-            self.recent_cache.add(fanout.cached_rows_mut(), seq, CachedRow::new(row.clone(), readers, ctx.now.mono));
+            let cached = fanout.on_appended_for_feeds(seq);
+            self.recent_cache.add(cached, seq, CachedRow::new(row.clone(), readers, ctx.now.mono));
             self.recent_cache.evict(&ctx.config, ctx.now.mono);
         }
     }

@@ -7,6 +7,7 @@
 //! A command is encoded as `u16 version | u16 type | body` (semantics 8.4).
 
 use super::Command;
+use super::hook_batches::{BatchId, HookBatch};
 use super::hooks::ChangedHookTask;
 use super::messages::events::EventOutcome;
 use crate::limits;
@@ -205,6 +206,8 @@ pub enum AppliedChange {
     Cluster,
     /// These hook tasks changed, in this order.
     HookTasks(Vec<ChangedHookTask>),
+    /// These hook batches were added, in this order.
+    HookBatches(Vec<(BatchId, HookBatch)>),
     /// Messages of this channel were marked as erased.
     Erasure(ChannelKey),
     /// Messages of a channel log were deleted.

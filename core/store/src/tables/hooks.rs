@@ -11,7 +11,9 @@
 //!
 //! One command carries many changes, so that a busy slot needs only a few log entries for its hooks.
 
+use super::attributes::decode;
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand};
+use super::hook_batches::{BatchId, BatchedTaskId, HookBatch};
 use super::messages::events::{AppendEvent, FINISH_LANE};
 use crate::events::{Lane, MessageEvents};
 use crate::hooks::{
@@ -25,7 +27,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_base::ids::{ConnRef, DeadLetterId, Epoch, Feed, FeedKind, Receiver, SlotId};
-use wukong_base::map::BTreeMap;
+use wukong_base::map::{BTreeMap, BTreeSet};
 use wukong_proto::Text;
 
 /// A batch of changes to the hook tables (command type 70).
@@ -116,6 +118,21 @@ pub enum HookChange {
         /// The user's live connections with their device flags.
         conns: Vec<(ConnRef, u8)>,
     },
+    /// Like [`Self::MarkDelivered`], for a task in a [`HookBatch`] (feature level 2).
+    MarkBatchDelivered {
+        /// The task.
+        task: BatchedTaskId,
+        /// The seq of the last delivered message.
+        up_to: u64,
+    },
+    /// Moves a task from its [`HookBatch`] to the table of hook tasks, where it extends any task of the same name
+    /// (feature level 2). The tasks of one name must be moved in the order of their batches.
+    Unbatch {
+        /// The task.
+        task: BatchedTaskId,
+        /// The name of the task, from [`keys::hook::task_name`].
+        name: Bytes,
+    },
 }
 
 oneof!(HookChange {
@@ -127,6 +144,8 @@ oneof!(HookChange {
     6 RemoveDeadLetter { 1 index, 2 part, 3 retry },
     7 Status { 1 receiver, 2 uid, 3 epoch, 4 update },
     8 ResyncStatus { 1 receiver, 2 uid, 3 epoch, 4 conns },
+    9 MarkBatchDelivered { 1 task, 2 up_to },
+    10 Unbatch { 1 task, 2 name },
 });
 
 /// The data that is needed to enqueue hook tasks when a message event ends one or more lanes of a streamed message.
@@ -168,6 +187,14 @@ impl HookChange {
         }
     }
 
+    /// Returns the batch that the change modifies.
+    const fn batch(&self) -> Option<BatchId> {
+        match self {
+            Self::MarkBatchDelivered { task, .. } | Self::Unbatch { task, .. } => Some(task.batch),
+            _ => None,
+        }
+    }
+
     /// Returns the keys that the change reads, with `None` for a key that it does not need. The first key is that of a
     /// hook task. The second is that of a feed cursor, a dead letter or the user's reported connections.
     fn read_keys(&self, slot: SlotId) -> [Option<Bytes>; 2] {
@@ -185,7 +212,7 @@ impl HookChange {
                 ]
             }
 
-            Self::MarkDelivered { name, .. } | Self::MoveToDeadLetter { name, .. } => {
+            Self::MarkDelivered { name, .. } | Self::MoveToDeadLetter { name, .. } | Self::Unbatch { name, .. } => {
                 [Some(keys::hook_task(slot, name)), None]
             }
             Self::RemoveDeadLetter { index, part, .. } => {
@@ -201,21 +228,38 @@ impl HookChange {
                 let feed = Feed { to: *receiver, kind: FeedKind::Status };
                 [Some(keys::hook::user_task(slot, feed, uid)), Some(keys::reported_conns(slot, feed, uid))]
             }
-            Self::Enqueue { .. } | Self::Replay(_) | Self::ReplayStatus(_) => [None, None],
+            Self::Enqueue { .. } | Self::Replay(_) | Self::ReplayStatus(_) | Self::MarkBatchDelivered { .. } => {
+                [None, None]
+            }
         }
+    }
+}
+
+impl HookCommand {
+    fn batches(&self) -> BTreeSet<BatchId> {
+        self.changes.iter().filter_map(HookChange::batch).collect()
     }
 }
 
 impl SlotCommand for HookCommand {
     command_type!(70);
 
+    fn min_level(&self) -> u16 {
+        if self.changes.iter().any(|change| change.batch().is_some()) { 2 } else { crate::levels::FIRST_LEVEL }
+    }
+
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
-        self.changes.iter().flat_map(|change| change.read_keys(slot)).flatten().collect()
+        let batches = self.batches().into_iter().map(|batch| batch.key(slot));
+        batches.chain(self.changes.iter().flat_map(|change| change.read_keys(slot)).flatten()).collect()
     }
 
     fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
         let mut rows = rows.iter();
         let mut applier = HookApplier::new(slot, index, self.now_ms);
+        for id in self.batches() {
+            let batch = decode::<HookBatch>(rows.next().ok_or(CorruptRow)?)?;
+            applier.batches.extend(batch.map(|batch| (id, batch)));
+        }
         for change in &self.changes {
             // A row that an earlier change in this command wrote takes precedence over the row that was read.
             let mut latest_row = |key: Bytes| {
@@ -290,6 +334,8 @@ struct HookApplier {
     part_count: u16,
     /// The rows to write, by key. `None` deletes the row.
     written: BTreeMap<Bytes, Option<Bytes>>,
+    /// The existing batches that the entry changes. Each is decoded and encoded only once.
+    batches: BTreeMap<BatchId, HookBatch>,
     changed: Vec<ChangedHookTask>,
     outcome: Outcome,
 }
@@ -302,12 +348,16 @@ impl HookApplier {
             now_ms,
             part_count: 0,
             written: BTreeMap::new(),
+            batches: BTreeMap::new(),
             changed: Vec::new(),
             outcome: Outcome::Done,
         }
     }
 
-    fn into_applied(self) -> ApplyResult {
+    fn into_applied(mut self) -> ApplyResult {
+        for (id, batch) in self.batches {
+            self.written.insert(id.key(self.slot), (!batch.ranges.is_empty()).then(|| batch.to_bytes()));
+        }
         let applied_change = (!self.changed.is_empty()).then_some(AppliedChange::HookTasks(self.changed));
         ApplyResult { outcome: self.outcome, written: self.written.into_iter().collect(), applied_change }
     }
@@ -388,6 +438,15 @@ impl HookApplier {
                     update_reported(reported, *epoch, conns, None)
                 })?;
             }
+            (HookChange::MarkBatchDelivered { task, up_to }, ..) => {
+                self.batches.get_mut(&task.batch).into_iter().for_each(|batch| batch.advance(*task, *up_to));
+            }
+            (HookChange::Unbatch { task: id, .. }, Some(read), _) => {
+                let Some(batch) = self.batches.get_mut(&id.batch) else { return Ok(()) };
+                let Some(task) = batch.task(*id) else { return Ok(()) };
+                batch.advance(*id, u64::MAX);
+                self.extend(read, task)?;
+            }
             // The task in the change has the wrong kind of subject.
             _ => return Err(CorruptRow),
         }
@@ -431,14 +490,20 @@ impl HookApplier {
         }
         match extendable {
             None => self.add(new),
-            Some(read) => {
-                let old = read.decode::<HookTask>()?;
-                let (delivered_to, since_ms) = old.map_or((new.delivered_to, self.now_ms), |old| {
-                    (old.delivered_to.min(new.delivered_to), old.since_ms)
-                });
-                self.set(new.feed, read.key, Some(HookTask { delivered_to, since_ms, ..new }));
-            }
+            Some(read) => self.extend(read, HookTask { since_ms: self.now_ms, ..new })?,
         }
+        Ok(())
+    }
+
+    /// Adds `new` to the task in `read`, which holds earlier messages of the same log if it exists.
+    fn extend(&mut self, read: KeyedRow, new: HookTask) -> Result<(), CorruptRow> {
+        let task = match read.decode::<HookTask>()? {
+            Some(old) => {
+                HookTask { delivered_to: old.delivered_to.min(new.delivered_to), since_ms: old.since_ms, ..new }
+            }
+            None => new,
+        };
+        self.set(task.feed, read.key, Some(task));
         Ok(())
     }
 

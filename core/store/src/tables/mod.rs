@@ -14,6 +14,7 @@ pub mod command;
 pub mod config_entry;
 pub mod conversations;
 pub mod files;
+pub mod hook_batches;
 pub mod hooks;
 pub mod key_part;
 pub mod levels;
@@ -57,6 +58,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use command::{ApplyResult, ReadRows, SlotCommand, commands};
 use conversations::settings::ConversationSettingsRow;
+use hook_batches::HookBatch;
 use owners::{SeqClamp, Tally};
 use receipts::{ReadCounts, ReceiptRow};
 use registry::{Empty, SlotEntry, StagedRow, tables};
@@ -126,6 +128,8 @@ commands! {
     Pin(Box<pins::SetPin>),
     /// Queues or finishes the push notifications of many conversations.
     NotificationBatch(notifications::BatchCommand),
+    /// Enqueues the hook tasks of many channels.
+    HookBatches(hook_batches::AddHookBatches),
 }
 
 const CREATED_ONCE: &str = "a fixed participant gets the row only with the channel's first message";
@@ -146,6 +150,15 @@ fn clamp_task<'a, 'b>(task: &mut HookTask, clamp: &'a mut SeqClamp<'b>) -> &'a m
         Some(rest) => *task = rest,
         None => clamp.is_lost = true,
     }
+    clamp
+}
+
+fn clamp_batch<'a, 'b>(batch: &mut HookBatch, clamp: &'a mut SeqClamp<'b>) -> &'a mut SeqClamp<'b> {
+    for (_, range) in &mut batch.ranges {
+        clamp.of(&range.channel).seq(&mut range.pending_to);
+    }
+    batch.retain(|pending_to, (_, delivered_to)| delivered_to < pending_to);
+    clamp.is_lost = batch.ranges.is_empty();
     clamp
 }
 
@@ -402,6 +415,14 @@ tables! {
         /// The pending push notifications that share the time of their next attempt.
         NOTIFICATION_BATCH = 0x85, "batches of pending notifications",
             notification_batch(due_ms: U64) -> notifications::NotificationBatch, owner: System;
+        /// The new hook deliveries of many channels and feeds.
+        HOOK_BATCH = 0x86, "hook batches", hook_batch(index: U64, part: U16) -> HookBatch, owner: System
+            .seqs(clamp_batch)
+            .loss("Pending webhook events may never be delivered");
+        /// The highest seq of each channel that was enqueued in a hook batch for the feeds of stored messages.
+        BATCH_CURSOR = 0x87, "cursors of hook batches", batch_cursor(channel: Channel) -> HookCursor, owner: Channel
+            .kept("without it, events would be enqueued again")
+            .seqs(|row, clamp| clamp.seq(&mut row.seq));
     }
     Index in Slot {
         /// Maps a channel, a `client_msg_no` and a sender to a message.

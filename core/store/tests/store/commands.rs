@@ -39,6 +39,7 @@ proptest! {
                 prop_assert!(written_keys.insert(key.clone()), "{:?} writes {:?} twice", command, key);
                 let is_new = matches!(key[2], table::OBSOLETE_LIST | table::LOG_CHANGE | table::USER_CHANGE)
                     || (key[2] == table::NOTIFICATION_QUEUE && matches!(command, Command::NotificationBatch(_)))
+                    || matches!(&command, Command::HookBatches(add) if add.ranges.iter().all(|r| !r.may_be_duplicate))
                     || key.windows(8).any(|part| part == index.to_be_bytes());
                 prop_assert!(is_new || read_keys.contains(&key), "{:?} writes {:?} without reading it", command, key);
                 prop_assert!(key.starts_with(&SLOT.0.to_be_bytes()));

@@ -24,6 +24,7 @@ use wukong_store::tables::conversations::settings::{NotifyLevel, PatchSettings, 
 use wukong_store::tables::conversations::versions::StoreStamps;
 use wukong_store::tables::conversations::{ChangeConversation, ConversationOp};
 use wukong_store::tables::files::{FileCommand, FileInfo, FileLink, FileMessage, FileRow, FoundLinks};
+use wukong_store::tables::hook_batches::{AddHookBatches, BatchId, BatchedTaskId, MessageRange, NewRange};
 use wukong_store::tables::hooks::{HookChange, HookCommand};
 use wukong_store::tables::levels::LevelCommand;
 use wukong_store::tables::members::groups::{GroupCommand, GroupOp, GroupPatch};
@@ -323,7 +324,13 @@ fn hook_commands(p: &Parts) -> Vec<Command> {
     let task = HookTask { feed, delivered_to: up_to / 2, pending_to: up_to, since_ms: now_ms, subject };
     let name = keys::hook::task_name(&keys::hook::log_task(SlotId(0), feed, &p.channel, 1));
     let (cause, error) = (DeadLetterCause::Rejected, p.text.clone());
+    let batched = BatchedTaskId { batch: BatchId { index: index % 40, part: 0 }, part: 0, feed };
+    let cursors = vec![(feed, up_to / 2)];
+    let range = MessageRange { channel: p.channel.clone(), generation: 1, pending_to: up_to, offline: vec![], cursors };
+    let ranges = vec![NewRange { range, last: flag, may_be_duplicate: p.flags[1] }; 2];
     let changes = [
+        HookChange::MarkBatchDelivered { task: batched, up_to: up_to - 1 },
+        HookChange::Unbatch { task: batched, name: name.clone() },
         HookChange::Enqueue { task: task.clone(), last: flag },
         HookChange::Replay(task),
         HookChange::MarkDelivered { name: name.clone(), up_to },
@@ -333,7 +340,8 @@ fn hook_commands(p: &Parts) -> Vec<Command> {
         HookChange::ResyncStatus { receiver: feed.to, uid: p.uid.clone(), epoch: Epoch(epoch), conns: Vec::new() },
     ];
     let batches = changes.iter().map(|change| vec![change.clone()]).chain([changes.to_vec()]);
-    batches.map(|changes| Command::Hooks(HookCommand { now_ms, changes })).collect()
+    let commands = batches.map(|changes| Command::Hooks(HookCommand { now_ms, changes }));
+    commands.chain([Command::HookBatches(AddHookBatches { now_ms, ranges })]).collect()
 }
 
 fn other_commands(p: &Parts) -> Vec<Command> {

@@ -272,7 +272,8 @@ fn search_index_is_added_at_run_time_and_loses_its_tasks_with_its_node() {
     c.log_in(0, 1, "alice");
     configure_hooks(&mut c, search_feeds(&[0, 2, 3]));
     (0..5).for_each(|i| assert_eq!(c.send_acked(0, 1, &format!("u{i}"), "text").0, OK));
-    c.advance(2 * SECOND);
+    // The tasks leave their batches after 5 s.
+    c.advance(7 * SECOND);
     assert_eq!(task_counts(&mut c), [5, 0, 5, 5]);
 
     // The node of index 2 stays, so its tasks wait although its feed is no longer configured.

@@ -19,6 +19,7 @@ mod failover;
 mod full_disks;
 mod head_rebuild;
 mod hidden_channels;
+mod hook_batches;
 mod hook_drain;
 mod impaired;
 mod intact_copies;
