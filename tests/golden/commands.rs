@@ -179,7 +179,7 @@ fn hook_change(s: &Sampler<'_>) -> HookChange {
 }
 
 fn batched_task(s: &Sampler<'_>) -> BatchedTaskId {
-    build!(s, BatchedTaskId { batch: build!(s, BatchId { index, part }), part, feed })
+    build!(s, BatchedTaskId { batch: build!(s, BatchId { index, first_range }), range, feed })
 }
 
 fn retention_command(s: &Sampler<'_>) -> RetentionCommand {

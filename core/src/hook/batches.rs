@@ -2,7 +2,7 @@
 //! rows of their own.
 //!
 //! A task stays in its batch only while its feed has nothing else pending for the channel, and for a short time. Any
-//! other task is *unbatched*: it joins the channel's row, where retries and dead letters apply. For each feed and
+//! other task is *unbatched*: it joins the channel's row, as does a task before a dead letter. For each feed and
 //! channel, the row therefore holds older messages than any batch, and a batched task is delivered only while there is
 //! no row. This keeps the order.
 //!
@@ -71,7 +71,8 @@ impl BatchRecovery {
                 scan.load_id = Some(self.last_load_id);
                 scan.has_new_batch = false;
                 let range = keys::table_after(*slot, table::HOOK_BATCH, scan.last_key.as_ref());
-                let query = Query::page(Family::Meta, range, ctx.config.page_sizes.hook_rows, limits::HOOK_BATCH_BYTES);
+                let query =
+                    Query::page(Family::Meta, range, ctx.config.page_sizes.hook_rows, limits::HOOK_RECOVERY_PAGE_BYTES);
                 ctx.load(HookLoad::Batches { slot: *slot, load_id: self.last_load_id }, [query]);
             }
         }
@@ -88,7 +89,7 @@ impl Feeds {
             scan.has_new_batch = true;
         } else if self.updates.is_leader(slot) {
             for batched in batches.iter().flat_map(|(id, batch)| batch.tasks(slot, *id)) {
-                match self.dispatchers.get_mut(&batched.id.feed).filter(|dispatcher| dispatcher.enabled) {
+                match self.dispatchers.get_mut(&batched.id.feed) {
                     Some(dispatcher) => dispatcher.on_batched_task(ctx, &mut self.updates, slot, batched),
                     None => self.updates.unbatch(ctx, slot, &batched),
                 }
@@ -109,9 +110,10 @@ impl Feeds {
             return;
         };
         for (key, row) in rows {
-            if let Some(((index, part), batch)) = table::hook_batch::parse(&key).zip(HookBatch::decode(&row).ok()) {
+            let id = table::hook_batch::parse(&key).map(|(index, first_range)| BatchId { index, first_range });
+            if let Some((id, batch)) = id.zip(HookBatch::decode(&row).ok()) {
                 cover!(ctx, "hook batch recovered");
-                batch.tasks(slot, BatchId { index, part }).for_each(|task| self.updates.unbatch(ctx, slot, &task));
+                batch.tasks(slot, id).for_each(|task| self.updates.unbatch(ctx, slot, &task));
             } else {
                 ctx.observe(Observation::StoreFailed { fault: StoreFault::Corrupt });
             }
@@ -127,7 +129,8 @@ impl HookDispatcher {
     fn on_batched_task(&mut self, ctx: &mut Ctx, updates: &mut TaskUpdates, slot: SlotId, batched: BatchedTask) {
         let previous = self.tasks.id_of(&batched.key);
         let may_have_row = self.may_have_unloaded_rows(slot) || updates.is_unbatching(&batched.key);
-        if previous.is_none()
+        if self.enabled
+            && previous.is_none()
             && !may_have_row
             && !self.is_memory_half_full(ctx)
             && !ctx.instruments.inject(Site::HookTaskUnbatched, slot)

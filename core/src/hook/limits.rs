@@ -14,7 +14,7 @@ pub const HOOK_PARTIAL_BATCH_DELAY: Duration = Duration::from_millis(50);
 /// shorter than [`HOOK_OBSOLETE_DELAY`], so that the scan for obsolete tasks finds all of them.
 pub const HOOK_BATCH_AGE_MAX: Duration = Duration::from_secs(5);
 /// Maximum size in bytes of a page of batches that a new leader unbatches.
-pub const HOOK_BATCH_BYTES: u32 = 64 * KIB as u32;
+pub const HOOK_RECOVERY_PAGE_BYTES: u32 = 64 * KIB as u32;
 /// Time for which the result of a call to an idempotent receiver waits to share a slot entry with other changes.
 pub const HOOK_IDEMPOTENT_DELAY: Duration = Duration::from_secs(1);
 /// Backoff after the first failed hook call. Each further failure doubles it.

@@ -241,7 +241,7 @@ impl Feeds {
         }
         next_run_at = next_run_at.min(self.updates.flush(ctx, slots, self.shutting_down));
         // Without feeds, the batches wait like all other tasks.
-        if !self.shutting_down && !self.dispatchers.is_empty() {
+        if !self.shutting_down && (!self.dispatchers.is_empty() || !self.obsolete.is_done()) {
             next_run_at = next_run_at.min(self.recovery.run(ctx, &self.updates));
         }
         ctx.arm(HookTimer::Feeds, &mut self.timer, next_run_at);

@@ -55,7 +55,7 @@ pub(super) fn item_bytes(item: &HookItem) -> usize {
 /// The source of a task's items.
 #[derive(Clone, Debug)]
 pub(super) enum TaskSource {
-    /// A hook task row, as last applied by its slot.
+    /// A hook task, as its slot has last applied its row or added its batch.
     Stored { slot: SlotId, key: Bytes, task: HookTask },
     /// A single item that is not stored. Its position is 1.
     Transient { item: Box<HookItem>, expires_at: Instant },
@@ -65,7 +65,7 @@ pub(super) enum TaskSource {
 #[derive(Clone, Debug)]
 pub(super) struct TaskState {
     pub source: TaskSource,
-    /// The task's location while it is in a batch, or `None` once its move to a row of its own is queued.
+    /// The task's location in its batch. `None` if the task has a row of its own, or if its move there is queued.
     batched: Option<BatchedTaskId>,
     /// The last position that needs no further delivery. This value is ahead of the row's `delivered_to` until the slot
     /// has applied the corresponding update.

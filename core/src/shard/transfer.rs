@@ -520,7 +520,10 @@ impl Shard {
                 TransferPhase::DrainCalls => {
                     !self.ctx.inbound_requests().is_serving(slot, true) && !self.feeds.is_slot_busy(&self.ctx, slot)
                 }
-                TransferPhase::DrainSends => !self.channels.is_slot_busy(slot),
+                TransferPhase::DrainSends => {
+                    self.channels.expedite_offline_tasks(now, slot);
+                    !self.channels.is_slot_busy(slot)
+                }
                 _ => {
                     !self.ctx.inbound_requests().is_serving(slot, false)
                         && !self.slots.is_applying(slot)

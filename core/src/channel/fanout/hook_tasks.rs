@@ -99,6 +99,11 @@ impl PendingHookTasks {
         is_redelivered || delivered_to < proposed_to
     }
 
+    /// Returns whether the channel waits for the proposal of offline tasks.
+    pub fn has_deferred_tasks(&self) -> bool {
+        !self.offline_tasks.is_empty() && (self.in_slot_queue || self.in_ready_list)
+    }
+
     /// Returns whether the tasks that may be proposed now can wait for those of other channels.
     fn can_wait(&self) -> bool {
         !self.slice_started && self.offline_tasks.len() < limits::OFFLINE_LISTS_MAX / 4
@@ -407,6 +412,15 @@ impl Channels {
         self.fanout.hook_batcher.timer.mark_fired();
     }
 
+    /// Ends the wait of the offline tasks of `slot`. After a leader change, their recipients might count as online.
+    pub fn expedite_offline_tasks(&mut self, now: Instant, slot: SlotId) {
+        let batcher = &mut self.fanout.hook_batcher;
+        if let Some(queue) = batcher.slot_queues.get_mut(&slot) {
+            queue.due_at = now;
+            batcher.slot_queues_due_at = batcher.slot_queues_due_at.map(|_| now);
+        }
+    }
+
     /// Runs at the end of every turn. Starts a round if the previous one has ended and channels are waiting. Then
     /// proposes the tasks of the ready channels, grouped by slot, and arms the timer for the next step.
     ///
@@ -427,7 +441,7 @@ impl Channels {
             self.fanout.hook_batcher.earliest_proposal_at = now + limits::HOOK_LINGER;
             let count = self.fanout.hook_batcher.advance_slices(now);
             self.start_slice(count);
-            self.apply_slot_queues(now);
+            self.defer_offline_tasks(now);
             self.propose_hook_tasks(ctx, slots);
         }
         let batcher = &mut self.fanout.hook_batcher;
@@ -453,7 +467,7 @@ impl Channels {
 
     /// Moves the ready channels that can wait to the queues of their slots. Then makes the channels in those queues
     /// ready whose wait has ended, or whose slot has a command anyway.
-    fn apply_slot_queues(&mut self, now: Instant) {
+    fn defer_offline_tasks(&mut self, now: Instant) {
         let batcher = &mut self.fanout.hook_batcher;
         batcher.queues.ready.retain(|index| {
             let Some(channel) = self.slab.get_mut(*index as usize) else { return false };

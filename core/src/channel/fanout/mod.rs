@@ -99,6 +99,11 @@ impl Fanout {
         self.queue.is_empty() && self.pending.is_none()
     }
 
+    /// Returns `true` if offline tasks wait to be proposed.
+    pub fn has_deferred_tasks(&self) -> bool {
+        self.hook_tasks.as_deref().is_some_and(PendingHookTasks::has_deferred_tasks)
+    }
+
     /// Drops all deliveries, pushes and hook tasks, for example on leadership loss. The next leader redelivers the
     /// stored messages.
     pub fn clear(&mut self) {

@@ -15,11 +15,11 @@ use crate::slot::Slots;
 use alloc::vec::Vec;
 
 impl Channels {
-    /// Returns whether a channel of `slot` has an unacked SEND, or a message whose push to the recipients is not
-    /// complete.
+    /// Returns whether a channel of `slot` has an unacked SEND, a message whose push to the recipients is not
+    /// complete, or offline tasks that wait to be proposed.
     #[must_use]
     pub fn is_slot_busy(&self, slot: SlotId) -> bool {
-        let is_idle = |c: &Channel| c.write.is_idle() && c.fanout.is_drained();
+        let is_idle = |c: &Channel| c.write.is_idle() && c.fanout.is_drained() && !c.fanout.has_deferred_tasks();
         !self.activations.indexes_in(slot).all(|index| is_idle(&self.slab[index as usize]))
     }
 

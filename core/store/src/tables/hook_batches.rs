@@ -79,16 +79,16 @@ pub struct BatchId {
     /// The index of the slot log entry that has created the batch.
     pub index: u64,
     /// The number of the batch's first range in that entry.
-    pub part: u16,
+    pub first_range: u16,
 }
 
-message!(BatchId { 1 index, 2 part });
+message!(BatchId { 1 index, 2 first_range });
 
 impl BatchId {
     /// Returns the key of the batch's row.
     #[must_use]
     pub fn key(self, slot: SlotId) -> Bytes {
-        keys::hook_batch(slot, self.index, self.part)
+        keys::hook_batch(slot, self.index, self.first_range)
     }
 }
 
@@ -98,12 +98,12 @@ pub struct BatchedTaskId {
     /// The batch.
     pub batch: BatchId,
     /// The number of the range.
-    pub part: u16,
+    pub range: u16,
     /// The feed.
     pub feed: Feed,
 }
 
-message!(BatchedTaskId { 1 batch, 2 part, 3 feed });
+message!(BatchedTaskId { 1 batch, 2 range, 3 feed });
 
 /// One task of a [`HookBatch`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -116,7 +116,7 @@ pub struct BatchedTask {
     pub task: HookTask,
 }
 
-/// The pending tasks among those that one [`AddHookBatches`] has enqueued, or among a part of them.
+/// Hook tasks that were enqueued together and are still pending.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HookBatch {
     /// The [`HookTask::since_ms`] of all tasks.
@@ -130,14 +130,14 @@ row!(HookBatch { 1 since_ms, 2 ranges });
 impl HookBatch {
     /// Returns the tasks of the batch, which is stored under `batch`.
     pub fn tasks(&self, slot: SlotId, batch: BatchId) -> impl Iterator<Item = BatchedTask> {
-        self.ranges.iter().flat_map(move |(part, range)| {
+        self.ranges.iter().flat_map(move |(number, range)| {
             range.cursors.iter().map(move |&(feed, delivered_to)| {
                 let key = match feed.kind {
                     FeedKind::Stored => keys::hook::log_task(slot, feed, &range.channel, range.generation),
-                    _ => keys::hook::numbered_task(slot, feed, batch.index, *part),
+                    _ => keys::hook::numbered_task(slot, feed, batch.index, *number),
                 };
                 let task = range.task((feed, delivered_to), self.since_ms);
-                BatchedTask { id: BatchedTaskId { batch, part: *part, feed }, key, task }
+                BatchedTask { id: BatchedTaskId { batch, range: *number, feed }, key, task }
             })
         })
     }
@@ -152,7 +152,7 @@ impl HookBatch {
 
     /// Returns the position of a task in `ranges` and in the range's `cursors`.
     fn find(&self, id: BatchedTaskId) -> Option<(usize, usize)> {
-        let range = self.ranges.binary_search_by_key(&id.part, |(part, _)| *part).ok()?;
+        let range = self.ranges.binary_search_by_key(&id.range, |(number, _)| *number).ok()?;
         Some((range, self.ranges[range].1.cursors.iter().position(|(feed, _)| *feed == id.feed)?))
     }
 
@@ -182,7 +182,7 @@ impl HookBatch {
 pub struct NewRange {
     /// The messages and their feeds.
     pub range: MessageRange,
-    /// See [`HookChange::Enqueue`].
+    /// Whether no further range has offline recipients of these messages. Only the last one advances the cursor.
     pub last: bool,
     /// Whether an earlier command may have enqueued some of the messages. Only then are the [`HookCursor`]s read.
     pub may_be_duplicate: bool,
@@ -222,14 +222,14 @@ impl AddHookBatches {
     fn split(&self, index: u64, ranges: Vec<(u16, MessageRange)>) -> Vec<(BatchId, HookBatch)> {
         let mut batches: Vec<(BatchId, HookBatch)> = Vec::new();
         let mut bytes = 0;
-        for (part, range) in ranges {
+        for (number, range) in ranges {
             bytes += range.bytes();
             match batches.last_mut().filter(|_| bytes <= BATCH_BYTES) {
-                Some((_, batch)) => batch.ranges.push((part, range)),
+                Some((_, batch)) => batch.ranges.push((number, range)),
                 None => {
                     bytes = range.bytes();
-                    let batch = HookBatch { since_ms: self.now_ms, ranges: alloc::vec![(part, range)] };
-                    batches.push((BatchId { index, part }, batch));
+                    let batch = HookBatch { since_ms: self.now_ms, ranges: alloc::vec![(number, range)] };
+                    batches.push((BatchId { index, first_range: number }, batch));
                 }
             }
         }
@@ -252,7 +252,7 @@ impl SlotCommand for AddHookBatches {
         let mut rows = rows.iter();
         let mut written = BTreeMap::new();
         let mut ranges = Vec::with_capacity(self.ranges.len());
-        for (new, part) in self.ranges.iter().zip(0..=u16::MAX) {
+        for (new, number) in self.ranges.iter().zip(0..=u16::MAX) {
             let mut range = new.range.clone();
             for ((_, delivered_to), keys) in range.cursors.iter_mut().zip(new.cursor_keys(slot)) {
                 for key in keys {
@@ -268,7 +268,7 @@ impl SlotCommand for AddHookBatches {
                 let cursor = HookCursor { generation: range.generation, seq: range.pending_to };
                 written.insert(range.cursor_key(slot, *feed), Some(cursor.to_bytes()));
             }
-            ranges.push((part, range));
+            ranges.push((number, range));
         }
         let batches = self.split(index, ranges);
         written.extend(batches.iter().map(|(id, batch)| (id.key(slot), Some(batch.to_bytes()))));

@@ -416,7 +416,7 @@ tables! {
         NOTIFICATION_BATCH = 0x85, "batches of pending notifications",
             notification_batch(due_ms: U64) -> notifications::NotificationBatch, owner: System;
         /// The new hook deliveries of many channels and feeds.
-        HOOK_BATCH = 0x86, "hook batches", hook_batch(index: U64, part: U16) -> HookBatch, owner: System
+        HOOK_BATCH = 0x86, "hook batches", hook_batch(index: U64, first_range: U16) -> HookBatch, owner: System
             .seqs(clamp_batch)
             .loss("Pending webhook events may never be delivered");
         /// The highest seq of each channel that was enqueued in a hook batch for the feeds of stored messages.

@@ -324,7 +324,7 @@ fn hook_commands(p: &Parts) -> Vec<Command> {
     let task = HookTask { feed, delivered_to: up_to / 2, pending_to: up_to, since_ms: now_ms, subject };
     let name = keys::hook::task_name(&keys::hook::log_task(SlotId(0), feed, &p.channel, 1));
     let (cause, error) = (DeadLetterCause::Rejected, p.text.clone());
-    let batched = BatchedTaskId { batch: BatchId { index: index % 40, part: 0 }, part: 0, feed };
+    let batched = BatchedTaskId { batch: BatchId { index: index % 40, first_range: 0 }, range: 0, feed };
     let cursors = vec![(feed, up_to / 2)];
     let range = MessageRange { channel: p.channel.clone(), generation: 1, pending_to: up_to, offline: vec![], cursors };
     let ranges = vec![NewRange { range, last: flag, may_be_duplicate: p.flags[1] }; 2];

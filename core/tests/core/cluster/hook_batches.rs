@@ -1,14 +1,14 @@
 //! Tests that hook batches save rows, and that they keep the order and the durability of events.
 
-use super::Cluster;
 use super::failover::{MS, OK};
-use super::leases::{call_all, sum_counter};
+use super::leases::{call_all, slot_leader, sum_counter};
 use super::moves::SLOT;
+use super::{Cluster, replica};
 use crate::receipts::message;
 use crate::support::SECOND;
 use wukong_core::api::hooks::{HookItem, HookPayload, HookResult};
 use wukong_core::api::retention::{HookRowPage, HookRowPosition, ScanHookRows};
-use wukong_core::api::{ApiRequest, ResponseData};
+use wukong_core::api::{ApiRequest, ResponseData, TransferSlot};
 use wukong_core::config::{FeatureLevels, FeedConfig};
 use wukong_core::ids::{FeedKind, Receiver};
 use wukong_core::store::Family;
@@ -121,6 +121,38 @@ fn message_waits_for_the_call_of_the_previous_batch() {
     assert_eq!(c.nodes.iter().flatten().map(|node| node.hook_calls.len()).sum::<usize>(), 1);
     assert_eq!(accept(&mut c, 1_000), [1, 2, 3]);
     assert_eq!(stored_rows(&mut c), [0, 0]);
+}
+
+#[test]
+fn feed_that_is_removed_while_a_batch_is_added_loses_nothing() {
+    let mut c = start(1, |_| {});
+    let hooks = c.config.hooks.clone();
+    send(&mut c, "m1");
+    c.advance(100 * MS);
+    send(&mut c, "m2");
+    c.node(0).hold_writes = true;
+    c.advance(600 * MS);
+    c.feed_all_shards(0, &Input::Hooks(Box::default()));
+    c.node(0).release_writes();
+    c.advance(100 * MS);
+    assert_eq!(stored_rows(&mut c), [0, 1]);
+    c.feed_all_shards(0, &Input::Hooks(Box::new(hooks)));
+    assert_eq!(accept(&mut c, 1_000), [1, 2]);
+}
+
+#[test]
+fn transfer_records_the_offline_tasks_that_wait() {
+    let mut c = start(3, |config| config.hooks.feeds = vec![FeedConfig::new(Receiver::WEBHOOK, FeedKind::Offline)]);
+    send(&mut c, "m1");
+    assert_eq!(accept(&mut c, 30), [1]);
+    send(&mut c, "m2");
+    c.log_in(0, 2, "bob");
+    c.config.hooks.feeds[0].any_connection = true;
+    let hooks = Input::Hooks(Box::new(c.config.hooks.clone()));
+    (0..3).for_each(|n| c.feed_all_shards(n, &hooks));
+    let to = replica((slot_leader(&c, SLOT).expect("the slot has a leader") + 1) % 3).node;
+    call_all(&mut c, 0, vec![TransferSlot { slot: SLOT, to }.into()]);
+    assert_eq!(accept(&mut c, 3_000), [2]);
 }
 
 #[test]
