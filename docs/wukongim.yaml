@@ -304,8 +304,8 @@
 # Number of threads that read from the database. Default: one per CPU, from 2 to 32.
 #storage.readers: 8
 
-# Number of additional threads that write large batches of several shards in parallel. 0 disables them. Default: one per
-# 2 CPUs, up to 8, or 0 with fewer than 8 CPUs.
+# Number of additional threads that write to the database in parallel. 0 disables them. Default: one per 2 CPUs, up to
+# 8, or 0 with fewer than 8 CPUs.
 #storage.writers: 4
 
 # Maximum number of concurrent flushes and compactions. They run at a low priority. Default: one per 2 CPUs, from 2 to

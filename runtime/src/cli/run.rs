@@ -72,7 +72,7 @@ pub struct RunArgs {
     #[arg(long, hide = true)]
     test_unsafe_no_sync: bool,
 
-    /// Use the writer threads for every batch that has rows of several shards, however small it is.
+    /// Let the writer threads write in parallel however few rows are queued.
     #[arg(long, hide = true)]
     test_always_parallel: bool,
 

@@ -292,7 +292,7 @@ settings! {
         peer_threads: Option<u8> = "cluster.threads", THREADS, unset("one per 4 CPUs, from 1 to 8"), example("2");
         /// Number of threads that read from the database.
         storage_readers: Option<u8> = "storage.readers", THREADS, unset("one per CPU, from 2 to 32"), example("8");
-        /// Number of additional threads that write large batches of several shards in parallel. 0 disables them.
+        /// Number of additional threads that write to the database in parallel. 0 disables them.
         storage_writers: Option<u8> = "storage.writers", Format("0..16", |text| in_range(text, 0..=SHARDS_MAX)),
             unset("one per 2 CPUs, up to 8, or 0 with fewer than 8 CPUs"), example("4");
         /// Maximum number of concurrent flushes and compactions. They run at a low priority.

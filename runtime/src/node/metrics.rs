@@ -25,14 +25,10 @@ pub(super) fn storage_metrics(storage: &Storage) -> Vec<Metric> {
     let gauge =
         |name: &str, help, value: u64| Metric::gauge(format!("wukongim_storage_{name}"), help).with_value(value);
     vec![
-        counter(
-            "batches",
-            "RocksDB write batches. Each combines the pending writes of all shards.",
-            stats.batches.get(),
-        ),
+        counter("batches", "RocksDB write batches. Each combines pending writes of the shards.", stats.batches.get()),
         counter(
             "parallel_batches",
-            "Write batches that several threads wrote in parts. Each takes two or more syncs, but counts as one.",
+            "Write batches that were written while another thread was writing or syncing.",
             stats.parallel_batches.get(),
         ),
         counter("persists", "Write requests from shards that have been written to the database.", stats.persists.get()),

@@ -110,7 +110,7 @@ impl BulkDb {
     /// Fails if the database is corrupt or cannot be opened.
     pub fn open(dir: &Path) -> Result<Self, OpenError> {
         let db = dir.join(DB_DIR);
-        precheck::check_before_open(&db, &dir.join(SYNCED_SEQ_FILE))?;
+        precheck::check_before_open(&db, &dir.join(SYNCED_SEQ_FILE), &std::env::temp_dir())?;
         // Create the file of the synced sequence number if it is missing. A server logs a warning if it finds a
         // database with data but without this file.
         SyncedSeqFile::open(&dir.join(SYNCED_SEQ_FILE))?;

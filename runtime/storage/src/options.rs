@@ -33,7 +33,7 @@ pub struct StorageOptions {
     /// Number of reader threads. They execute the loads that a shard cannot serve from memory on its own thread. At
     /// least 1 is used.
     pub reader_threads: u8,
-    /// Number of writer threads, which help the storage thread with large rounds of several shards. May be 0.
+    /// Number of writer threads in addition to the one named `storage`. May be 0.
     pub writer_threads: u8,
     /// Maximum time that a lazy persist waits to share a sync with another persist.
     pub lazy_delay_max: Duration,
@@ -88,7 +88,7 @@ pub struct FaultInjection {
     ///
     /// The power loss test uses this as a negative control: with this flag set, the test must detect lost messages.
     pub unsafe_no_sync: bool,
-    /// If true, the writer threads write every round that has rows of several shards, however small it is.
+    /// If true, the writer threads write in parallel however few rows are queued.
     pub always_parallel: bool,
     /// Simulates a stalled disk: syncs block while this file exists.
     pub stall: Option<PathBuf>,

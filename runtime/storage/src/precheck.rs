@@ -27,10 +27,12 @@ pub struct PrecheckReport {
 }
 
 /// Checks the WAL and the `CURRENT` file for corruption that RocksDB does not detect or does not handle correctly.
-pub fn check_before_open(db: &Path, synced_seq_path: &Path) -> Result<PrecheckReport, OpenError> {
+/// `scratch` is as in [`open_read_only`].
+pub fn check_before_open(db: &Path, synced_seq_path: &Path, scratch: &Path) -> Result<PrecheckReport, OpenError> {
     let synced_seq = SyncedSeqFile::peek(synced_seq_path)?;
     let min_seq = synced_seq.unwrap_or(0);
-    let wal = wal::check(db, synced_seq_path, min_seq)?;
+    let seq_without = |torn: &TornTail| Ok(open_read_only(db, Some(torn), scratch, Filters::Off)?.latest_seq());
+    let wal = wal::check(db, synced_seq_path, min_seq, seq_without)?;
     check_current_file(db, synced_seq_path, min_seq)?;
     Ok(PrecheckReport { synced_seq, wal })
 }
@@ -77,8 +79,8 @@ fn check_current_file(db: &Path, synced_seq_path: &Path, synced_seq: u64) -> Res
 
 /// Opens the database read-only, in the state that the next server start would recover.
 ///
-/// `torn` is the incomplete last record of the WAL, if there is one. In that case, RocksDB reads a temporary copy of
-/// the WAL without that record. The copy is created in the directory `scratch`.
+/// `torn` is the torn tail of the WAL, if there is one. In that case, RocksDB reads a temporary copy of
+/// the WAL without that tail. The copy is created in the directory `scratch`.
 pub fn open_read_only(
     db: &Path,
     torn: Option<&TornTail>,

@@ -12,7 +12,7 @@ use crate::rate_limiter::limit_compaction_reads;
 use crate::reserve;
 use crate::self_check::{file_limit, free_space};
 use crate::sst_file_manager::SstFileManager;
-use rocksdb::{ColumnFamily, DB, DBRecoveryMode, Options, Snapshot, WriteOptions};
+use rocksdb::{ColumnFamily, DB, DBRecoveryMode, Options, Snapshot};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use wukong_api::error::StoreFault;
@@ -189,32 +189,20 @@ impl Rocks {
     }
 
     /// Writes `batches` in order as one atomic RocksDB batch, to the WAL and the memtables. Does not sync.
+    ///
+    /// `sync_marker` is a sequence number that is synced. It is required if earlier batches may be unsynced (see
+    /// `wal.rs`).
     pub fn write<'a>(
         &self,
         batches: impl Iterator<Item = &'a WriteBatch> + Clone,
-    ) -> Result<WriteStats, rocksdb::Error> {
-        self.write_with(batches, &WriteOptions::default())
-    }
-
-    /// Like [`Self::write`], but syncs the WAL before the rows become readable. Several threads may call this function
-    /// at the same time (see `engine/writers.rs`).
-    pub fn write_and_sync<'a>(
-        &self,
-        batches: impl Iterator<Item = &'a WriteBatch> + Clone,
-    ) -> Result<WriteStats, rocksdb::Error> {
-        let mut options = WriteOptions::default();
-        options.set_sync(true);
-        self.write_with(batches, &options)
-    }
-
-    fn write_with<'a>(
-        &self,
-        batches: impl Iterator<Item = &'a WriteBatch> + Clone,
-        options: &WriteOptions,
+        sync_marker: Option<u64>,
     ) -> Result<WriteStats, rocksdb::Error> {
         // Estimate the size for preallocation, with 64 bytes per batch for RocksDB's encoding overhead.
         let size: usize = batches.clone().map(|b| b.bytes() + 64).sum();
         let mut combined = rocksdb::WriteBatch::with_capacity_bytes(size);
+        if let Some(synced_seq) = sync_marker {
+            combined.put_log_data(synced_seq.to_le_bytes());
+        }
         let families = Family::ALL.map(|family| self.cf_handle(family));
         // Inserts are faster if they stay in one memtable. The order of writes matters only within a column family.
         let writes = batches.flat_map(WriteBatch::iter);
@@ -238,7 +226,7 @@ impl Rocks {
         }
         let written = WriteStats { rows: combined.len() as u64, bytes: combined.size_in_bytes() as u64 };
         if written.rows > 0 {
-            self.db.write_opt(combined, options)?;
+            self.db.write(combined)?;
         }
         Ok(written)
     }
@@ -322,10 +310,13 @@ impl Rocks {
 }
 
 fn db_options(options: &StorageOptions) -> Result<Options, rocksdb::Error> {
-    // RocksDB limits a write group to an eighth of this size beyond its first batch, and a round must fit into one
-    // group. The `rocksdb` crate has no setter for this option.
+    // RocksDB limits a write group to an eighth of this size beyond its first batch, and only the batches of one
+    // group are inserted in parallel. The `rocksdb` crate has no setter for this option.
     let group_size = format!("max_write_batch_group_size_bytes={}", 8 * ROUND_BYTES_MAX);
-    let mut o = Options::default().get_options_from_string(group_size)?;
+    // With two queues, a sync cannot start in the middle of an append. The manifest could otherwise record a synced
+    // size within a record, and RocksDB would reject the file once that torn record is truncated.
+    let queues = format!("two_write_queues={}", options.writer_threads > 0);
+    let mut o = Options::default().get_options_from_string(format!("{group_size};{queues}"))?;
     o.create_if_missing(true);
     o.create_missing_column_families(true);
     // Fail to open if a record in the middle of the WAL is corrupt. RocksDB's default mode would stop the replay there
@@ -336,7 +327,7 @@ fn db_options(options: &StorageOptions) -> Result<Options, rocksdb::Error> {
     o.set_max_total_wal_size(options.wal_bytes);
     o.set_db_write_buffer_size(options.write_buffer_bytes);
     o.set_allow_concurrent_memtable_write(options.writer_threads > 0);
-    // The writer threads wait for a sync, which takes too long for spinning.
+    // A writer thread waits for a whole batch of another one, which takes too long for spinning.
     o.set_enable_write_thread_adaptive_yield(false);
     o.set_max_background_jobs(i32::from(options.background_jobs.max(2)));
     // Sync SST files incrementally. One large sync at the end of a file would delay WAL syncs.

@@ -51,10 +51,9 @@ impl LatencyHistogram {
 /// The storage metrics. Counters start at 0 when the storage is opened.
 #[derive(Debug, Default)]
 pub struct Stats {
-    /// Number of RocksDB write batches. Each batch combines the queued persists of all shards.
+    /// Number of RocksDB write batches. Each batch combines queued persists.
     pub batches: Counter,
-    /// Number of those `batches` that the writer threads wrote in parts. Each counts once in `syncs`, and its entire
-    /// time counts as `write`.
+    /// Number of those `batches` that were written during the round of another thread.
     pub parallel_batches: Counter,
     /// Number of persists written.
     pub persists: Counter,

@@ -28,7 +28,7 @@ impl StoppedStore {
     pub fn open(path: &Path) -> Result<Self, OpenError> {
         let dir = ReadOnlyDataDir::open(path)?;
         let db = dir.db_path();
-        let precheck = precheck::check_before_open(&db, &dir.synced_seq_path())?;
+        let precheck = precheck::check_before_open(&db, &dir.synced_seq_path(), &std::env::temp_dir())?;
         if !db.join("CURRENT").exists() {
             return Err(OpenError::NoData { path: path.to_path_buf() });
         }

@@ -7,13 +7,13 @@
 //!   normal power loss can cause this.
 //! - Some kinds of corruption make it run forever.
 //!
-//! The WAL never has more than one unsynced batch (see [`crate::engine`]), so only the last batch of the last file can
-//! be unsynced. An invalid record in the last file is a *torn tail* if both of these conditions hold:
-//! - No valid record after it starts another batch.
-//! - It comes after the *synced sequence number*, the highest sequence number that is known to be durable (see
-//!   `synced_seq.rs`).
+//! A crash can affect only the batches after the last sync. Three things prove that a batch was synced:
+//! - The *synced sequence number*, the highest sequence number that is known to be durable (see `synced_seq.rs`).
+//! - The *sync marker* of a later batch: the highest sequence number that was synced when that batch was written.
+//! - A later batch without a sync marker, because such a batch is written only after all others are synced.
 //!
-//! A torn tail was never acknowledged, so it is truncated. Any other invalid record is corruption.
+//! An invalid batch without such a proof starts a *torn tail*, and so does a missing batch at the end of a file. A torn
+//! tail was never acknowledged, so it is truncated with all later batches. Any other invalid record is corruption.
 
 use crate::OpenError;
 use crate::synced_seq::accept_loss_hint;
@@ -36,74 +36,112 @@ pub struct WalReport {
     pub bytes: u64,
     /// The last sequence number in the WAL, or `None` if it has no records.
     pub last_seq: Option<u64>,
-    /// The torn tail of the last file, if there is one.
+    /// The torn tail, if there is one.
     pub torn: Option<TornTail>,
 }
 
-/// An incomplete last WAL record that was never acknowledged. It must be removed before RocksDB replays the WAL.
+/// The unacknowledged end of the WAL, from its first invalid or missing batch. It must be removed before RocksDB
+/// replays the WAL.
 #[derive(Debug)]
 pub struct TornTail {
     pub file: PathBuf,
-    /// The byte offset at which the record starts.
+    /// The byte offset at which the tail starts.
     pub offset: u64,
-    /// The number of bytes from `offset` to the end of the file.
+    /// The number of bytes from `offset` to the end of the WAL.
     pub bytes: u64,
     /// A description of the invalid record, for the log message.
     pub reason: &'static str,
+    /// The WAL files after `file`, which belong to the tail.
+    newer_files: Vec<PathBuf>,
 }
 
 /// Checks all WAL files in `db` without modifying them. Fails on any invalid record other than a torn tail.
-pub fn check(db: &Path, synced_seq_path: &Path, synced_seq: u64) -> Result<WalReport, OpenError> {
+///
+/// `seq_without` returns the last sequence number that the database would have without a tail. It is called only if
+/// the batch before that tail may be in the SST files.
+pub fn check(
+    db: &Path,
+    synced_seq_path: &Path,
+    synced_seq: u64,
+    seq_without: impl Fn(&TornTail) -> Result<u64, OpenError>,
+) -> Result<WalReport, OpenError> {
     let files = list_wal_files(db).map_err(OpenError::io(format!("list {}", db.display())))?;
-    let mut report = WalReport { files: files.len(), ..WalReport::default() };
-    for (n, path) in files.iter().enumerate() {
-        let scan = scan_file(path).map_err(OpenError::io(format!("read {}", path.display())))?;
-        report.bytes += scan.bytes;
+    let scan = |path: &PathBuf| scan_file(path).map_err(OpenError::io(format!("read {}", path.display())));
+    let scans = files.iter().map(scan).collect::<Result<Vec<_>, _>>()?;
+    let total_bytes = |scans: &[WalScanner]| scans.iter().map(|scan| scan.bytes).sum::<u64>();
+    let sync_marker = scans.iter().map(|scan| scan.sync_marker).max().unwrap_or(0);
+    let tail_from = |n: usize, offset, reason| {
+        let bytes = total_bytes(&scans[n..]) - offset;
+        TornTail { file: files[n].clone(), offset, bytes, reason, newer_files: files[n + 1..].to_vec() }
+    };
+    let mut report = WalReport { files: files.len(), bytes: total_bytes(&scans), ..WalReport::default() };
+    for (n, scan) in scans.iter().enumerate() {
+        // An older file may have lost its unsynced end. RocksDB itself detects the loss of a synced one.
+        let previous_seq = scan.first_marked_seq.map_or(0, |first| first.saturating_sub(1));
+        if previous_seq > synced_seq.max(sync_marker) && report.last_seq != Some(previous_seq) {
+            let torn = tail_from(n, 0, "a gap in the sequence numbers");
+            if seq_without(&torn)? < previous_seq {
+                report.torn = Some(torn);
+                break;
+            }
+        }
         report.last_seq = scan.last_seq.or(report.last_seq);
-        let ScanOutcome::Corrupt(bad_record) = scan.outcome else { continue };
-        let corruption_error = |detail: &str, accept_loss_hint: Option<String>| OpenError::Corrupt {
-            path: db.to_path_buf(),
-            reason: format!("{} has {} at byte {}, {detail}", path.display(), bad_record.reason, bad_record.offset),
-            repair_hint: None,
-            accept_loss_hint,
-        };
-        if n + 1 < files.len() {
-            // Do not suggest truncating the file: RocksDB tracks the sizes of older WAL files and rejects a truncated
-            // one.
-            return Err(corruption_error("followed by a newer WAL file", None));
+        let ScanOutcome::Corrupt(bad_record) = &scan.outcome else { continue };
+        let torn = tail_from(n, bad_record.offset, bad_record.reason);
+        let has_unmarked_file = scans[n + 1..].iter().any(|newer| newer.has_unmarked_batch);
+        if let Some(valid_offset) = bad_record.next_valid_offset.or(has_unmarked_file.then_some(0)) {
+            let detail = format!("followed by valid records from byte {valid_offset}");
+            return Err(torn.to_error(db, &detail, torn.truncate_hint(synced_seq_path)));
         }
-        if let Some(valid_offset) = bad_record.next_valid_offset {
-            let hint = format!(
-                "truncate -s {} {}, and {}",
-                bad_record.offset,
-                path.display(),
-                accept_loss_hint(synced_seq_path)
-            );
-            return Err(corruption_error(&format!("followed by valid records from byte {valid_offset}"), Some(hint)));
-        }
-        if let Some(last) = report.last_seq.filter(|last| *last < synced_seq) {
-            let detail = format!("after sequence number {last}, but all writes up to {synced_seq} were synced");
-            return Err(corruption_error(&detail, Some(accept_loss_hint(synced_seq_path))));
-        }
-        report.torn = Some(TornTail {
-            file: path.clone(),
-            offset: bad_record.offset,
-            bytes: scan.bytes - bad_record.offset,
-            reason: bad_record.reason,
-        });
+        report.torn = Some(torn);
+        break;
+    }
+    let Some(torn) = &report.torn else { return Ok(report) };
+    let last = match report.last_seq {
+        Some(last) => last,
+        None if sync_marker > 0 => seq_without(torn)?,
+        // The caller compares the database with `synced_seq`.
+        None => return Ok(report),
+    };
+    let proven_seq = synced_seq.max(sync_marker);
+    if last < proven_seq {
+        let detail = format!("after sequence number {last}, but all writes up to {proven_seq} were synced");
+        let hint =
+            if last < sync_marker { torn.truncate_hint(synced_seq_path) } else { accept_loss_hint(synced_seq_path) };
+        return Err(torn.to_error(db, &detail, hint));
     }
     Ok(report)
 }
 
 impl TornTail {
-    /// Durably truncates the WAL file at the start of the torn record.
+    /// Returns the error for a tail that turns out to have been synced.
+    fn to_error(&self, db: &Path, detail: &str, accept_loss_hint: String) -> OpenError {
+        // Do not suggest truncating an older WAL file: RocksDB tracks their sizes and rejects a truncated one.
+        let is_newest = self.newer_files.is_empty();
+        let detail = if is_newest { detail } else { "followed by a newer WAL file" };
+        OpenError::Corrupt {
+            path: db.to_path_buf(),
+            reason: format!("{} has {} at byte {}, {detail}", self.file.display(), self.reason, self.offset),
+            repair_hint: None,
+            accept_loss_hint: is_newest.then_some(accept_loss_hint),
+        }
+    }
+
+    fn truncate_hint(&self, synced_seq_path: &Path) -> String {
+        format!("truncate -s {} {}, and {}", self.offset, self.file.display(), accept_loss_hint(synced_seq_path))
+    }
+
+    /// Durably removes the tail from the WAL files.
     pub fn truncate(&self) -> Result<(), OpenError> {
-        let truncate = || {
-            let file = File::options().write(true).open(&self.file)?;
-            file.set_len(self.offset)?;
-            file.sync_all()
-        };
-        truncate().map_err(OpenError::io(format!("truncate the torn tail of {}", self.file.display())))?;
+        // Start at the end, so that the WAL has no new gap after another crash.
+        for (path, length) in self.newer_files.iter().rev().map(|path| (path, 0)).chain([(&self.file, self.offset)]) {
+            let truncate = || {
+                let file = File::options().write(true).open(path)?;
+                file.set_len(length)?;
+                file.sync_all()
+            };
+            truncate().map_err(OpenError::io(format!("truncate the torn tail of {}", path.display())))?;
+        }
         tracing::warn!(
             file = %self.file.display(), offset = self.offset, bytes = self.bytes, reason = self.reason,
             "truncated torn WAL tail; the write was interrupted by a crash or power loss and was never acknowledged"
@@ -111,8 +149,8 @@ impl TornTail {
         Ok(())
     }
 
-    /// Recreates the WAL without the torn record in `target_dir`, so that the database can be opened read-only. The
-    /// valid part of the torn file is copied, and the other WAL files are symlinked.
+    /// Recreates the WAL without the tail in `target_dir`, so that the database can be opened read-only. The
+    /// valid part of the torn file is copied, and the older WAL files are symlinked.
     pub fn copy_valid_wal(&self, target_dir: &Path) -> io::Result<()> {
         for file in list_wal_files(self.file.parent().unwrap_or(Path::new(".")))? {
             let name = file.file_name().unwrap_or_default();
@@ -122,7 +160,7 @@ impl TornTail {
                     &mut BufReader::with_capacity(1 << 20, valid_prefix),
                     &mut File::create(target_dir.join(name))?,
                 )?;
-            } else {
+            } else if !self.newer_files.contains(&file) {
                 symlink(fs::canonicalize(&file)?, target_dir.join(name))?;
             }
         }

@@ -17,11 +17,11 @@ use rocksdb::{BottommostLevelCompaction, CompactOptions, Range};
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 use tokio::sync::oneshot;
+use wukong_api::ids::ShardId;
 use wukong_api::ids::SlotId;
 use wukong_api::store::Family;
 use wukong_api::store::keys::{self, table};
@@ -190,8 +190,8 @@ pub fn merge_level_zero(rocks: &Rocks, free_bytes: &dyn Fn() -> u64) -> Result<(
 /// therefore still be queued when the core reports that pruning is done.
 fn flush_lazy_writes(shared: &Shared) {
     let enqueued = shared.write_queue.flush_now();
-    let written = || shared.written_persists.iter().map(|count| count.load(Ordering::Acquire)).sum::<u64>();
-    while written() < enqueued && shared.stats.failed.get() == 0 {
+    let is_written = || (0..).map(ShardId).zip(&enqueued).all(|(shard, count)| shared.has_written(shard, *count));
+    while !is_written() && shared.stats.failed.get() == 0 {
         thread::sleep(WRITE_POLL_INTERVAL);
     }
 }

@@ -1,171 +1,188 @@
-//! The writer threads, which insert the rows of a large round into the memtables in parallel.
+//! The writer threads, which write the persists, sync the WAL and deliver the completions. The first one is named
+//! `storage`, and a small host has no other.
 //!
-//! RocksDB inserts in parallel only for concurrent calls of `Write`. It queues such calls, and combines all calls that
-//! are waiting into one *write group*. For a group of synced writes, it appends one WAL record, syncs it, and then lets
-//! each caller insert its own rows. The next group starts only after that. The WAL therefore still has at most one
-//! unsynced record, and readers never see a part of a batch.
+//! With one thread, every batch is synced before the next one is written. With several, `queue.rs` lets them write
+//! while a round syncs, and RocksDB inserts concurrent writes into the memtables in parallel. The next round starts
+//! while the previous one delivers its completions. The WAL can then have several unsynced batches, so each batch has a
+//! *sync marker*, which the startup check needs (see `wal.rs`).
 //!
-//! The storage thread splits a round by shard, which preserves the order of each shard's persists. It writes the
-//! smallest shard itself, as the first group. Meanwhile, the writer threads queue up with the other shards, and form
-//! the second group. A parallel round thus takes two syncs, or more if a thread is late, so it pays off only for many
-//! rows.
+//! A round completes only persists whose write had ended before its sync began.
 
+use super::readers::ReadJob;
 use super::{AbortOnPanic, Shared};
-use crate::queue::Persist;
-use crate::rocks::WriteStats;
-use std::cmp::Reverse;
-use std::sync::Arc;
-use std::sync::mpsc::{Receiver, Sender, channel};
-use std::thread::{self, JoinHandle};
-use std::time::Duration;
-use std::{io, mem};
-use wukong_api::store::WriteBatch;
+use crate::corruption::{classify_error, classify_error_text};
+use crate::queue::{BlockedLoad, WriteJob};
+use crate::synced_seq::SyncedSeqFile;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
+use std::{io, thread};
+use wukong_api::Completion;
+use wukong_api::error::StoreFault;
+use wukong_api::ids::{OpId, ShardId};
+use wukong_util::sync::lock;
 
-/// The minimum number of rows in a parallel round. For fewer rows, waking the threads would take a large share of the
-/// time that they save.
-const PARALLEL_ROWS_MIN: u64 = 512;
-/// The approximate time that parallel inserts save per row.
-const SAVING_PER_ROW: Duration = Duration::from_nanos(500);
-
-type WriteResult = Result<WriteStats, rocksdb::Error>;
-
-/// The batches of one or more shards, which one thread writes.
-#[derive(Default)]
-struct Part {
-    batches: Vec<WriteBatch>,
-    rows: u64,
+/// The state that the writer threads share.
+pub(super) struct Writers {
+    shared: Arc<Shared>,
+    /// The highest RocksDB sequence number that is durable.
+    synced_seq: AtomicU64,
+    /// A round holds this lock while it delivers its completions.
+    synced_seq_file: Mutex<SyncedSeqFile>,
+    /// The first write or sync failure. No write starts after it, because the state on disk is unknown.
+    first_fault: OnceLock<StoreFault>,
 }
 
-/// The writer threads. Dropping the pool joins them.
-pub(super) struct WriterPool {
-    threads: Vec<(Sender<Part>, JoinHandle<()>)>,
-    results: Receiver<WriteResult>,
-}
-
-impl WriterPool {
-    /// Starts `StorageOptions::writer_threads` threads.
-    pub fn start(shared: &Arc<Shared>) -> io::Result<Self> {
-        let (result_tx, results) = channel();
-        let mut pool = Self { threads: Vec::new(), results };
-        for n in 0..shared.options.writer_threads {
-            let shared = Arc::clone(shared);
-            let result_tx = result_tx.clone();
-            let (part_tx, parts) = channel::<Part>();
-            let thread = thread::Builder::new().name(format!("writer-{n}")).spawn(move || {
-                let _guard = AbortOnPanic;
-                crate::perf_context::disable();
-                for part in parts {
-                    // The pool keeps the receiver until this thread has exited.
-                    let _ = result_tx.send(shared.rocks.write_and_sync(part.batches.iter()));
-                }
-            })?;
-            pool.threads.push((part_tx, thread));
-        }
-        Ok(pool)
+impl Writers {
+    pub fn new(shared: Arc<Shared>, synced_seq_file: SyncedSeqFile) -> Self {
+        // RocksDB flushes the recovered WAL when it opens the database.
+        let synced_seq = AtomicU64::new(shared.rocks.latest_seq());
+        Self { shared, synced_seq, synced_seq_file: Mutex::new(synced_seq_file), first_fault: OnceLock::new() }
     }
 
-    /// Returns `true` if [`Self::write_and_sync`] is likely to be faster for `round` than a write by one thread.
-    /// `sync_time` is the duration of a recent sync, or `None` if the caller needs a round that measures it again.
-    pub fn should_write_in_parallel(&self, shared: &Shared, round: &[Persist], sync_time: Option<Duration>) -> bool {
-        let faults = &shared.options.faults;
-        if self.threads.is_empty() || faults.unsafe_no_sync {
+    /// Returns the first failure, if there was one.
+    pub fn status(&self) -> Result<(), StoreFault> {
+        self.first_fault.get().copied().map_or(Ok(()), Err)
+    }
+
+    /// Runs one writer thread until the write queue is closed.
+    pub fn run(&self) {
+        let _guard = AbortOnPanic;
+        crate::perf_context::disable();
+        let Shared { write_queue, options, stats, .. } = &*self.shared;
+        // After a failure, do not delay lazy persists, because they can only fail.
+        let lazy_delay = || if self.status().is_err() { Duration::ZERO } else { options.lazy_delay_max };
+        while let Some(job) = write_queue.next_job(lazy_delay(), stats) {
+            if self.status().is_ok() {
+                self.write(&job);
+            }
+            // The rows are now readable, so blocked loads can run without waiting for the sync.
+            self.release_loads();
+            if let Some(unsynced) = write_queue.finish_write(&job) {
+                self.sync_and_complete(unsynced);
+            }
+        }
+        self.check_synced_seq_write(lock(&self.synced_seq_file).sync());
+    }
+
+    /// Writes the persists of `job` as a single batch.
+    fn write(&self, job: &WriteJob) {
+        let Shared { rocks, options, stats, write_lock, written_persists, .. } = &*self.shared;
+        let start = Instant::now();
+        let write_guard = write_lock.read().unwrap_or_else(PoisonError::into_inner);
+        let sync_marker = (options.writer_threads > 0).then(|| self.synced_seq.load(Ordering::Acquire));
+        let written = rocks.write(job.persists.iter().map(|persist| &persist.batch), sync_marker);
+        drop(write_guard);
+        let written = match written {
+            Ok(written) => written,
+            Err(e) => return self.fail("write to the database", e.as_ref(), classify_error(&e)),
+        };
+        for persist in &job.persists {
+            written_persists[usize::from(persist.shard.0)].fetch_add(1, Ordering::Release);
+        }
+        stats.persists.add(job.persists.len() as u64);
+        if written.rows > 0 {
+            stats.write.record(start.elapsed());
+            stats.batches.add(1);
+            stats.parallel_batches.add((!job.is_round).into());
+            stats.rows.add(written.rows);
+            stats.bytes.add(written.bytes);
+        }
+    }
+
+    /// Ends a round.
+    fn sync_and_complete(&self, unsynced: Vec<(ShardId, OpId)>) {
+        // A write that ends after this point may miss the sync.
+        let written_seq = self.shared.rocks.latest_seq();
+        let has_synced = self.status().is_ok() && written_seq > self.synced_seq.load(Ordering::Acquire) && self.sync();
+        // Take the lock before the next round can start, so that the rounds complete in order.
+        let mut synced_seq_file = lock(&self.synced_seq_file);
+        if has_synced {
+            self.synced_seq.store(written_seq, Ordering::Release);
+        }
+        self.shared.write_queue.finish_round();
+        if has_synced {
+            self.check_synced_seq_write(synced_seq_file.record(written_seq));
+        }
+        self.complete(unsynced, self.status());
+        self.check_synced_seq_write(synced_seq_file.sync_if_due());
+    }
+
+    /// Syncs the WAL, after any injected test faults. Returns `true` if all earlier writes are now durable.
+    fn sync(&self) -> bool {
+        let Shared { rocks, options, stats, .. } = &*self.shared;
+        let faults = &options.faults;
+        let start = Instant::now();
+        while faults.stall.as_ref().is_some_and(|file| file.exists()) {
+            thread::sleep(Duration::from_millis(10));
+        }
+        if faults.fail_sync.as_ref().is_some_and(|file| file.exists()) {
+            self.fail("sync", "injected sync failure", StoreFault::Io);
             return false;
         }
-        let mut rows = vec![0; shared.written_persists.len()];
-        round.iter().for_each(|persist| rows[usize::from(persist.shard.0)] += u64::from(persist.batch.len()));
-        if faults.always_parallel {
-            return rows.iter().filter(|rows| **rows > 0).count() > 1;
+        thread::sleep(faults.sync_delay);
+        if faults.unsafe_no_sync {
+            return false;
         }
-        let moved = rows_off_critical_path(rows);
-        let saving = SAVING_PER_ROW * u32::try_from(moved).unwrap_or(u32::MAX);
-        moved >= PARALLEL_ROWS_MIN && sync_time.is_some_and(|sync_time| saving >= sync_time)
+        if let Err(e) = rocks.sync() {
+            // Never retry: the kernel may have dropped the dirty pages, so a second sync could succeed without writing
+            // them.
+            self.fail("sync", e.as_ref(), classify_error(&e));
+            return false;
+        }
+        stats.sync.record(start.elapsed());
+        stats.syncs.add(1);
+        true
     }
 
-    /// Takes the batches out of `round`, writes them in parallel, and returns when all of them are synced.
-    ///
-    /// # Errors
-    /// Fails if any write or sync fails. Some of the batches may then be durable.
-    pub fn write_and_sync(&self, shared: &Shared, round: &mut [Persist]) -> WriteResult {
-        let (first, others) = split_round(round, shared.written_persists.len(), self.threads.len());
-        let mut pending = 0;
-        for (part, (part_tx, _)) in others.into_iter().zip(&self.threads).filter(|(part, _)| part.rows > 0) {
-            part_tx.send(part).expect("a writer thread runs until the pool is dropped");
-            pending += 1;
-        }
-        let own_result = shared.rocks.write_and_sync(first.batches.iter());
-        // Wait for all threads even after a failure, so that no write outlasts its round.
-        let results: Vec<WriteResult> = self.results.iter().take(pending).collect();
-        results.into_iter().try_fold(own_result?, |sum, result| {
-            result.map(|written| WriteStats { rows: sum.rows + written.rows, bytes: sum.bytes + written.bytes })
-        })
-    }
-}
-
-impl Drop for WriterPool {
-    fn drop(&mut self) {
-        for (part_tx, thread) in self.threads.drain(..) {
-            drop(part_tx);
-            // The join cannot fail, because a panic in a writer thread aborts the process.
-            let _ = thread.join();
+    /// Puts the storage into the failed state if an update of the synced sequence number file failed.
+    fn check_synced_seq_write(&self, outcome: io::Result<()>) {
+        if let Err(e) = outcome {
+            let text = e.to_string();
+            self.fail("write the synced sequence number file", &text, classify_error_text(&text));
         }
     }
-}
 
-/// Returns the number of rows of all shards except the smallest and the largest. These two are always inserted one
-/// after the other, so only the other rows can save time.
-fn rows_off_critical_path(mut rows_by_shard: Vec<u64>) -> u64 {
-    rows_by_shard.retain(|rows| *rows > 0);
-    rows_by_shard.sort_unstable();
-    rows_by_shard.pop();
-    rows_by_shard.iter().skip(1).sum()
-}
-
-/// Takes the batches out of `round`. Returns those of the smallest shard, and `count` parts of similar size with the
-/// other shards.
-fn split_round(round: &mut [Persist], shards: usize, count: usize) -> (Part, Vec<Part>) {
-    let new_parts = |count| (0..count).map(|_| Part::default()).collect::<Vec<_>>();
-    let mut by_shard = new_parts(shards);
-    let mut parts = new_parts(count);
-    for persist in round {
-        let part = &mut by_shard[usize::from(persist.shard.0)];
-        part.rows += u64::from(persist.batch.len());
-        part.batches.push(mem::take(&mut persist.batch));
-    }
-    by_shard.retain(|shard| shard.rows > 0);
-    by_shard.sort_by_key(|shard| Reverse(shard.rows));
-    let first = by_shard.pop().unwrap_or_default();
-    for shard in by_shard {
-        let smallest = parts.iter_mut().min_by_key(|part| part.rows).expect("a parallel round has a writer thread");
-        smallest.rows += shard.rows;
-        smallest.batches.extend(shard.batches);
-    }
-    (first, parts)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use wukong_api::PersistClass;
-    use wukong_api::ids::{OpId, ShardId};
-    use wukong_api::store::Family;
-
-    #[test]
-    fn split_keeps_each_shard_together_and_in_order() {
-        let persist = |(shard, rows)| {
-            let mut batch = WriteBatch::new();
-            (0..rows).for_each(|_| batch.delete(Family::Meta, b"key"));
-            Persist { shard: ShardId(shard), op: OpId(0), batch, class: PersistClass::Sync }
-        };
-        let mut round = [(0, 9), (1, 4), (2, 2), (0, 3), (3, 7), (4, 0), (1, 1)].map(persist);
-        let (first, others) = split_round(&mut round, 6, 2);
-        let sizes = |part: &Part| part.batches.iter().map(WriteBatch::len).collect::<Vec<_>>();
-        assert_eq!([&first, &others[0], &others[1]].map(sizes), [vec![2], vec![9, 3], vec![7, 4, 1]]);
+    /// Logs a failure and puts the storage into the failed state.
+    fn fail(&self, operation: &'static str, error: &str, fault: StoreFault) {
+        // `Corrupt` is reserved for reads, so a write that fails on corruption is reported as `Io`. `Full` and
+        // `ResourceLimit` are reported unchanged, because the operator can fix their cause.
+        let fault = if fault == StoreFault::Corrupt { StoreFault::Io } else { fault };
+        tracing::error!(
+            operation,
+            error,
+            "storage failure; no more writes will be acknowledged and the node must shut down"
+        );
+        self.first_fault.get_or_init(|| fault);
+        self.shared.stats.failed.set(1);
     }
 
-    #[test]
-    fn round_with_one_dominant_shard_gains_nothing() {
-        assert_eq!(rows_off_critical_path(vec![0, 0]), 0);
-        assert_eq!(rows_off_critical_path(vec![9_000, 0, 5]), 0);
-        assert_eq!(rows_off_critical_path(vec![300, 100, 400, 200]), 500);
+    /// Delivers `outcome` as the completion of all `persists`, with one call to the sink per shard.
+    fn complete(&self, persists: Vec<(ShardId, OpId)>, outcome: Result<(), StoreFault>) {
+        let mut completions: Vec<Vec<(OpId, Completion)>> = vec![Vec::new(); self.shared.written_persists.len()];
+        for (shard, op) in persists {
+            completions[usize::from(shard.0)].push((op, Completion::Persisted(outcome)));
+        }
+        for (shard, completions) in (0..).map(ShardId).zip(completions) {
+            if !completions.is_empty() {
+                (self.shared.sink)(shard, completions);
+            }
+        }
+    }
+
+    /// Finds the blocked loads whose required persists have been written, and passes them to the reader threads. After
+    /// a storage failure, completes the remaining blocked loads with an error.
+    fn release_loads(&self) {
+        let shared = &*self.shared;
+        let is_ready = |w: &BlockedLoad| shared.has_written(w.shard, w.persists_required);
+        for BlockedLoad { shard, op, load, .. } in shared.write_queue.take_loads(is_ready) {
+            // The push cannot fail, because the read queue is only closed after the writer threads exit.
+            let _ = shared.read_queue.push(ReadJob { shard, op, load });
+        }
+        if let Err(fault) = self.status() {
+            for BlockedLoad { shard, op, .. } in shared.write_queue.take_loads(|_| true) {
+                (shared.sink)(shard, vec![(op, Completion::Loaded(Err(fault)))]);
+            }
+        }
     }
 }

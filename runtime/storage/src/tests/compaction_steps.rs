@@ -50,7 +50,7 @@ impl FullDisk {
         let mut batch = WriteBatch::new();
         fill(&mut batch);
         self.expected.write(&batch);
-        self.rocks.write([&batch].into_iter()).unwrap();
+        self.rocks.write([&batch].into_iter(), None).unwrap();
         self.rocks.db().flush_cf(self.rocks.cf_handle(self.family)).unwrap();
     }
 
@@ -129,7 +129,7 @@ fn deleted_range_is_kept_until_older_snapshot_is_released() {
     disk.expected.write(&batch);
     let (rocks, log) = (&disk.rocks, disk.rocks.cf_handle(Family::Log));
     let snapshot = rocks.db().snapshot();
-    rocks.write([&batch].into_iter()).unwrap();
+    rocks.write([&batch].into_iter(), None).unwrap();
     rocks.db().flush_cf(log).unwrap();
     assert!(matches!(disk.compact(), Err(CompactionError::Incomplete(_))));
     assert_eq!(snapshot.iterator_cf(log, rocksdb::IteratorMode::Start).count(), 2_560);

@@ -33,7 +33,7 @@ fn fill_store(path: &Path) -> PathBuf {
     wal
 }
 
-fn list_wal_files(path: &Path) -> Vec<PathBuf> {
+pub(super) fn list_wal_files(path: &Path) -> Vec<PathBuf> {
     let files = fs::read_dir(path.join("db")).unwrap().map(|e| e.unwrap().path());
     let mut wals: Vec<_> = files.filter(|p| p.extension().is_some_and(|e| e == "log")).collect();
     wals.sort();
@@ -42,7 +42,7 @@ fn list_wal_files(path: &Path) -> Vec<PathBuf> {
 
 /// Runs `check_data`, opens the store, and asserts that both succeed or both fail with the same error. The check is
 /// skipped for a new directory, which has no `IDENTITY` file.
-fn check_and_open(path: &Path) -> Result<World, OpenError> {
+pub(super) fn check_and_open(path: &Path) -> Result<World, OpenError> {
     if !path.join("IDENTITY").exists() {
         return World::open(path, StorageOptions::default());
     }
@@ -140,7 +140,7 @@ fn check_reads_all_rows_of_files_with_corrupt_bloom_filters() {
 }
 
 /// Copies a directory recursively.
-fn copy_dir(from: &Path, to: &Path) {
+pub(super) fn copy_dir(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {
         let path = entry.unwrap().path();

@@ -23,7 +23,7 @@ fn filled_database(dir: &ScratchDir) -> Rocks {
             let row = Vec::from_iter((0..256).flat_map(|_| rng.u64(..).to_le_bytes()));
             batch.put(Family::Log, &(n * DATA_MIB + mib).to_be_bytes(), &row);
         }
-        rocks.write([&batch].into_iter()).unwrap();
+        rocks.write([&batch].into_iter(), None).unwrap();
     }
     rocks.db().wait_for_compact(&WaitForCompactOptions::default()).unwrap();
     rocks
@@ -36,7 +36,7 @@ fn deleted_range_is_reclaimed_within_the_smallest_reserve() {
     let bytes = compact(&rocks, RESERVE_BYTES_MIN, &|| 1 << 40).unwrap().bytes_after;
     let mut batch = WriteBatch::new();
     batch.delete_range(Family::Log, &(100 * DATA_MIB).to_be_bytes(), &(356 * DATA_MIB).to_be_bytes());
-    rocks.write([&batch].into_iter()).unwrap();
+    rocks.write([&batch].into_iter(), None).unwrap();
     let summary = compact(&rocks, RESERVE_BYTES_MIN, &|| RESERVE_BYTES_MIN - MIB).unwrap();
     assert!(summary.bytes_after < bytes * 55 / 100, "{summary:?}");
 }
@@ -51,9 +51,10 @@ fn next_flush_and_preallocated_wal_fit_into_the_smallest_reserve() {
     // The column family whose flush starts a new WAL determines the preallocation of that WAL.
     let mut batch = WriteBatch::new();
     batch.put(Family::Raft, b"key", b"value");
-    rocks.write([&batch].into_iter()).unwrap();
+    rocks.write([&batch].into_iter(), None).unwrap();
     rocks.db().flush_cf(rocks.cf_handle(Family::Raft)).unwrap();
-    rocks.write_and_sync([&batch].into_iter()).unwrap();
+    rocks.write([&batch].into_iter(), None).unwrap();
+    rocks.sync().unwrap();
     let files = std::fs::read_dir(rocks.db().path()).unwrap().flatten();
     let wals = files.filter(|file| file.path().extension().is_some_and(|kind| kind == "log"));
     let newest = wals.max_by_key(std::fs::DirEntry::file_name).unwrap();

@@ -65,7 +65,7 @@ pub struct CheckProgress {
 pub fn check_data(path: &Path, progress: &mut dyn FnMut(CheckProgress)) -> Result<(Identity, CheckReport), OpenError> {
     let dir = ReadOnlyDataDir::open(path)?;
     let db = dir.db_path();
-    let precheck = precheck::check_before_open(&db, &dir.synced_seq_path())?;
+    let precheck = precheck::check_before_open(&db, &dir.synced_seq_path(), &std::env::temp_dir())?;
     let mut report = CheckReport { notes: dir.repairs().to_vec(), ..CheckReport::default() };
     if precheck.synced_seq.is_none() {
         report.notes.push(

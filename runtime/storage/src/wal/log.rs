@@ -3,13 +3,18 @@
 //! A file consists of 32 KiB blocks, which contain little-endian records of the form
 //! `crc u32 | length u16 | type u8 | content`. A write batch is stored as one `FULL` record, or is fragmented into a
 //! `FIRST` record, any number of `MIDDLE` records and a `LAST` record. Each batch starts with the header
-//! `sequence u64 | count u32`: its first sequence number, and how many sequence numbers it uses.
+//! `sequence u64 | count u32`: its first sequence number, and how many sequence numbers it uses. A sync marker may
+//! follow, as RocksDB's *log data*, which a replay skips.
 
 use crc32c::crc32c;
 
 pub const BLOCK_BYTES: usize = 32 * 1024;
 const HEADER_BYTES: usize = 7;
 const BATCH_HEADER_BYTES: usize = 12;
+/// The tag of log data, and the length of a sync marker.
+const MARKER_PREFIX: [u8; 2] = [3, 8];
+/// The size of a batch header with its sync marker.
+const MARKED_HEADER_BYTES: usize = BATCH_HEADER_BYTES + MARKER_PREFIX.len() + size_of::<u64>();
 
 const FULL: u8 = 1;
 const FIRST: u8 = 2;
@@ -37,8 +42,8 @@ pub struct BadRecord {
     pub offset: u64,
     /// A noun phrase that describes the problem, for error messages.
     pub reason: &'static str,
-    /// The byte offset of the next valid record that starts a batch, if there is one. Such a record shows that the
-    /// invalid record is not just a torn write at the end of the file.
+    /// The byte offset of the next valid record that starts a batch without a sync marker, if there is one. Such a
+    /// record shows that the invalid record was synced.
     pub next_valid_offset: Option<u64>,
 }
 
@@ -51,6 +56,12 @@ pub struct WalScanner {
     /// there.
     pub last_seq: Option<u64>,
     pub outcome: ScanOutcome,
+    /// The highest sync marker, including those after an invalid record. 0 if there is none.
+    pub sync_marker: u64,
+    /// The sequence number of the batch at the start of the file, if that batch has a sync marker.
+    pub first_marked_seq: Option<u64>,
+    /// Whether any batch has no sync marker.
+    pub has_unmarked_batch: bool,
     /// The sequence number at which the next batch must start. `None` before the first batch.
     expected_seq: Option<u64>,
     partial: Option<PartialBatch>,
@@ -60,7 +71,7 @@ pub struct WalScanner {
 #[derive(Debug)]
 struct PartialBatch {
     offset: u64,
-    /// The bytes of the batch header that have been read so far. The header itself may be split across records.
+    /// The bytes of the batch header and the sync marker that have been read so far. They may be split across records.
     header: Vec<u8>,
 }
 
@@ -108,33 +119,42 @@ impl WalScanner {
     }
 
     fn on_record(&mut self, record_offset: u64, kind: u8, content: &[u8]) {
-        match kind {
-            _ if kind & IGNORABLE != 0 => {}
-            FULL | FIRST if self.partial.is_some() => {
-                self.mark_corrupt(record_offset, "a fragmented record without its last fragment")
+        let mut partial = match kind {
+            _ if kind & IGNORABLE != 0 => return,
+            FULL | FIRST => {
+                if self.partial.is_some() {
+                    self.mark_corrupt(record_offset, "a fragmented record without its last fragment");
+                }
+                PartialBatch { offset: record_offset, header: Vec::new() }
             }
-            FULL => self.on_batch(record_offset, content),
-            FIRST => {
-                self.partial = Some(PartialBatch {
-                    offset: record_offset,
-                    header: content[..content.len().min(BATCH_HEADER_BYTES)].to_vec(),
-                })
-            }
-            MIDDLE | LAST => {
-                let Some(mut partial) = self.partial.take() else {
-                    return self.mark_corrupt(record_offset, "a record fragment without a first fragment");
-                };
-                let missing = BATCH_HEADER_BYTES.saturating_sub(partial.header.len());
-                partial.header.extend_from_slice(&content[..content.len().min(missing)]);
-                if kind == LAST { self.on_batch(partial.offset, &partial.header) } else { self.partial = Some(partial) }
-            }
-            _ => self.outcome = ScanOutcome::UnknownRecordType,
+            MIDDLE | LAST => match self.partial.take() {
+                Some(partial) => partial,
+                None => return self.mark_corrupt(record_offset, "a record fragment without a first fragment"),
+            },
+            _ => return self.outcome = ScanOutcome::UnknownRecordType,
+        };
+        let is_complete = matches!(kind, FULL | LAST);
+        let missing = MARKED_HEADER_BYTES - partial.header.len();
+        partial.header.extend_from_slice(&content[..content.len().min(missing)]);
+        if missing > 0 && (is_complete || content.len() >= missing) {
+            self.on_header(&partial);
         }
-        if let ScanOutcome::Corrupt(bad_record) = &mut self.outcome
-            && matches!(kind, FULL | FIRST)
-            && record_offset > bad_record.offset
-        {
-            bad_record.next_valid_offset = Some(record_offset);
+        if is_complete { self.on_batch(partial.offset, &partial.header) } else { self.partial = Some(partial) }
+    }
+
+    /// Records what the start of a batch proves about earlier syncs. The rest of the batch may be invalid.
+    fn on_header(&mut self, PartialBatch { offset, header }: &PartialBatch) {
+        let marker = header.get(BATCH_HEADER_BYTES..).and_then(|rest| rest.strip_prefix(&MARKER_PREFIX)?.first_chunk());
+        if let Some(marker) = marker {
+            self.sync_marker = self.sync_marker.max(u64::from_le_bytes(*marker));
+            if *offset == 0 {
+                self.first_marked_seq = header.first_chunk().copied().map(u64::from_le_bytes);
+            }
+            return;
+        }
+        self.has_unmarked_batch = true;
+        if let ScanOutcome::Corrupt(bad_record) = &mut self.outcome {
+            bad_record.next_valid_offset = Some(*offset);
         }
     }
 
