@@ -85,8 +85,8 @@ impl Settings {
         let accepted_manager_token = self.checked_accepted_manager_token()?;
         let http_ip = if manager_token.is_some() { Ipv4Addr::UNSPECIFIED } else { Ipv4Addr::LOCALHOST };
         let http: SocketAddr = self.http_addr.unwrap_or((http_ip, HTTP_PORT).into());
-        let sizing = Sizing::new(Resources::available());
-        let shards = self.shards.unwrap_or(sizing.shards);
+        let sizing = Sizing::new(Resources::available(), self.shards);
+        let shards = sizing.shards;
         Ok(NodeConfig {
             shared_settings: self.shared_settings(token_auth, login_jwt.is_enabled(), &access_rules),
             defaults: DefaultsChoice::default(),

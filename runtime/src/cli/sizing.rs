@@ -25,9 +25,11 @@ pub struct Sizing {
 }
 
 impl Sizing {
-    /// Returns the defaults for a process with these resources.
-    pub fn new(resources: Resources) -> Self {
+    /// Returns the defaults for a process with these resources. `shards` is the value of that setting, if it is set.
+    pub fn new(resources: Resources, shards: Option<u8>) -> Self {
         let Resources { cpus, memory_bytes } = resources;
+        // The other threads must keep up with the shards, also if those outnumber the CPUs.
+        let cpus = cpus.max(shards.unwrap_or(0).into());
         let threads = |count: usize, min: u8, max: u8| count.clamp(min.into(), max.into()) as u8;
         // The three caches of a small host get at most half of its memory. The smallest hosts need more than the other
         // half for fixed costs and for the free memory that the allocators retain.
@@ -35,7 +37,7 @@ impl Sizing {
         let share_max = (memory_bytes / divisor).max(CACHE_BYTES_MIN);
         let cache = |target_bytes: u64| (memory_bytes / 8).max(target_bytes.min(share_max));
         // With two or three CPUs, one CPU is left free for the storage thread, the HTTP API and the kernel.
-        let shards = threads(if cpus < 4 { cpus.saturating_sub(1) } else { cpus }, 1, SHARDS_MAX);
+        let shards = shards.unwrap_or(threads(if cpus < 4 { cpus.saturating_sub(1) } else { cpus }, 1, SHARDS_MAX));
         // Each shard's share must fit the buffer of one connection.
         let output_buffer_min = usize::from(shards) * OUTBOUND_BYTES_MAX;
         Self {
@@ -63,7 +65,7 @@ mod tests {
     #[test]
     fn thread_counts_grow_with_cpus_up_to_limits() {
         let counts = |cpus| {
-            let s = Sizing::new(Resources { cpus, memory_bytes: 1 << 30 });
+            let s = Sizing::new(Resources { cpus, memory_bytes: 1 << 30 }, None);
             [s.shards, s.http_threads, s.peer_threads, s.reader_threads, s.writer_threads, s.background_jobs]
         };
         assert_eq!(counts(1), [1, 1, 1, 2, 0, 2]);
@@ -75,9 +77,15 @@ mod tests {
     }
 
     #[test]
+    fn shards_that_outnumber_the_cpus_count_as_cpus() {
+        let sizing = |cpus, shards| Sizing::new(Resources { cpus, memory_bytes: 1 << 30 }, shards);
+        assert_eq!(sizing(2, Some(8)), sizing(8, None));
+    }
+
+    #[test]
     fn caches_grow_with_memory_and_fit_small_hosts() {
         let mib = |memory_mib| {
-            let s = Sizing::new(Resources { cpus: 2, memory_bytes: memory_mib * MIB });
+            let s = Sizing::new(Resources { cpus: 2, memory_bytes: memory_mib * MIB }, None);
             [s.block_cache_bytes, s.memtable_bytes, s.channel_bytes, s.timeline_bytes].map(|bytes| bytes / MIB)
         };
         assert_eq!(mib(64), [32, 32, 32, 1]);
