@@ -3,6 +3,7 @@
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::{fs, thread};
+use wukong_tests::support::hooks::{HTTP, NOTIFY, World};
 use wukong_tests::support::{Cluster, Options, Server};
 
 /// Number of concurrent callers of the HTTP API. Each one sends to its own channel.
@@ -64,6 +65,23 @@ fn cluster_uses_all_threads_and_survives_crash() {
     cluster.launch();
     send_and_read(&cluster.nodes, 1);
     cluster.nodes.iter_mut().for_each(|node| assert_eq!(node.sigterm().code(), Some(0)));
+}
+
+#[test]
+fn shards_share_the_webhook_threads_and_keep_the_order_of_each_channel() {
+    let w = World::new(&format!("{HTTP} --shards=4"));
+    let before = waits_by_thread(&w.server);
+    let total = CALLERS * MESSAGES as usize;
+    (0..total).for_each(|n| _ = w.send(json!({"channel_id": format!("bob{}", n % CALLERS)})));
+    let mut last_seqs = BTreeMap::new();
+    for item in w.wait_for_items(NOTIFY, total) {
+        let last_seq = last_seqs.entry(item["channel_id"].to_string()).or_insert(0);
+        *last_seq += 1;
+        assert_eq!(item["message_seq"], *last_seq, "{item}");
+    }
+    let after = waits_by_thread(&w.server);
+    // A thread that was still starting has waited once.
+    assert!(["webhooks-0", "webhooks-1"].iter().all(|name| after[*name] > before[*name] + 1), "{after:?}");
 }
 
 #[test]

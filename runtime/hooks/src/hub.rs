@@ -1,12 +1,13 @@
 //! Routes hook calls from the shards to the [`HookCaller`] of each receiver, and returns the results. A *receiver* is a
 //! webhook, a plugin or the search index.
 //!
-//! Calls run on two threads. The `webhooks` thread delivers webhook notifications. It has a lower scheduling priority,
-//! so that encoding bodies and making system calls does not take CPU time from message processing. The `hooks` thread
-//! runs all other calls, including those that a client is waiting for.
+//! The `webhooks-N` threads deliver webhook events and push notifications. They have a lower scheduling priority, so
+//! that encoding bodies and making system calls does not take CPU time from message processing. All calls of a shard
+//! start on the same one, and all of them share the connections and limits of a receiver. The `hooks` thread runs all
+//! other calls, including those that a client is waiting for.
 
 use crate::call_history::{CallHistory, CallRecord, InFlightCall};
-use crate::limits::{TEST_TIMEOUT, WEBHOOK_THREAD_NICE};
+use crate::limits::{SHARDS_PER_WEBHOOK_THREAD, TEST_TIMEOUT, WEBHOOK_THREAD_NICE};
 use crate::log::ReceiverLog;
 use std::collections::BTreeMap;
 use std::io;
@@ -62,7 +63,7 @@ pub enum ConfigSource {
 type NamedCaller = (String, Arc<dyn HookCaller>);
 
 /// The names and join handles of the hub's threads. The threads exit after [`Hub::stop`].
-pub type HubThreads = [(&'static str, JoinHandle<io::Result<()>>); 2];
+pub type HubThreads = Vec<(&'static str, JoinHandle<io::Result<()>>)>;
 
 /// Executes the shards' hook calls, and distributes the hook configuration to the shards. Each node has one hub.
 pub struct Hub {
@@ -70,8 +71,8 @@ pub struct Hub {
     inboxes: Vec<Arc<Inbox>>,
     /// The runtime of the `hooks` thread.
     runtime: Handle,
-    /// The runtime of the low-priority `webhooks` thread.
-    pub(crate) webhook_runtime: Handle,
+    /// The runtimes of the low-priority `webhooks-N` threads.
+    pub(crate) webhook_runtimes: Vec<Handle>,
     stop: watch::Sender<bool>,
     log: Arc<ReceiverLog>,
     history: CallHistory,
@@ -80,7 +81,13 @@ pub struct Hub {
 }
 
 impl Hub {
-    /// Creates the hub and starts its two threads. `inboxes` is indexed by shard id. `recovery_delay` is the time
+    /// Returns the number of webhook threads of a node with `shards` shards.
+    #[must_use]
+    pub fn webhook_threads(shards: usize) -> usize {
+        (shards / SHARDS_PER_WEBHOOK_THREAD).max(1)
+    }
+
+    /// Creates the hub and starts its threads. `inboxes` is indexed by shard id. `recovery_delay` is the time
     /// without a failed call after which the log reports a receiver as recovered.
     ///
     /// # Errors
@@ -88,16 +95,22 @@ impl Hub {
     pub fn start(inboxes: Vec<Arc<Inbox>>, recovery_delay: Duration) -> io::Result<(Arc<Self>, HubThreads)> {
         let stop = watch::Sender::new(false);
         let (runtime, hooks_thread) = spawn_event_loop("hooks", 0, stop.subscribe())?;
-        let (webhook_runtime, webhooks_thread) = spawn_event_loop("webhooks", WEBHOOK_THREAD_NICE, stop.subscribe())?;
+        let mut threads = vec![("hooks", hooks_thread)];
+        let mut webhook_runtimes = Vec::new();
+        for n in 0..Self::webhook_threads(inboxes.len()) {
+            let (runtime, thread) = spawn_event_loop(&format!("webhooks-{n}"), WEBHOOK_THREAD_NICE, stop.subscribe())?;
+            webhook_runtimes.push(runtime);
+            threads.push(("webhooks", thread));
+        }
         let callers = Mutex::default();
         let configs = Mutex::default();
         let log = Arc::new(ReceiverLog::new(recovery_delay));
         let hub =
-            Self { inboxes, runtime, webhook_runtime, stop, log, history: CallHistory::default(), callers, configs };
-        Ok((Arc::new(hub), [("hooks", hooks_thread), ("webhooks", webhooks_thread)]))
+            Self { inboxes, runtime, webhook_runtimes, stop, log, history: CallHistory::default(), callers, configs };
+        Ok((Arc::new(hub), threads))
     }
 
-    /// Stops both threads and cancels all their tasks.
+    /// Stops the threads and cancels all their tasks.
     pub fn stop(&self) {
         lock(&self.callers).clear();
         self.stop.send_replace(true);
@@ -145,9 +158,9 @@ impl Hub {
             let call = lock(&self.callers).get(&to).and_then(|(_, caller)| caller.clone().send_test_event(TEST_EVENT));
             let Some(call) = call else { continue };
             let in_flight = InFlightCall::new(to, TEST_EVENT, 0);
-            // Run on the webhook thread, because a pooled connection stays on the runtime that opened it.
+            // Run on a webhook thread, because a pooled connection stays on the runtime that opened it.
             let result =
-                self.webhook_runtime.spawn(async { tokio::time::timeout(TEST_TIMEOUT, call).await.ok() }).await;
+                self.webhook_runtimes[0].spawn(async { tokio::time::timeout(TEST_TIMEOUT, call).await.ok() }).await;
             let record = in_flight.finish(result.ok().flatten().as_ref());
             self.history.record(record.clone());
             calls.push(record);
@@ -195,7 +208,8 @@ impl Hub {
 impl HookSink for Hub {
     fn call(self: Arc<Self>, shard: ShardId, id: HookId, call: Box<HookCall>) {
         let is_webhook = matches!(call.to, Receiver::WEBHOOK | Receiver::AGENT_WEBHOOK | Receiver::NOTIFICATIONS);
-        let runtime = if is_webhook { &self.webhook_runtime } else { &self.runtime };
+        let webhook_runtime = &self.webhook_runtimes[usize::from(shard.0) % self.webhook_runtimes.len()];
+        let runtime = if is_webhook { webhook_runtime } else { &self.runtime };
         runtime.spawn(self.clone().execute(shard, id, call));
     }
 

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-/// The nice value of the thread that calls webhooks.
+/// Number of shards that share one thread for webhooks and push notifications.
+pub const SHARDS_PER_WEBHOOK_THREAD: usize = 2;
+/// The nice value of the threads that call webhooks.
 ///
-/// With this value, the webhook thread gets about 1/10 of a CPU that it shares with a busy shard thread. That is
+/// With this value, a webhook thread gets about 1/10 of a CPU that it shares with a busy shard thread. That is
 /// enough, because the webhook thread needs only about 1/15 of the CPU to deliver the events for all messages that the
 /// shard accepts.
 pub const WEBHOOK_THREAD_NICE: i32 = 10;

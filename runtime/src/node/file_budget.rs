@@ -106,11 +106,11 @@ impl FileBudget {
         Self { clients: self.clients - (2 * count).min(self.clients / 2), ..self }
     }
 
-    /// Takes the descriptors for `count` additional HTTP and peer threads from the clients' share, but at most half of
-    /// that share.
+    /// Takes the descriptors for `count` additional HTTP, peer and webhook threads from the clients' share, but at
+    /// most half of that share.
     #[must_use]
-    pub fn with_io_threads(self, count: u8) -> Self {
-        Self { clients: self.clients - (FILES_PER_THREAD * usize::from(count)).min(self.clients / 2), ..self }
+    pub fn with_io_threads(self, count: usize) -> Self {
+        Self { clients: self.clients - (FILES_PER_THREAD * count).min(self.clients / 2), ..self }
     }
 
     /// Takes descriptors for the storage threads beyond two readers and two background jobs from the clients' share,

@@ -71,8 +71,9 @@ pub(super) async fn start(
     let file_budget = FileBudget::new(files_limit, config.shards, peer_count).map_err(StartError::Files)?;
     let hook_files = config.webhooks.file_descriptors() + config.notifications.file_descriptors();
     let extra_peer_threads = config.peers.as_ref().map_or(0, |_| config.peer_threads.saturating_sub(1));
+    let extra_io_threads = config.http_threads.saturating_sub(1).saturating_add(extra_peer_threads);
     let file_budget = file_budget
-        .with_io_threads(config.http_threads.saturating_sub(1).saturating_add(extra_peer_threads))
+        .with_io_threads(usize::from(extra_io_threads) + Hub::webhook_threads(config.shards.into()) - 1)
         .with_storage_threads(config.storage.reader_threads, config.storage.background_jobs)
         .with_hooks(hook_files)
         .with_plugins(config.plugins.file_descriptors(&config.data_dir));

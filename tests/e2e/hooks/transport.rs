@@ -79,7 +79,7 @@ fn webhook_thread_has_lower_cpu_priority_than_interceptors() {
         stat.split(' ').nth(18).unwrap().parse().unwrap()
     };
     // Interceptors (hooks that a client waits for, such as `beforeSend`) run on the thread `hooks`.
-    assert_eq!((nice("hooks"), nice("webhooks")), (nice("shard-0"), (nice("shard-0") + 10).min(19)));
+    assert_eq!((nice("hooks"), nice("webhooks-0")), (nice("shard-0"), (nice("shard-0") + 10).min(19)));
 }
 
 /// Returns `true` if any connection to `port` is still open on the client side.

@@ -1,6 +1,6 @@
 //! Sends push notifications with Web Push and through gorush (docs/guide/notifications.md).
 //!
-//! All work runs on the low-priority webhook thread, and no SEND waits for it.
+//! All work runs on the low-priority webhook threads, and no SEND waits for it.
 
 mod attempts;
 mod content;
@@ -143,7 +143,9 @@ impl Notifier {
         hub.register(Receiver::NOTIFICATIONS, &default_name(Receiver::NOTIFICATIONS), notifier.clone());
         hub.configure(ConfigSource::Notifications, HookConfig { feeds: vec![feed_config()], ..HookConfig::default() });
         for slot in (0..SLOTS).map(SlotId) {
-            hub.webhook_runtime.spawn(notifier.clone().poll_slot(slot));
+            // Each thread gets a range, because the slots that a node leads may all have the same remainder.
+            let thread = usize::from(slot.0) * hub.webhook_runtimes.len() / usize::from(SLOTS);
+            hub.webhook_runtimes[thread].spawn(notifier.clone().poll_slot(slot));
         }
         Ok(Some(notifier))
     }
