@@ -8,6 +8,8 @@
 
 use crate::entry::Entry;
 use crate::limits::{BLOCK_BYTES_MAX, BLOCK_ENTRIES_MAX};
+use memchr::memmem::Finder;
+use memchr::{memchr, memchr_iter, memrchr};
 use rusqlite::{Connection, OptionalExtension, Result, Row, ffi, params};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -26,8 +28,31 @@ pub fn entries_of(row: &Row) -> Result<Vec<Entry>> {
 }
 
 /// Returns the [`Entry::text`] of each entry in a result of `SELECT entries, texts`.
-pub fn texts_of<'a>(row: &'a Row) -> Result<impl DoubleEndedIterator<Item = &'a str>> {
+pub fn texts_of<'a>(row: &'a Row) -> Result<impl Iterator<Item = &'a str>> {
     Ok(row.get_ref(1)?.as_str().map_err(|_| corrupt())?.split(TEXT_SEPARATOR))
+}
+
+/// Returns the position and the [`Entry::text`] of the entries that contain all `terms`, in a result of
+/// `SELECT entries, texts`.
+///
+/// The postings also select a block whose terms are in different entries. For common words, most blocks are of that
+/// kind, so this function searches the raw bytes of the whole block, and looks only at entries with the first term.
+pub fn texts_with<'a>(row: &'a Row, terms: &[Finder]) -> Result<Vec<(usize, &'a str)>> {
+    let separator = TEXT_SEPARATOR as u8;
+    let texts = row.get_ref(1)?.as_bytes().map_err(|_| corrupt())?;
+    let mut found = Vec::new();
+    let mut from = 0;
+    while let Some(offset) = texts.get(from..).and_then(|rest| terms.first().map_or(Some(0), |term| term.find(rest))) {
+        let (before, after) = texts.split_at(from + offset);
+        let start = memrchr(separator, before).map_or(0, |at| at + 1);
+        let end = before.len() + memchr(separator, after).unwrap_or(after.len());
+        let text = &texts[start..end];
+        if terms.iter().skip(1).all(|term| term.find(text).is_some()) {
+            found.push((memchr_iter(separator, before).count(), str::from_utf8(text).map_err(|_| corrupt())?));
+        }
+        from = end + 1;
+    }
+    Ok(found)
 }
 
 /// Returns the rowid of the last block that starts in `first..=rowid`, or `rowid` if there is none.
@@ -61,7 +86,9 @@ impl Span {
         let mut entries = added;
         if !self.entries.is_empty() {
             db.prepare_cached("SELECT NULL, texts FROM blocks WHERE id = ?")?.query_row([id], |row| {
-                for (entry, text) in self.entries.into_iter().zip(texts_of(row)?) {
+                let mut texts = texts_of(row)?;
+                for entry in self.entries {
+                    let text = texts.next().ok_or_else(corrupt)?;
                     entries.entry(entry.id).or_insert_with(|| Entry { text: text.to_owned(), ..entry });
                 }
                 Ok(())

@@ -3,7 +3,9 @@
 use crate::entry::{CONTENT_FIELD, Entry, Field, name_hash, strings};
 use crate::payload;
 use crate::text::{highlight, parse_terms};
+use memchr::memmem::Finder;
 use serde_json::Value;
+use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
 use std::ops::RangeInclusive;
 use wukong_api::ids::ChannelKey;
@@ -39,8 +41,8 @@ pub(super) struct Filter {
     /// Pairs of a [`Field::label`] and the terms that the field must contain. Unless the list is empty, at least one
     /// pair must match.
     pub field_terms: Vec<(String, Vec<String>)>,
-    /// A term that every match contains, or empty if there is none. A scan uses it to skip most other entries early.
-    required_term: String,
+    /// The terms that every match contains, longest first. A scan uses them to skip most other entries early.
+    pub required_terms: Vec<Finder<'static>>,
     /// The accepted payload types. Empty accepts any type.
     pub payload_types: Vec<i64>,
     /// The [`name_hash`] of the required sender. `None` accepts any sender.
@@ -61,8 +63,7 @@ impl Filter {
         let has_terms = |(label, terms): &(String, Vec<String>)| {
             terms.iter().all(|term| strings(text).any(|(field, text)| field == label && text.contains(term.as_str())))
         };
-        self.field_terms.is_empty()
-            || text.contains(self.required_term.as_str()) && self.field_terms.iter().any(has_terms)
+        self.field_terms.is_empty() || self.field_terms.iter().any(has_terms)
     }
 
     /// Returns `true` if the entry meets all other conditions, is not expired, and is visible to the user.
@@ -123,13 +124,14 @@ impl Query {
         if field_terms.is_empty() && !self.field_texts.is_empty() {
             return None;
         }
-        let all_terms = field_terms.iter().flat_map(|(_, terms)| terms);
-        let required_terms = all_terms.filter(|term| field_terms.iter().all(|(_, terms)| terms.contains(*term)));
-        let required_term = required_terms.max_by_key(|term| term.len()).cloned().unwrap_or_default();
+        let first_terms = field_terms.iter().take(1).flat_map(|(_, terms)| terms);
+        let required_terms = first_terms.filter(|term| field_terms.iter().all(|(_, terms)| terms.contains(*term)));
+        let mut required_terms = Vec::from_iter(required_terms.map(|term| Finder::new(term).into_owned()));
+        required_terms.sort_by_key(|term| Reverse(term.needle().len()));
         let hash = |name: &str| (!name.is_empty()).then(|| name_hash(name));
         Some(Filter {
             field_terms,
-            required_term,
+            required_terms,
             payload_types: self.payload_types.clone(),
             sender: hash(&self.from_uid),
             topic: hash(&self.topic),

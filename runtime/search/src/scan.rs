@@ -119,14 +119,14 @@ impl Scan<'_> {
     fn collect(&mut self, scan: &mut LogScan, mut rows: Rows<'_>) -> rusqlite::Result<ControlFlow<()>> {
         while let Some(row) = rows.next()? {
             let mut entries = Vec::new();
-            for (from_end, text) in blocks::texts_of(row)?.rev().enumerate() {
+            for (position, text) in blocks::texts_with(row, &self.filter.required_terms)?.into_iter().rev() {
                 if !self.filter.accepts_text(text) {
                     continue;
                 }
                 if entries.is_empty() {
                     entries = blocks::entries_of(row)?;
                 }
-                if self.add(scan, entries.iter().nth_back(from_end).ok_or_else(blocks::corrupt)?).is_break() {
+                if self.add(scan, entries.get(position).ok_or_else(blocks::corrupt)?).is_break() {
                     return Ok(ControlFlow::Break(()));
                 }
             }

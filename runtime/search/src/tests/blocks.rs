@@ -106,7 +106,7 @@ fn removal_and_erasure_continue_in_the_middle_of_a_block() {
 
 #[test]
 fn malformed_block_is_reported_as_corruption() {
-    for change in ["entries = x'05'", "entries = x'00'", "texts = CAST(x'FF' AS TEXT)"] {
+    for change in ["entries = x'05'", "entries = x'00'", "texts = texts || CAST(x'FF' AS TEXT)"] {
         let db = open();
         fill(&db, "g", 1..=2, "hello");
         db.execute(&format!("UPDATE blocks SET {change}"), []).unwrap();
@@ -114,6 +114,29 @@ fn malformed_block_is_reported_as_corruption() {
         let result = scan::run(&db, &query("hello"), &[(group("g"), 0)], &LogStates::default(), deadline);
         assert!(matches!(result, Err(Error::Corrupt(_))), "{change}: {result:?}");
     }
+}
+
+#[test]
+fn block_that_lacks_a_text_is_not_rewritten_without_its_entry() {
+    let db = open();
+    fill(&db, "g", 1..=2, "hello");
+    db.execute("UPDATE blocks SET texts = ''", []).unwrap();
+    let result = logs::add(&db, vec![document("g", 3, "hello")]).map_err(Error::from);
+    assert!(matches!(result, Err(Error::Corrupt(_))), "{result:?}");
+}
+
+#[test]
+fn only_entries_with_all_terms_are_decoded() {
+    let db = open();
+    let texts = ["green tea", "", "green", "tea", "tea tea green green", "gre", "en tea", "greentea"];
+    add(&db, (1..).zip(texts).map(|(seq, text)| document("g", seq, text)));
+    let positions = |text| {
+        let terms = query(text).filter(0).unwrap().required_terms;
+        let read = |row: &rusqlite::Row| Ok(crate::blocks::texts_with(row, &terms)?.iter().map(|hit| hit.0).collect());
+        db.query_row::<Vec<_>, _, _>("SELECT entries, texts FROM blocks", [], read).unwrap()
+    };
+    assert_eq!(positions("tea green"), [0, 4, 7]);
+    assert_eq!(positions(""), Vec::from_iter(0..texts.len()));
 }
 
 #[test]
