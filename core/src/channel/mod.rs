@@ -70,7 +70,7 @@ use copy::Copies;
 use fanout::{Fanout, FanoutScheduler};
 use gc::GarbageCollector;
 use lifecycle::{Activations, LifecycleState};
-use read::{ReadQueue, Reads};
+use read::{ReadQueue, Reads, SlotFilters};
 use replica::{ReplicaDriver, ReplicaState};
 use stream::Streams;
 use write::{WriteState, Writes};
@@ -119,6 +119,7 @@ pub struct Channels {
     /// The number of times that a channel of this shard has become the leader.
     leaderships: u64,
     pub(crate) changes: ChangeFilter,
+    pub(crate) filters: SlotFilters,
 }
 
 impl Channels {
@@ -140,6 +141,7 @@ impl Channels {
             copies: Copies::default(),
             leaderships: 0,
             changes: ChangeFilter::new(seeds[2]),
+            filters: SlotFilters::default(),
         }
     }
 

@@ -103,6 +103,8 @@ pub enum ChannelLoad {
     MissedPushes { index: u32, load_id: u64 },
     /// Rows for a channel read. `has_log_page` is `true` if they include a page of the channel's log.
     Read { read_id: u64, has_log_page: bool },
+    /// A page of the channels that a read must not take from their head rows alone.
+    Filter(super::read::FilterScan),
     /// Head rows that another node has requested.
     Heads { load_id: u64 },
     /// A page of the table that records the deleted messages of each channel. It shows which logs must be *pruned*,
@@ -164,6 +166,7 @@ impl ChannelLoad {
             }
             Self::MissedPushes { index, load_id } => channels.on_missed_loaded(ctx, index, load_id, results),
             Self::Read { read_id, .. } => channels.on_read_loaded(ctx, slots, read_id, results),
+            Self::Filter(scan) => channels.filters.on_page(ctx, scan, results),
             Self::Heads { load_id } => channels.on_heads_loaded(ctx, load_id, results),
             Self::Prune => channels.on_prune_list_loaded(ctx, results),
             Self::PruneRows { slot, generation } => channels.on_prune_rows_loaded(ctx, (slot, generation), results),

@@ -102,6 +102,13 @@ impl Router {
         self.peer(member.node).is_some_and(|peer| peer.store == member.store)
     }
 
+    /// Returns the shard that hosts `slot` on the node of `voter`. Returns `None` if there is no link to that node, or
+    /// if the node's store (data directory) is no longer the one that `voter` names.
+    pub fn voter_shard(&self, voter: Replica, slot: SlotId) -> Option<ShardAddr> {
+        let peer = self.peer(voter.node).filter(|peer| peer.store == voter.store)?;
+        Some(self.linked_process(voter.node)?.with_shard(peer.shard_map().shard_of(slot)))
+    }
+
     /// Emits frames for the messages queued for peers, as far as the flow control of the links allows.
     pub fn flush_links(&mut self) {
         debug_assert!(!self.runs.iter().any(LinkRuns::is_open), "a run misses the frames of its turn");

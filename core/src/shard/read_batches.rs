@@ -67,11 +67,18 @@ impl Shard {
             unconfirmed.entry(slot).or_default().push((index, read));
         }
         let batch = inbound.last_batch;
-        unconfirmed.keys().for_each(|&slot| self.slots.confirm(slot, SlotWaiter::ReadBatch { batch, slot }));
+        let slots = Vec::from_iter(unconfirmed.keys().copied());
         let deadline = self.ctx.now.mono + limits::READ_BATCH_TIMEOUT;
         let results = alloc::vec![BatchedResult::Unserved; pending];
         inbound.batches.insert(batch, InboundBatch { reply_to, unconfirmed, results, pending, bytes: 0, deadline });
         self.ctx.arm_by(ShardTimer::ReadBatches, &mut inbound.timer, deadline);
+        for slot in slots {
+            if self.slots.is_sole_voter() && self.slots.leads(slot) {
+                self.on_read_batch_confirmed(batch, slot, &Outcome::Done);
+            } else {
+                self.slots.confirm(slot, SlotWaiter::ReadBatch { batch, slot });
+            }
+        }
     }
 
     /// Starts the reads of `slot` in a batch, if `outcome` confirms the leadership.

@@ -337,6 +337,7 @@ impl Channels {
     /// Queues the log for pruning and makes the channel's reads skip the deleted messages.
     pub fn on_messages_deleted(&mut self, ctx: &mut Ctx, key: &ChannelKey, id: JobId) {
         self.gc.schedule_pruning(ctx, id);
+        self.filters.add_deletions(id.0, id.1);
         self.record_deletions(ctx, key);
     }
 

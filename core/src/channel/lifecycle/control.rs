@@ -205,6 +205,7 @@ impl Channels {
     /// Stops leading the channels of `slot`, which this shard no longer leads, and fails their waiting requests.
     pub fn on_slot_lost(&mut self, ctx: &mut Router, slots: &mut Slots, slot: SlotId) {
         self.remove_slot_streams(ctx, slot);
+        self.filters.remove(slot);
         self.activations.dirty_queue.retain(|task| ctx.leader_for_key(&task.channel().id).slot != slot);
         self.activations.backlog.retain(|key| ctx.leader_for_key(&key.id).slot != slot);
         for index in self.activations.indexes_in(slot).collect::<Vec<u32>>() {

@@ -10,7 +10,6 @@
 //! requests the dirty lists of the other voters, and repeats the request whenever a voter reconnects.
 
 use crate::channel::limits;
-use crate::channel::read::voter_shard;
 use crate::channel::{ChannelLoad, ChannelTimer, Channels};
 use crate::ctx::Ctx;
 use crate::ids::{ChannelKey, ShardAddr, SlotId};
@@ -45,7 +44,7 @@ impl DirtyTask {
 /// the slot.
 pub fn query_voters(ctx: &mut Router, slots: &Slots, slot: SlotId, filter: impl Fn(&Replica) -> bool) {
     for voter in slots.membership(slot).into_iter().flat_map(Config::all_voters).filter(filter) {
-        if let Some(to) = voter_shard(ctx, voter, slot) {
+        if let Some(to) = ctx.voter_shard(voter, slot) {
             ctx.send_request(to, ShardRequest::Dirty { reply_to: ctx.me(), slot, after: None });
         }
     }

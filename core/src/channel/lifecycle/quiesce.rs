@@ -112,6 +112,7 @@ impl Channels {
         ctx.arm(ChannelTimer::Deadline { index }, &mut channel.lifecycle.timer, Instant::NEVER);
         self.activations.by_slot.remove(&(channel.slot, index));
         self.by_key.remove(&channel.key);
+        self.filters.on_evicted(&channel);
         self.activations.memory.remove(index);
     }
 

@@ -21,13 +21,14 @@ mod queue;
 mod quiesced;
 mod range;
 mod recent_cache;
+mod slot_filter;
 mod summary;
 mod uncounted;
 mod updates;
 
 pub(super) use queue::ReadQueue;
-pub(super) use quiesced::voter_shard;
 pub(super) use recent_cache::CachedRowIds;
+pub(super) use slot_filter::{FilterScan, SlotFilters};
 pub(super) use summary::Summary;
 
 use super::access_rows::ListGenerations;
@@ -51,7 +52,7 @@ use alloc::vec::Vec;
 use event_summary::EventSummaryRead;
 use find::FindRead;
 use find_message::FindMessage;
-use quiesced::{QuiescedReads, config_version};
+use quiesced::{HeadLoad, QuiescedReads, config_version};
 use range::RangeRead;
 use recent_cache::RecentCache;
 use summary::{Miss, SenderLoad};
@@ -65,9 +66,8 @@ const CORRUPT: Refusal = Refusal::Store(StoreFault::Corrupt);
 enum ReadStage {
     /// Loads the channel's record and entries of these generations of its lists.
     Access(ListGenerations),
-    /// Loads the channel's head row, dirty row and generation row. Holds the version of the slot's configuration at the
-    /// start of the load.
-    Head(u64),
+    /// Loads the channel's head row, and if necessary its dirty row and generation row.
+    Head(HeadLoad),
     /// Loads the deleted seqs and the highest updated seq. Holds the log's head row and the last committed seq.
     Deletions(Box<ChannelHead>, u64),
     /// Loads the seq of the viewer's last message, which the channel's summary lacks.
@@ -232,7 +232,7 @@ impl Channels {
         let slot = slot_of(&job.channel.id, ctx.config.slots);
         let fault = QueryResult::fault(results.as_deref());
         let is_readable = results.as_ref().is_some_and(|results| results.iter().all(QueryResult::is_readable));
-        let generation_bytes = matches!(stage, ReadStage::Head(_)).then(|| {
+        let generation_bytes = matches!(stage, ReadStage::Head(load) if !load.is_head_only).then(|| {
             let loaded = results.as_ref().and_then(|results| results.get(2)?.clone().into_row().ok());
             slots.finish_read(slot, &keys::generation_row(slot, &job.channel), loaded)
         });
@@ -243,11 +243,12 @@ impl Channels {
             _ if !is_readable => refuse(ctx, &job, Refusal::Store(fault)),
             ReadStage::Access(generations) => self.on_access_rows_loaded(ctx, slots, job, generations, results),
             // The loaded head row does not count in a quorum of another configuration (see `quiesced.rs`).
-            ReadStage::Head(version) if config_version(slots, slot) != version => {
+            ReadStage::Head(load) if config_version(slots, slot) != load.config_version => {
                 self.reads.quiesced.start(ctx, slots, job)
             }
-            ReadStage::Head(_) => {
-                self.on_read_head_loaded(ctx, slots, job, &results, generation_bytes.flatten().as_ref())
+            ReadStage::Head(load) if load.is_head_only => self.on_head_only_loaded(ctx, slots, job, load, results),
+            ReadStage::Head(load) => {
+                self.on_read_head_loaded(ctx, slots, job, load, &results, generation_bytes.flatten().as_ref())
             }
             // This shard no longer leads the slot, so the loaded row of deleted seqs is unreliable: a Raft snapshot of
             // the slot may be replacing it.

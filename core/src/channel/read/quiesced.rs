@@ -7,11 +7,12 @@
 //! Such a replica is *dirty*, and its head row may be out of date.
 //!
 //! This shard first confirms that it still leads the slot. The generation row that it then loads includes every change
-//! that was committed before the read arrived. If the local replica is quiesced, its log is known to be complete in two
-//! cases:
+//! that was committed before the read arrived. If the local replica is quiesced, its log is known to be complete in
+//! three cases:
 //!
 //! - The log ends in the current epoch. Only this process appends in that epoch, after it has recovered all committed
 //!   entries, and a load from the store sees all writes of this process.
+//! - Bulk sync has compared all logs with a majority in the current epoch (`slot_filter.rs`).
 //! - A majority of the voters is quiesced with the same last seq. If a later entry were committed, at least one of
 //!   these voters would hold it, and that voter would be dirty or have a longer log. A *head request* asks another
 //!   voter for its last seq. A sole voter is a majority by itself, and sends no request.
@@ -28,7 +29,7 @@ use crate::channel::replica::start_head_load;
 use crate::channel::{Channel, ChannelLoad, ChannelTimer, Channels};
 use crate::ctx::{Ctx, TimerState};
 use crate::error::Refusal;
-use crate::ids::{ChannelKey, ShardAddr, SlotId, channel};
+use crate::ids::{ChannelKey, Epoch, ShardAddr, SlotId, channel};
 use crate::instrument::{SimOnly, Site, is_quorum};
 use crate::map::BTreeMap;
 use crate::raft::config::{Config, Replica};
@@ -43,6 +44,17 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
+
+/// The state of the slot at the start of the load of a head row.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct HeadLoad {
+    epoch: Epoch,
+    pub config_version: u64,
+    /// Whether the local logs had all committed entries.
+    has_all_entries: bool,
+    /// Whether the slot's filter replaces the dirty row and the generation row.
+    pub is_head_only: bool,
+}
 
 /// A read that waits for the head rows of the other voters.
 #[derive(Clone, Debug)]
@@ -160,13 +172,6 @@ pub(super) fn config_version(slots: &Slots, slot: SlotId) -> u64 {
     slots.membership(slot).map_or(0, |config| config.version)
 }
 
-/// Returns the shard that hosts `slot` on the node of `voter`. Returns `None` if there is no link to that node, or if
-/// the node's store (data directory) is no longer the one that `voter` names.
-pub(in crate::channel) fn voter_shard(ctx: &Router, voter: Replica, slot: SlotId) -> Option<ShardAddr> {
-    let peer = ctx.peer(voter.node).filter(|peer| peer.store == voter.store)?;
-    Some(ctx.linked_process(voter.node)?.with_shard(peer.shard_map().shard_of(slot)))
-}
-
 impl Channels {
     /// Continues a read after the slot's leadership check. Responds with `Refusal::Busy` if the leadership was not
     /// confirmed.
@@ -182,19 +187,54 @@ impl Channels {
     /// read arrived. Unless the channel is in memory and must use Raft, loads the rows that show whether it is quiesced
     /// and where its log ends.
     pub fn read_confirmed(&mut self, ctx: &mut Router, slots: &mut Slots, job: Box<ReadJob>) {
+        if self.respond_from_summary(ctx, slots, &job).is_err() {
+            self.load_head(ctx, slots, job, true);
+        }
+    }
+
+    fn load_head(&mut self, ctx: &mut Router, slots: &mut Slots, job: Box<ReadJob>, may_use_filter: bool) {
         let slot = ctx.leader_for_key(&job.channel.id).slot;
-        if !slots.leads(slot) {
-            return refuse(ctx, &job, Refusal::Busy);
-        }
-        if self.respond_from_summary(ctx, slots, &job).is_ok() {
-            return;
-        }
+        let Some(epoch) = slots.leader_epoch(slot) else { return refuse(ctx, &job, Refusal::Busy) };
         let uses_raft = |c: &Channel| c.replica.is_leader() || c.replica.head().is_dirty() || c.lifecycle.is_stopped();
         if self.find(&job.channel).is_some_and(uses_raft) {
             return self.read_via_raft(ctx, slots, job);
         }
-        let queries = start_head_load(slots, slot, &job.channel);
-        self.reads.load(ctx, job, ReadStage::Head(config_version(slots, slot)), queries.into());
+        let is_head_only = may_use_filter && self.passes_filter(slot, epoch, &job.channel);
+        let queries = if is_head_only {
+            alloc::vec![Query::Get { family: Family::Raft, key: keys::head(slot, &job.channel) }]
+        } else {
+            self.filters.start_scan(ctx, slot, epoch);
+            start_head_load(slots, slot, &job.channel).into()
+        };
+        let has_all_entries = self.filters.has_all_entries(slot, epoch);
+        let load = HeadLoad { epoch, config_version: config_version(slots, slot), has_all_entries, is_head_only };
+        self.reads.load(ctx, job, ReadStage::Head(load), queries);
+    }
+
+    fn passes_filter(&self, slot: SlotId, epoch: Epoch, key: &ChannelKey) -> bool {
+        !self.by_key.contains_key(key) && self.filters.is_quiesced(slot, epoch, key)
+    }
+
+    /// Continues a read with the head row alone, or loads the other rows too.
+    pub(super) fn on_head_only_loaded(
+        &mut self,
+        ctx: &mut Router,
+        slots: &mut Slots,
+        job: Box<ReadJob>,
+        load: HeadLoad,
+        mut results: Vec<QueryResult>,
+    ) {
+        let slot = ctx.leader_for_key(&job.channel.id).slot;
+        // The load may have seen a later write of the channel.
+        let is_exact =
+            |head: &ChannelHead| head.hw == head.end.index && self.passes_filter(slot, load.epoch, &job.channel);
+        let Some(head) = QueryResult::decode_row(results.pop()).ok().flatten().filter(is_exact) else {
+            return self.load_head(ctx, slots, job, false);
+        };
+        let has_deletions = self.filters.may_have_deletions(slot, head.generation);
+        cover!(ctx, "channel read from its head row alone");
+        cover!(ctx, "slot filter listed a log with deletions", has_deletions);
+        self.read_if_complete(ctx, slots, job, load, head, has_deletions);
     }
 
     /// Decides how to serve a read after the local head row, the dirty row and the generation row were loaded.
@@ -203,6 +243,7 @@ impl Channels {
         ctx: &mut Router,
         slots: &mut Slots,
         job: Box<ReadJob>,
+        load: HeadLoad,
         results: &[QueryResult],
         generation_row: Option<&Bytes>,
     ) {
@@ -215,19 +256,34 @@ impl Channels {
         let Some(head) = quiesced_head(results).filter(|head| head.generation == generation_row.generation) else {
             return self.read_via_raft(ctx, slots, job);
         };
+        debug_assert!(matches!(results[1], QueryResult::Point(None)), "a read trusts a log that is not quiesced");
+        self.read_if_complete(ctx, slots, job, load, head, generation_row.has_deletions);
+    }
+
+    /// Reads the quiesced local log if it is known to be complete, and asks the other voters otherwise.
+    fn read_if_complete(
+        &mut self,
+        ctx: &mut Router,
+        slots: &mut Slots,
+        job: Box<ReadJob>,
+        load: HeadLoad,
+        head: ChannelHead,
+        has_deletions: bool,
+    ) {
         let slot = ctx.leader_for_key(&job.channel.id).slot;
         let (Some(epoch), Some(group)) = (slots.leader_epoch(slot), slots.group(slot)) else {
             return refuse(ctx, &job, Refusal::Busy);
         };
         if head.end.epoch == epoch {
-            debug_assert!(
-                head.end.epoch >= group.epoch() && matches!(results[1], QueryResult::Point(None)),
-                "a read trusts a log that this leader has not quiesced"
-            );
-            return self.read_quiesced(ctx, slots, &head, generation_row.has_deletions, job);
+            debug_assert!(head.end.epoch >= group.epoch(), "a read trusts a log that this leader has not quiesced");
+            return self.read_quiesced(ctx, slots, &head, has_deletions, job);
+        }
+        if slots.is_sole_voter() || (load.has_all_entries && self.filters.has_all_entries(slot, load.epoch)) {
+            cover!(ctx, "bulk sync replaced the head requests of a read", !slots.is_sole_voter());
+            return self.read_quiesced(ctx, slots, &head, has_deletions, job);
         }
         let config = Arc::clone(group.membership());
-        self.compare_heads(ctx, slots, job, head, generation_row.has_deletions, config);
+        self.compare_heads(ctx, slots, job, head, has_deletions, config);
     }
 
     /// Requests the log end from the other voters, to compare it with the local `head`.
@@ -243,7 +299,7 @@ impl Channels {
         let reads = &mut self.reads.quiesced;
         let read_id = reads.next_id();
         let slot = ctx.leader_for_key(&job.channel.id).slot;
-        let reachable = |voter: Replica| Some((voter_shard(ctx, voter, slot)?, voter));
+        let reachable = |voter: Replica| Some((ctx.voter_shard(voter, slot)?, voter));
         let awaiting: Vec<_> = config.all_voters().into_iter().filter_map(reachable).collect();
         for (shard, _) in &awaiting {
             reads.batched.entry(*shard).or_default().push((read_id, job.channel.clone()));

@@ -143,6 +143,7 @@ impl Channels {
         }
         let slot = slot_of(&update.channel.id, ctx.config.slots);
         self.gc.schedule_pruning(ctx, (slot, update.generation));
+        self.filters.add_deletions(slot, update.generation);
         // A read that overlaps an edit may return either version. If it restarted, frequent edits could starve it.
         if update.revision.is_recalled {
             let recall = UpdateRow { message_id: update.message_id, revision: update.revision, ..UpdateRow::default() };

@@ -93,6 +93,9 @@ impl Jobs {
         let action = match request {
             SyncRequest::Row(channel, op) => {
                 let (job, queries) = env.channels.start_row_job(slot, channel, op);
+                if is_local && !job.is_read() {
+                    env.channels.filters.on_repair(slot, from.epoch);
+                }
                 JobAction::Load(JobStage::RowLoad(job), queries)
             }
             SyncRequest::ListHeads { applied_min, .. } | SyncRequest::GetHeads { applied_min, .. }

@@ -6,9 +6,10 @@
 
 use super::jobs::{JobResult, Requester};
 use super::pass::{PassWork, Side};
+use super::replica::SyncState;
 use super::{BulkSync, BulkSyncTimer, ReplicaId, SyncEnv, limits};
 use crate::ctx::Ctx;
-use crate::ids::Epoch;
+use crate::ids::{Epoch, SlotId};
 use crate::instrument::Site;
 use crate::link::bulk_sync::{SyncMsg, SyncRequest, SyncResponse};
 use crate::time::Instant;
@@ -23,13 +24,19 @@ impl BulkSync {
         if check_delegated {
             self.next_delegation_check_at = now + limits::SYNC_POLL_INTERVAL;
         }
-        for replica in self.replicas.values_mut() {
+        let mut confirmed = Vec::new();
+        for ((slot, _), replica) in &mut self.replicas {
+            let old_state = replica.state;
             if replica.is_available(env.ctx, env.slots) {
                 replica.check_pass(env, check_delegated);
             } else {
                 replica.restart(env.ctx, env.slots);
             }
+            if replica.state == SyncState::Confirmed && old_state != SyncState::Confirmed {
+                confirmed.push((*slot, replica.epoch));
+            }
         }
+        confirmed.into_iter().for_each(|(slot, epoch)| self.on_member_confirmed(env, slot, epoch));
         self.advance_barriers(env);
         while let Some(id) = self.next_due(env) {
             self.replicas.entry(id).and_modify(|replica| replica.run_pass(env.ctx));
@@ -47,6 +54,16 @@ impl BulkSync {
         self.run_row_repairs(env);
         self.run_verifications(env);
         self.arm_timer(env.ctx);
+    }
+
+    /// Tells the channels if passes of `epoch` have completed with a quorum. An inherited state is not enough, because
+    /// the previous leader may have committed entries after its report.
+    fn on_member_confirmed(&self, env: &mut SyncEnv, slot: SlotId, epoch: Epoch) {
+        let is_confirmed = |voter| self.replicas.get(&(slot, voter)).is_some_and(|r| r.state == SyncState::Confirmed);
+        let config = env.slots.membership(slot).filter(|_| env.slots.leader_epoch(slot) == Some(epoch));
+        if config.is_some_and(|config| config.has_quorum(|voter| voter == env.ctx.replica() || is_confirmed(voter))) {
+            env.channels.filters.on_quorum_compared(slot, epoch);
+        }
     }
 
     /// Returns a replica whose pass can start or resume now. Routine passes come last.

@@ -29,6 +29,14 @@ pub fn hide_channels(c: &mut Cluster, to: usize, bytes: Bytes) -> Bytes {
     if is_changed { encode_frame(&frame) } else { bytes }
 }
 
+/// Removes all bulk sync messages from a frame, so that no pass completes.
+pub fn drop_bulk_sync(_: &mut Cluster, _: usize, bytes: Bytes) -> Bytes {
+    let Ok(mut frame) = decode_frame(&bytes) else { return bytes };
+    let count = frame.items.len();
+    frame.items.retain(|item| !matches!(item.kind, Some(ItemKind::BulkSync(_))));
+    if frame.items.len() < count { encode_frame(&frame) } else { bytes }
+}
+
 /// Like [`hide_channels`], but also drops the Raft messages of channels for node 0 unless that node leads slot 0.
 pub fn hide_channels_from_follower(c: &mut Cluster, to: usize, bytes: Bytes) -> Bytes {
     let bytes = hide_channels(c, to, bytes);

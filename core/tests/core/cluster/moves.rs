@@ -344,7 +344,8 @@ fn leaving_node_gives_up_its_leadership_and_gets_none() {
 #[test]
 fn quiesced_read_starts_again_when_the_configuration_changes() {
     let mut c = start_with_history(4, 3);
-    // In a new epoch, a read needs the head rows of other voters.
+    // In a new epoch, a read needs the head rows of other voters until a pass has completed.
+    c.frame_filter = Some(super::hidden_channels::drop_bulk_sync);
     transfer(&mut c, 0, 1);
     transfer(&mut c, 0, 0);
     c.advance(5 * SECOND);

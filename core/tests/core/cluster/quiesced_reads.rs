@@ -8,13 +8,18 @@
 //! To print the results for more channels:
 //! `QUIESCED_CHANNELS=10000 cargo test -p wukong-core-tests reading_quiesced_channels -- --nocapture`
 
-use super::hidden_channels::hide_channels;
+use super::hidden_channels::{drop_bulk_sync, hide_channels};
 use super::leases::{call_all, slot_leader, sum_counter, three_node_cluster, wait_until};
 use super::{Cluster, TICK};
-use crate::support::SECOND;
+use crate::support::{Node, SECOND, config};
+use crate::updates::{edit, message};
 use std::ops::Range;
+use wukong_core::ShardConfig;
+use wukong_core::api::retention::{Deletion, Selection};
 use wukong_core::api::{ApiRequest, ApiResponse, MessageSync, SendRequest};
-use wukong_core::ids::SlotId;
+use wukong_core::ids::channel::compose;
+use wukong_core::ids::{ChannelKey, SlotId};
+use wukong_core::store::{Family, keys};
 use wukong_proto::{Actor, ReasonCode};
 
 const CONCURRENT_CALLS: usize = 1_000;
@@ -103,6 +108,8 @@ fn reading_quiesced_channels_causes_no_writes_or_wakeups() {
     let before = c.bytes_sent;
     c.advance(10 * SECOND);
     println!("idle, 3 nodes, {SLOTS} slots: {} bytes/s in total", (c.bytes_sent - before) / 10);
+    // Without the passes of bulk sync, the new leaders need head requests.
+    c.frame_filter = Some(drop_bulk_sync);
     c.crash(victim);
     wait_until(&mut c, |c| (0..SLOTS).all(|slot| slot_leader(c, SlotId(slot)).is_some()).then_some(()));
     c.advance(SECOND);
@@ -111,6 +118,9 @@ fn reading_quiesced_channels_causes_no_writes_or_wakeups() {
         (1..=2 * channels.div_ceil(CONCURRENT_CALLS)).contains(&(head_requests as usize)),
         "expected at most one head request per node and turn"
     );
+    c.frame_filter = None;
+    c.advance(30 * SECOND);
+    assert_eq!(assert_quiesced_reads(&mut c, reading_node, channels, "after the passes"), 0);
 }
 
 /// Crashes all nodes, then restarts `winner` and `other`. Advances only the clock of `winner` until it is elected.
@@ -182,6 +192,58 @@ fn quiesced_read_does_not_trust_minority_rows() {
 #[test]
 fn restarted_leader_does_not_trust_its_local_rows() {
     assert_eq!(read_after_leader_lost_write(), 2);
+}
+
+/// Starts one node with two messages in an evicted channel, and with a complete filter of the slot.
+fn node_with_filter() -> Node {
+    let mut n = Node::new(ShardConfig { slots: 1, ..config(1) });
+    ["one", "two"].into_iter().for_each(|text| _ = n.request(message(text)));
+    n.idle_for_secs(80);
+    let [_, queries] = [(); 2].map(|()| {
+        let before = n.queries;
+        assert_eq!(n.history("bob", "alice").len(), 2);
+        n.queries - before
+    });
+    assert_eq!((n.channel_count(), queries), (0, 2), "the head row and a page of the log");
+    n
+}
+
+#[test]
+fn read_from_the_head_row_sees_edits_and_deletions() {
+    let texts = |n: &mut Node| Vec::from_iter(n.history("bob", "alice").into_iter().map(|(_, text)| text));
+    let mut edited = node_with_filter();
+    let mut deleted = edited.clone();
+    let sync =
+        MessageSync { channel_id: "bob".into(), channel_type: 1, ..MessageSync::new(Actor::from_login_uid("alice")) };
+    let message_id = edited.request(sync).messages[1].message_id;
+    edited.request(edit(message_id, 0, "new"));
+    let channel = ChannelKey { id: compose("alice", "bob"), kind: 1 };
+    let mut deletion = Deletion::new(channel, Selection::Range { from: 1, to: 1 });
+    while !deletion.is_done() {
+        deletion = deleted.request(deletion);
+    }
+    for (mut n, expected) in [(edited, &["one", "new"][..]), (deleted, &["two"])] {
+        assert_eq!(texts(&mut n), expected);
+        // After a restart, the scan for the filter finds the log.
+        let mut n = n.crash_and_restart();
+        assert_eq!([texts(&mut n), texts(&mut n)], [expected; 2]);
+    }
+}
+
+#[test]
+fn read_from_the_head_row_sees_a_channel_that_was_dirty_before_the_restart() {
+    let mut n = node_with_filter();
+    // The head row gets this message only later. A failed load then keeps the channel out of memory.
+    n.request(message("three"));
+    let head_key = keys::head(SlotId(0), &ChannelKey { id: compose("alice", "bob"), kind: 1 });
+    let mut n = Node::unstarted(n.disk, n.incarnation + 1, n.config, n.now.wall.0);
+    n.corrupt_rows.push((Family::Raft, head_key.to_vec()));
+    n.boot_all();
+    n.history("bob", "cat");
+    n.corrupt_rows.clear();
+    n.idle_for_secs(80);
+    assert_eq!(n.channel_count(), 0);
+    assert_eq!(n.history("bob", "alice").len(), 3);
 }
 
 #[test]

@@ -43,7 +43,7 @@ pub(crate) fn edit(message_id: i64, expected_version: u64, text: &str) -> Update
     UpdateMessage { change, ..recall(message_id) }
 }
 
-fn message(text: &str) -> SendRequest {
+pub(crate) fn message(text: &str) -> SendRequest {
     SendRequest {
         from_uid: "alice".into(),
         channel_id: "bob".into(),
