@@ -67,6 +67,10 @@ impl Shard {
                     slots.into_iter().for_each(|(slot, epoch)| ctx.update_route(slot, Route { epoch, leader: from }))
                 }
                 Notification::LeaderResigned { slot } => ctx.remove_route(slot, from),
+                Notification::ConfirmLeader { round, slots: led } => slots.on_confirm_request(ctx, from, round, led),
+                Notification::LeaderConfirmed { round, slots: led } => {
+                    slots.on_confirm_response(ctx, from, round, &led)
+                }
                 Notification::Health(msg) => self.on_health_msg(from, msg),
                 Notification::DrainStarted { sessions } => conns.on_drain_started(from.id(), sessions),
                 Notification::StoreCheck(event) => self.on_check_event(*event),

@@ -142,6 +142,7 @@ impl Shard {
         self.ctx.close_shard_link(process);
         self.on_nodes_changed();
         self.grants.on_link_down(&self.ctx);
+        self.slots.on_shard_link_down(process);
         self.bulk_sync.on_link_changed(&mut self.ctx, &self.slots, process.node());
         self.wake_transfers();
         self.channels.on_heads_link_down(&mut self.ctx, &mut self.slots, process);

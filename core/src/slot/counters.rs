@@ -5,7 +5,7 @@ crate::counters! {
     SlotCounters:
     /// Entries proposed to the Raft logs of slots.
     slot_entries,
-    /// Heartbeat rounds started to confirm slot leadership; each round covers a batch of reads.
+    /// Rounds started to confirm the leadership of one or more slots. Each covers a batch of reads.
     slot_confirmations,
     /// Conversation syncs that found the user's membership rows in memory.
     membership_cache_hits,

@@ -47,6 +47,8 @@ pub const SNAPSHOT_LIFETIME_MAX: Duration = Duration::from_secs(3_600);
 pub const CHANNEL_NO_BLOCK: u64 = 1_024;
 /// Maximum number of leadership confirmation rounds in flight per slot. Later reads are batched into the next round.
 pub const CONFIRM_ROUNDS_MAX: usize = 4;
+/// Maximum number of unanswered requests of shared confirmation rounds per remote shard. Later rounds omit that shard.
+pub const CONFIRM_REQUESTS_MAX: usize = 16;
 /// Maximum size in bytes of a row that the overlay caches. A larger row stays in the overlay only while it is pinned
 /// (in use) or dirty (not yet durable).
 pub const OVERLAY_ROW_BYTES_MAX: usize = KIB;

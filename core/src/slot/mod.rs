@@ -22,6 +22,7 @@ pub mod outbox;
 pub mod overlay;
 mod report;
 mod safety;
+mod shared_rounds;
 mod slots;
 mod snapshot;
 pub mod sweep;

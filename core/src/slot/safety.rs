@@ -20,8 +20,10 @@ use alloc::vec::Vec;
 #[derive(Clone, Debug)]
 struct OpenConfirmation {
     waiter: SlotWaiter,
-    /// The first heartbeat after the request. `None` once a quorum has acknowledged it.
+    /// The first heartbeat after the request. `None` once a quorum has acknowledged it, or `shared_round`.
     heartbeat_seq: Option<u64>,
+    /// The first shared round after the request.
+    shared_round: u64,
     /// The commit index at the request.
     hw: u64,
 }
@@ -41,12 +43,27 @@ struct ConfigScans {
 pub(super) struct SlotMonitor {
     pub raft: RaftMonitor,
     confirmations: VecDeque<OpenConfirmation>,
+    /// The latest shared round that each voter has acknowledged.
+    shared_acks: BTreeMap<Replica, u64>,
     scans: Option<ConfigScans>,
     /// The time at which this replica last committed an epoch marker as the leader, with that epoch.
     elected: (Instant, Epoch),
 }
 
 impl SlotMonitor {
+    /// Records that `voter` has acknowledged the shared round `round`.
+    pub fn on_shared_ack(&mut self, me: Replica, group: &RaftGroup, voter: Replica, round: u64) {
+        self.shared_acks.insert(voter, round);
+        self.apply_shared_acks(me, group);
+    }
+
+    fn apply_shared_acks(&mut self, me: Replica, group: &RaftGroup) {
+        for OpenConfirmation { heartbeat_seq, shared_round, .. } in &mut self.confirmations {
+            let has_acked = |voter| voter == me || self.shared_acks.get(&voter) >= Some(&*shared_round);
+            heartbeat_seq.take_if(|_| is_quorum(group.membership(), has_acked));
+        }
+    }
+
     /// Checks the step of `group` that has produced `out`.
     pub fn after_step(&mut self, ctx: &mut Ctx, id: SlotId, group: &RaftGroup, out: &VecDeque<Output>) {
         let now = ctx.now.mono;
@@ -55,6 +72,7 @@ impl SlotMonitor {
         for open in &mut self.confirmations {
             open.heartbeat_seq.take_if(|seq| self.raft.is_heartbeat_acked(group, *seq));
         }
+        self.apply_shared_acks(ctx.replica(), group);
         self.scans.take_if(|scans| scans.round != round);
         if group.is_epoch_committed() && group.config_index() <= group.hw() {
             self.scans.get_or_insert_with(|| ConfigScans { round, committed_at: now, by_member: BTreeMap::new() });
@@ -78,7 +96,9 @@ impl Slots {
             && let Some(monitor) = monitor.get_mut()
         {
             let heartbeat_seq = Some(monitor.raft.heartbeat_seq + 1);
-            monitor.confirmations.push_back(OpenConfirmation { waiter: waiter.clone(), heartbeat_seq, hw: group.hw() });
+            let shared_round = self.shared_rounds.last_round + 1;
+            let open = OpenConfirmation { waiter: waiter.clone(), heartbeat_seq, shared_round, hw: group.hw() };
+            monitor.confirmations.push_back(open);
         }
     }
 

@@ -20,6 +20,7 @@ use super::limits;
 use super::members::ConfigProgress;
 use super::overlay::Overlay;
 use super::safety::SlotMonitor;
+use super::shared_rounds::SharedRounds;
 use super::snapshot::{OutgoingSnapshot, SnapshotTask};
 use super::{SlotLoad, SlotPersist, SlotTimer, SlotWaiter};
 use crate::ctx::{Ctx, TimerState};
@@ -205,6 +206,7 @@ pub struct Slots {
     pub(super) booting_count: usize,
     /// Whether any slot needs to start a round of leadership confirmation.
     pub(super) confirm_round_due: bool,
+    pub(super) shared_rounds: SharedRounds,
     /// Whether this node is the only voter of its slots.
     is_sole_voter: bool,
 }
@@ -235,6 +237,7 @@ impl Slots {
             draining: Vec::new(),
             booting_count,
             confirm_round_due: false,
+            shared_rounds: SharedRounds::default(),
             is_sole_voter: ctx.config.is_standalone(),
         }
     }
@@ -478,7 +481,7 @@ impl Slots {
             }
             _ => {}
         }
-        self.confirm_round_due |= slot.finish_confirm_rounds(&mut self.outcomes);
+        self.confirm_round_due |= slot.finish_confirm_rounds(ctx, &mut self.outcomes);
         if slot.take_config_change() && !self.config_changed.contains(&slot.id) {
             self.config_changed.push(slot.id);
         }

@@ -4,7 +4,7 @@
 //! Requests declare their levels in `request_kinds.rs` instead. A response needs no level, and neither does a hint that
 //! only follows a command of its level, because that level is already active.
 
-use super::ShardMsg;
+use super::{Notification, ShardMsg};
 use wukong_store::levels::FIRST_LEVEL;
 
 impl ShardMsg {
@@ -14,6 +14,7 @@ impl ShardMsg {
         match self {
             Self::Request(request) => request.min_level(),
             Self::LeaderRequest(leader_request) => leader_request.request.min_level(),
+            Self::Notification(Notification::ConfirmLeader { .. }) => 2,
             _ => FIRST_LEVEL,
         }
     }

@@ -224,6 +224,20 @@ pub enum Notification {
         /// The number of the sender's sessions at that time.
         sessions: u32,
     },
+    /// Slot leader to voter: asks whether the sender still leads its slots. Needs feature level 2.
+    ConfirmLeader {
+        /// The sender's number for the confirmation round.
+        round: u64,
+        /// The slots, each with the epoch in which the sender leads it.
+        slots: Vec<(SlotId, Epoch)>,
+    },
+    /// Voter to slot leader: the reply to a [`Self::ConfirmLeader`].
+    LeaderConfirmed {
+        /// The number in the request.
+        round: u64,
+        /// The slots of the request in which the voter has the same epoch.
+        slots: Vec<SlotId>,
+    },
 }
 
 /// The part of a shard's state on which topology changes depend. A report replaces the shard's previous one.

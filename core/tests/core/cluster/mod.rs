@@ -48,6 +48,7 @@ mod send_forwarding;
 mod sessions;
 mod setting_groups;
 mod shard_maps;
+mod shared_confirmations;
 mod snapshots;
 mod state;
 mod subscriptions;
