@@ -357,6 +357,9 @@ macro_rules! core_counter {
 /// Counters that must be above 0 after 200 runs with all kinds of faults.
 const REQUIRED: &[&str] = &[
     core_counter!(slot.membership_cache_hits),
+    "sync stored its stamps in one row",
+    "channel read from its head row alone",
+    "slot filter listed a log with deletions",
     "crash_mid_drain",
     "crash_with_unsynced",
     "crash_lost_batches",
@@ -566,6 +569,9 @@ pub const RARE: &[&str] = &[
 /// Additional counters that must be above 0 after a sweep of multi-node runs.
 const REQUIRED_IN_CLUSTERS: &[&str] = &[
     "JWT session survived a leader change",
+    "slots shared a confirmation round",
+    "heartbeat overtook a shared confirmation round",
+    "bulk sync replaced the head requests of a read",
     "member list sent as a reference",
     "stalled during fan-out",
     core_counter!(router.remote_msgs_merged),

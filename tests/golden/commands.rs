@@ -13,7 +13,7 @@ use wukong_api::tables::Command;
 use wukong_api::tables::channel::ChannelCommand;
 use wukong_api::tables::config_entry::ConfigEntry;
 use wukong_api::tables::conversations::settings::PatchSettings;
-use wukong_api::tables::conversations::versions::StoreStamps;
+use wukong_api::tables::conversations::versions::{StoreStamps, StoreUserStamps};
 use wukong_api::tables::conversations::{ChangeConversation, ConversationOp};
 use wukong_api::tables::hook_batches::{AddHookBatches, BatchId, BatchedTaskId, NewRange};
 use wukong_api::tables::hooks::{HookChange, HookCommand, StreamHookParams};
@@ -99,6 +99,7 @@ fn command(s: &Sampler<'_>) -> Command {
         HookBatches { 0: build!(s, AddHookBatches {
             now_ms, ranges: vec![build!(s, NewRange { range: message_range(s), last, may_be_duplicate })],
         }) },
+        UserStamps { 0: build!(s, StoreUserStamps { uid, expected, channel, stamps }) },
     }}
 }
 

@@ -24,6 +24,7 @@ use wukong_api::store::versions::StoreVersions;
 use wukong_api::store::{Family, Record};
 use wukong_api::tables::config_entry::ConfigEntry;
 use wukong_api::tables::conversations::settings::ConversationSettingsRow;
+use wukong_api::tables::conversations::versions::UserStamps;
 use wukong_api::tables::files::{FileRow, UploadQuota};
 use wukong_api::tables::hook_batches::{HookBatch, MessageRange};
 use wukong_api::tables::members::groups::GroupQuota;
@@ -176,6 +177,7 @@ fn add_meta_rows(suite: &mut Suite) {
         "membership-listed": keys::membership(SLOT, "u", &channel()) => build!(s, Membership {
             live, position, read_seq, deleted_to, version, activated_ms, marked_seq, settings_index, stamp,
         });
+        "sync-stamps": keys::sync_stamps(SLOT, "u") => build!(s, UserStamps { stamps });
         "sync-version": keys::sync_version(SLOT, "u") => build!(s, Counter { value });
         "command-cursor": keys::command_cursor(SLOT, "u", &channel())
             => build!(s, CmdMsgCursor { acked_seq, is_bound: None, behind: Vec::new() });

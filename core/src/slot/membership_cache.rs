@@ -4,7 +4,9 @@
 
 use super::{Slots, limits};
 use crate::ids::{ChannelKey, SlotId};
+use crate::store::keys::{self, table};
 use crate::store::rows::{Counter, Membership, RowFormat};
+use crate::tables::conversations::versions::UserStamps;
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -13,14 +15,34 @@ use bytes::Bytes;
 /// Membership rows of one user, in key order.
 pub(crate) type Memberships = Arc<Vec<(ChannelKey, Membership)>>;
 
+/// The keys of the rows from which a user's cached rows are built.
+#[derive(Clone, Debug)]
+pub(crate) struct MembershipKeys {
+    /// The start of the keys of all membership rows.
+    prefix: Bytes,
+    version: Bytes,
+    stamps: Bytes,
+}
+
+impl MembershipKeys {
+    pub fn new(slot: SlotId, uid: &str) -> Self {
+        let (prefix, _) = keys::user_rows_range(slot, table::MEMBERSHIP, uid);
+        Self { prefix, version: keys::sync_version(slot, uid), stamps: keys::sync_stamps(slot, uid) }
+    }
+
+    fn contains(&self, key: &Bytes) -> bool {
+        key.starts_with(&self.prefix) || *key == self.version || *key == self.stamps
+    }
+}
+
 #[derive(Clone, Debug)]
 struct CachedUser {
-    /// The start of all keys of the user.
-    prefix: Bytes,
+    sources: MembershipKeys,
     /// The key of each of `rows`.
     keys: Vec<Bytes>,
+    /// The rows, to which `listed` is applied.
     rows: Memberships,
-    version_key: Bytes,
+    listed: UserStamps,
     /// The highest version of the user's conversations.
     version: u64,
     /// The estimated memory of the rows.
@@ -30,19 +52,20 @@ struct CachedUser {
 }
 
 impl CachedUser {
-    /// Applies a write. Returns `false` if it adds or deletes one of the user's rows, which needs a new scan.
+    /// Applies a write. Returns `false` if a new scan is needed: for an added or deleted row, or new listed stamps.
     fn apply(&mut self, key: &Bytes, value: Option<&Bytes>) -> bool {
-        if *key == self.version_key {
+        if *key == self.sources.version {
             let Some(Ok(row)) = value.map(Counter::decode) else { return false };
             self.version = row.value;
             return true;
         }
-        if !key.starts_with(&self.prefix) {
+        if !self.sources.contains(key) {
             return true;
         }
-        let (Ok(index), Some(Ok(row))) = (self.keys.binary_search(key), value.map(Membership::decode)) else {
+        let (Ok(index), Some(Ok(mut row))) = (self.keys.binary_search(key), value.map(Membership::decode)) else {
             return false;
         };
+        self.listed.apply_to(&self.rows[index].0, &mut row);
         Arc::make_mut(&mut self.rows)[index].1 = row;
         true
     }
@@ -51,8 +74,7 @@ impl CachedUser {
 #[derive(Clone, Debug)]
 struct Scan {
     call: u64,
-    prefix: Bytes,
-    version_key: Bytes,
+    sources: MembershipKeys,
 }
 
 /// The cached users of one slot.
@@ -66,9 +88,9 @@ pub(crate) struct MembershipCache {
 
 impl MembershipCache {
     /// Returns a user's rows and highest version. After `None`, `call` may load them for [`Self::finish_scan`].
-    pub fn get_or_start_scan(&mut self, call: u64, prefix: &Bytes, version_key: Bytes) -> Option<(Memberships, u64)> {
-        let Some(index) = self.users.iter().position(|user| user.prefix == *prefix) else {
-            self.scan = Some(Scan { call, prefix: prefix.clone(), version_key });
+    pub fn get_or_start_scan(&mut self, call: u64, sources: MembershipKeys) -> Option<(Memberships, u64)> {
+        let Some(index) = self.users.iter().position(|user| user.sources.prefix == sources.prefix) else {
+            self.scan = Some(Scan { call, sources });
             return None;
         };
         let user = CachedUser { used_by: call, ..self.users.remove(index)? };
@@ -78,12 +100,19 @@ impl MembershipCache {
     }
 
     /// Caches all `rows` of a user, if the scan of `call` is still current. `stored` has them in encoded form.
-    pub fn finish_scan(&mut self, call: u64, stored: &[(Bytes, Bytes)], rows: &Memberships, version: u64) {
-        let Some(Scan { prefix, version_key, .. }) = self.scan.take_if(|scan| scan.call == call) else { return };
+    pub fn finish_scan(
+        &mut self,
+        call: u64,
+        stored: &[(Bytes, Bytes)],
+        rows: &Memberships,
+        version: u64,
+        listed: UserStamps,
+    ) {
+        let Some(Scan { sources, .. }) = self.scan.take_if(|scan| scan.call == call) else { return };
         let keys = stored.iter().map(|(key, _)| key.clone()).collect();
         let bytes = stored.iter().map(|(key, _)| key.len() + limits::CACHED_MEMBERSHIP_BYTES).sum();
         let rows = Arc::clone(rows);
-        self.users.push_back(CachedUser { prefix, keys, rows, version_key, version, bytes, used_by: call });
+        self.users.push_back(CachedUser { sources, keys, rows, listed, version, bytes, used_by: call });
         if self.users.len() > limits::CACHED_USERS_MAX {
             self.users.pop_front();
         }
@@ -91,7 +120,7 @@ impl MembershipCache {
 
     /// Records that a command has written a row of any table, or deleted it if `value` is `None`.
     pub(super) fn on_write(&mut self, key: &Bytes, value: Option<&Bytes>) {
-        self.scan.take_if(|scan| key.starts_with(&scan.prefix) || *key == scan.version_key);
+        self.scan.take_if(|scan| scan.sources.contains(key));
         self.users.retain_mut(|user| user.apply(key, value));
     }
 }
@@ -119,36 +148,39 @@ impl Slots {
 mod tests {
     use super::*;
 
+    fn bob() -> MembershipKeys {
+        MembershipKeys { prefix: "bob/".into(), version: "version".into(), stamps: "stamps".into() }
+    }
+
     #[test]
     fn scan_is_not_cached_after_a_write_to_its_rows() {
-        let (prefix, version_key) = (Bytes::from_static(b"bob/"), Bytes::from_static(b"version"));
-        for (key, is_cached) in [("ann/g", true), ("bob/g", false), ("version", false)] {
+        for (key, is_cached) in [("ann/g", true), ("bob/g", false), ("version", false), ("stamps", false)] {
             let mut cache = MembershipCache::default();
-            cache.get_or_start_scan(1, &prefix, version_key.clone());
+            cache.get_or_start_scan(1, bob());
             cache.on_write(&Bytes::from(key), None);
-            cache.finish_scan(1, &[], &Memberships::default(), 0);
-            assert_eq!(cache.get_or_start_scan(2, &prefix, version_key.clone()).is_some(), is_cached, "{key}");
+            cache.finish_scan(1, &[], &Memberships::default(), 0, UserStamps::default());
+            assert_eq!(cache.get_or_start_scan(2, bob()).is_some(), is_cached, "{key}");
         }
     }
 
     #[test]
     fn deletion_and_snapshot_discard_rows_and_scans() {
-        let [prefix, key, version_key] = ["bob/", "bob/g", "version"].map(Bytes::from);
+        let key = Bytes::from("bob/g");
         let stored = [(key.clone(), Bytes::new())];
         let rows = Arc::new(alloc::vec![(ChannelKey { id: "g".into(), kind: 2 }, Membership::default())]);
         for (is_snapshot, is_cached) in [(false, false), (false, true), (true, false), (true, true)] {
             let mut overlay = crate::slot::overlay::Overlay::new(0, 1);
-            overlay.memberships.get_or_start_scan(1, &prefix, version_key.clone());
+            overlay.memberships.get_or_start_scan(1, bob());
             if is_cached {
-                overlay.memberships.finish_scan(1, &stored, &rows, 0);
+                overlay.memberships.finish_scan(1, &stored, &rows, 0, UserStamps::default());
             }
             if is_snapshot {
                 overlay.clear();
             } else {
                 overlay.write(key.clone(), None);
             }
-            overlay.memberships.finish_scan(1, &stored, &rows, 0);
-            assert!(overlay.memberships.get_or_start_scan(2, &prefix, version_key.clone()).is_none());
+            overlay.memberships.finish_scan(1, &stored, &rows, 0, UserStamps::default());
+            assert!(overlay.memberships.get_or_start_scan(2, bob()).is_none());
         }
     }
 }

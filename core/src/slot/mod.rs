@@ -32,7 +32,7 @@ mod unread_cache;
 mod waiters;
 
 pub(crate) use counters::SlotCounters;
-pub(crate) use membership_cache::Memberships;
+pub(crate) use membership_cache::{MembershipKeys, Memberships};
 pub(crate) use unread_cache::{CountedConversation, ReadPositions, UserConversations};
 pub(crate) use waiters::{SlotEnv, SlotLoad, SlotPersist, SlotTimer};
 

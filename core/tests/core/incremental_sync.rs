@@ -1,7 +1,7 @@
 //! Tests the versions, the pages and the cost of conversation syncs (http-api 7.1).
 
 use crate::events::{Producer, delta, event};
-use crate::receipts::{change_members, erase, key, message, move_cursor, node, send};
+use crate::receipts::{change_members, erase, key, message, move_cursor, node, row_count, send};
 use crate::support::{Node, SECOND, config};
 use crate::updates::{edit, recall};
 use std::collections::BTreeMap;
@@ -14,6 +14,7 @@ use wukong_core::config::HistoryVisibility;
 use wukong_core::error::Refusal;
 use wukong_core::ids::{channel::compose, slot_of};
 use wukong_core::shard_msg::{Notification, ShardMsg};
+use wukong_core::store::keys::table;
 use wukong_core::store::lists::ChannelFlags;
 use wukong_core::tables::conversations::settings::SettingsPatch;
 use wukong_core::{Input, ShardConfig};
@@ -48,7 +49,9 @@ impl Phone {
             *stored = seqs.iter().copied().fold(*stored, u64::max);
             self.version = self.version.max(chat.version);
             match chat.state {
-                ConversationState::Listed => format!("{}:{}{seqs:?}", chat.channel_id, chat.unread),
+                ConversationState::Listed | ConversationState::ListedWithSettings(_) => {
+                    format!("{}:{}{seqs:?}", chat.channel_id, chat.unread)
+                }
                 ConversationState::Deleted => format!("-{}", chat.channel_id),
                 ConversationState::Unresolved => format!("?{}", chat.channel_id),
             }
@@ -315,6 +318,43 @@ fn node_with_many_chats() -> (Node, Phone) {
     (0..70).for_each(|i| send_to_bob(&mut n, &[&format!("u{i}")]));
     phone.sync(&mut n);
     (n, phone)
+}
+
+#[test]
+fn newer_stamp_of_the_list_and_the_membership_row_is_valid() {
+    let mut config = config(1);
+    config.page_sizes.cached_memberships_min = 1;
+    let (n, mut phone) = (&mut Node::new(config), Phone::of("bob"));
+    // A single stamp is stored in its membership row, as all stamps are at feature level 1.
+    send_to_bob(n, &["ann"]);
+    phone.gets_once(n, "ann:1[1]");
+    assert_eq!(row_count(n, table::SYNC_STAMPS), 0);
+    send_to_bob(n, &["ann", "cat"]);
+    phone.gets_once(n, "cat:1[1] ann:2[2]");
+    assert_eq!(row_count(n, table::SYNC_STAMPS), 1);
+    send_to_bob(n, &["cat"]);
+    phone.gets_once(n, "cat:2[2]");
+    // Another device writes the list while the rows are cached.
+    send_to_bob(n, &["ann", "cat"]);
+    Phone::of("bob").sync(n);
+    let entries = n.counter("slot_entries");
+    phone.gets_once(n, "cat:3[3] ann:3[3]");
+    assert_eq!(n.counter("slot_entries"), entries);
+    erase(n, &RowSubject::User("bob".into()));
+    assert_eq!(row_count(n, table::SYNC_STAMPS), 0);
+}
+
+#[test]
+fn first_sync_includes_the_settings() {
+    let n = &mut Node::new(config(1));
+    send_to_bob(n, &["ann", "cat"]);
+    let patch = SettingsPatch { pinned: Some(true), ..SettingsPatch::default() };
+    n.request(SetConversationSettings { uid: "bob".into(), channel: key(("ann", 1)), patch });
+    let pinned = n.request(Phone::of("bob").request()).into_iter().map(|entry| match entry.state {
+        ConversationState::ListedWithSettings(settings) => settings.pinned,
+        state => panic!("{state:?}"),
+    });
+    assert_eq!(Vec::from_iter(pinned), [false, true]);
 }
 
 #[test]

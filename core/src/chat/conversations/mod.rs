@@ -37,7 +37,7 @@ use crate::call::{CallEnv, Execute, StepResult, resolve_channel, respond, wait};
 use crate::error::Refusal;
 use crate::ids::{ChannelKey, access, channel, channel_type, kind};
 use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
-use crate::slot::Memberships;
+use crate::slot::{MembershipKeys, Memberships};
 use crate::store::Record;
 use crate::store::access::Action;
 use crate::store::keys::{self, table};
@@ -50,6 +50,7 @@ use bytes::Bytes;
 use core::cmp::Reverse;
 use page_orders::{ORDER_LOST, PageOrder, PagedRoute, channel_hash, refill_page};
 use row::{ClientSeqs, ConversationRow, NO_MESSAGE_KEY, RowStatus};
+use settings::AllSettings;
 use unread::{newest_read, unread_count};
 use user_scan::{ParallelReads, memberships, user_scan};
 use versions::{Probes, Versions, hash, observe, user_hash};
@@ -120,6 +121,8 @@ struct ConversationSyncCall {
     later: Vec<(Rank, u64)>,
     /// On a later page, the offsets that page 1 has saved.
     saved: Option<Arc<PageOrder>>,
+    /// The user's settings, if they were loaded together with all membership rows.
+    settings: Option<AllSettings>,
 }
 
 impl Execute for ConversationSync {
@@ -220,6 +223,7 @@ impl ConversationSyncCall {
             unresolved: Vec::new(),
             later: Vec::new(),
             saved: None,
+            settings: None,
         }
     }
 
@@ -242,34 +246,44 @@ impl ConversationSyncCall {
             return env.load(scan).then(move |env, page| Box::new(self).on_page(env, &page));
         }
         let slot = env.slot_of(uid);
-        let highest = table::sync_version::get(slot, uid);
         let cache = env.slots.membership_cache(slot).filter(|_| self.query.version > 0);
-        let cached =
-            cache.and_then(|cache| cache.get_or_start_scan(env.call, &scan.range.0, keys::sync_version(slot, uid)));
+        let cached = cache.and_then(|cache| cache.get_or_start_scan(env.call, MembershipKeys::new(slot, uid)));
         if let Some((rows, highest_version)) = cached {
             env.ctx.counters.slot.membership_cache_hits += 1;
             self.versions = Versions::new(env, self.query.version, highest_version);
             return Box::new(self).probe(env, rows);
         }
-        env.load((highest, scan)).then(move |env, (highest, page)| {
-            let highest_version = highest.map_or(0, |row| row.value);
-            self.versions = Versions::new(env, self.query.version, highest_version);
-            let rows = Arc::new(memberships(&page)?);
-            if page.next.is_none()
-                && rows.len() >= env.ctx.config.page_sizes.cached_memberships_min as usize
-                && let Some(cache) = env.slots.membership_cache(slot)
-            {
-                cache.finish_scan(env.call, &page.rows, &rows, highest_version);
-                env.slots.trim_membership_caches(env.ctx.config.channel_bytes_max);
-            }
-            self.after_key = page.next;
-            Box::new(self).probe(env, rows)
-        })
+        let versions = (table::sync_version::get(slot, uid), table::sync_stamps::get(slot, uid));
+        // Most incremental syncs return no conversation, and so need no settings.
+        let needs_settings = self.query.version <= 0 && (env.ctx.feature_level() >= 2 || env.slots.is_sole_voter());
+        let settings = needs_settings.then(|| user_scan(env, table::CONVERSATION_SETTINGS, uid, None)).transpose()?;
+        env.load(((versions, scan), Vec::from_iter(settings))).then(
+            move |env, (((highest, listed), page), settings)| {
+                let highest_version = highest.map_or(0, |row| row.value);
+                self.versions = Versions::new(env, self.query.version, highest_version);
+                self.versions.listed = Some(listed.unwrap_or_default());
+                let rows = self.versions.with_listed_stamps(memberships(&page)?);
+                // A later page could have a stamp that stands for newer settings.
+                let settings = settings.first().filter(|settings| settings.next.is_none() && page.next.is_none());
+                self.settings = settings.map(AllSettings::decode).transpose()?;
+                if page.next.is_none()
+                    && rows.len() >= env.ctx.config.page_sizes.cached_memberships_min as usize
+                    && let Some(cache) = env.slots.membership_cache(slot)
+                {
+                    let listed = self.versions.listed.clone().unwrap_or_default();
+                    cache.finish_scan(env.call, &page.rows, &rows, highest_version, listed);
+                    env.slots.trim_membership_caches(env.ctx.config.channel_bytes_max);
+                }
+                self.after_key = page.next;
+                Box::new(self).probe(env, rows)
+            },
+        )
     }
 
     fn on_page(mut self: Box<Self>, env: &mut CallEnv<'_>, page: &Page) -> StepResult {
         self.after_key = page.next.clone();
-        self.probe(env, Arc::new(memberships(page)?))
+        let rows = self.versions.with_listed_stamps(memberships(page)?);
+        self.probe(env, rows)
     }
 
     /// Returns the client's last seq or 0, or `None` if the request excludes the channel (http-api 7.1 steps 3 and 6).
@@ -408,7 +422,7 @@ impl ConversationSyncCall {
             }
             versions.omit(&row.stamp, row.client_seq);
             if unresolved.len() < limits::CONVERSATIONS_MAX as usize {
-                unresolved.push(row.into_conversation(&query.uid, None));
+                unresolved.push(row.into_conversation(&query.uid, None, None));
             }
         }
     }
@@ -618,10 +632,11 @@ impl ConversationSyncCall {
                 return self.restart(env);
             }
             let has_versions = self.has_versions();
-            let Self { query, rows, unresolved, .. } = self;
+            let Self { query, rows, unresolved, settings, .. } = self;
             let entries = rows.into_iter().map(|row| {
                 let version = has_versions.then(|| versions.report(&row.stamp));
-                row.into_conversation(&query.uid, version)
+                let settings = settings.as_ref().map(|settings| settings.get(&row.channel));
+                row.into_conversation(&query.uid, version, settings)
             });
             respond(Vec::from_iter(entries.chain(removed).chain(unresolved)))
         })

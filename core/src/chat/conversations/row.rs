@@ -2,7 +2,7 @@
 
 use super::unread::{read_position, unread_count};
 use super::versions::message_changes;
-use crate::api::{Conversation, ConversationState, ConversationSync};
+use crate::api::{Conversation, ConversationSettingsRow, ConversationState, ConversationSync};
 use crate::ids::{ChannelKey, access, kind};
 use crate::shard_msg::ReadResponse;
 use crate::store::Record;
@@ -134,7 +134,12 @@ impl ConversationRow {
     }
 
     /// Builds the response entry. Without a `version`, the entry gets the second of its newest message.
-    pub fn into_conversation(self, uid: &Text, version: Option<i64>) -> Conversation {
+    pub fn into_conversation(
+        self,
+        uid: &Text,
+        version: Option<i64>,
+        settings: Option<ConversationSettingsRow>,
+    ) -> Conversation {
         let mut entry = Conversation {
             channel_id: self.client_channel_id,
             stored_id: self.channel.id,
@@ -154,7 +159,8 @@ impl ConversationRow {
         entry.read_to = read_position(uid, &self.membership, &response);
         let ReadResponse { records: mut recents, events, .. } = *response;
         recents.reverse();
-        Conversation { recents, events, ..entry }
+        let state = settings.map_or(ConversationState::Listed, ConversationState::ListedWithSettings);
+        Conversation { recents, events, state, ..entry }
     }
 }
 

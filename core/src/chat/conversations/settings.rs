@@ -7,10 +7,10 @@ use crate::api::{
     ChangeCursor, ConversationSettingsRow, ReadConversationSettings, ReadStateChanges, SetConversationSettings,
     SettingsChanges, SyncConversationSettings, SyncReadState,
 };
-use crate::call::rows::RawGet;
+use crate::call::rows::{Page, RawGet};
 use crate::call::{CORRUPT, CallEnv, Execute, StepResult, check_outcome, resolve_channel, respond};
 use crate::channel::hint_users;
-use crate::error::ErrorCode;
+use crate::error::{ErrorCode, Refusal};
 use crate::ids::ChannelKey;
 use crate::map::BTreeMap;
 use crate::shard_msg::ReadKind;
@@ -49,6 +49,22 @@ impl Execute for SetConversationSettings {
     }
 }
 
+/// The settings in a page of a user's rows, by channel in stored form.
+#[derive(Clone, Debug)]
+pub(super) struct AllSettings(BTreeMap<ChannelKey, ConversationSettingsRow>);
+
+impl AllSettings {
+    pub fn decode(page: &Page) -> Result<Self, Refusal> {
+        let rows = page.parse(conversation_settings::Rows)?;
+        Ok(Self(rows.into_iter().map(|((_, channel), row)| (channel, row)).collect()))
+    }
+
+    /// Returns the defaults if the page has no row for `channel`.
+    pub fn get(&self, channel: &ChannelKey) -> ConversationSettingsRow {
+        self.0.get(channel).copied().unwrap_or_default()
+    }
+}
+
 impl Execute for ReadConversationSettings {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let found = vec![ConversationSettingsRow::default(); self.channels.len()];
@@ -68,8 +84,7 @@ fn scan_settings(
         if page.rows.is_empty() {
             return respond(found);
         }
-        let rows = page.parse(conversation_settings::Rows)?;
-        let rows = BTreeMap::from_iter(rows.into_iter().map(|((_, channel), row)| (channel, row)));
+        let AllSettings(rows) = AllSettings::decode(&page)?;
         for (ChannelKey { id, kind }, settings) in request.channels.iter().zip(&mut found) {
             if let Some(row) = resolve_channel(&request.uid, id, *kind).ok().and_then(|channel| rows.get(&channel)) {
                 *settings = *row;

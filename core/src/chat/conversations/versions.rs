@@ -1,5 +1,6 @@
 //! The versions of a user's conversations (http-api 7.1). A message writes nothing to the slots of its recipients, so
-//! the sync that first sees a change assigns its version, and stores it in the membership row as a [`SyncStamp`].
+//! the sync that first sees a change assigns its version, and stores it as a [`SyncStamp`]: in the membership row, or
+//! together with others in the user's [`UserStamps`].
 //!
 //! A client that has version V has seen every stamp up to V, because of three rules:
 //!
@@ -15,8 +16,9 @@ use crate::channel::ChangeFilter;
 use crate::ids::{ChannelKey, SlotId, slot_of};
 use crate::map::BTreeMap;
 use crate::shard_msg::{BatchedRead, ChangeProbe, ReadResponse};
+use crate::slot::Memberships;
 use crate::store::rows::{ChangeMark, Membership, SyncStamp};
-use crate::tables::conversations::versions::StoreStamps;
+use crate::tables::conversations::versions::{StoreStamps, StoreUserStamps, UserStamps};
 use crate::tables::{Command, Outcome};
 use crate::time::Instant;
 use alloc::vec::Vec;
@@ -89,6 +91,10 @@ pub(super) struct Versions {
     unstored: Vec<(ChannelKey, SyncStamp)>,
     /// The stamps that only spare later syncs a read.
     optional: Vec<(ChannelKey, SyncStamp)>,
+    /// The user's list of stamps. `None` if the membership rows came from the cache.
+    pub listed: Option<UserStamps>,
+    /// The number of membership rows that were loaded.
+    row_count: usize,
 }
 
 impl Versions {
@@ -100,6 +106,30 @@ impl Versions {
         // After a restore, a client can keep a lost version that is ahead of the clock.
         let lost = if client.saturating_sub(now) <= limits::VERSION_LEAD_MAX_US { client } else { 0 };
         Self { since, stored, assigned: stored.max(now).max(lost) | 1, ..Self::default() }
+    }
+
+    /// Applies the user's list of stamps to a loaded page of membership rows.
+    pub fn with_listed_stamps(&mut self, mut rows: Vec<(ChannelKey, Membership)>) -> Memberships {
+        self.row_count += rows.len();
+        if let Some(listed) = &self.listed {
+            rows.iter_mut().for_each(|(channel, row)| listed.apply_to(channel, row));
+        }
+        Memberships::new(rows)
+    }
+
+    /// Returns the command that stores `stamps`. A list is only for a user whose conversations all fit in it.
+    fn command(&mut self, env: &mut CallEnv<'_>, uid: Text, stamps: Vec<(ChannelKey, SyncStamp)>) -> Command {
+        let expected = self.stored;
+        let is_worthwhile = stamps.len() >= limits::LISTED_STAMPS_MIN && self.row_count <= UserStamps::LEN_MAX;
+        if let Some(mut listed) = self.listed.take().filter(|_| is_worthwhile && env.ctx.feature_level() >= 2) {
+            let by_id = Vec::from_iter(stamps.iter().map(|(channel, stamp)| (UserStamps::id_of(channel), *stamp)));
+            if listed.set(&by_id) {
+                cover!(env.ctx, "sync stored its stamps in one row");
+                let channel = stamps[0].0.clone();
+                return Command::UserStamps(StoreUserStamps { uid, expected, channel, stamps: by_id });
+            }
+        }
+        Command::Stamps(StoreStamps { uid, expected, stamps })
     }
 
     /// Returns whether the client needs the conversation. `client_seq` is 0 if the client has none of its messages.
@@ -153,8 +183,8 @@ impl Versions {
         }
         let stamps = Vec::from_iter(self.unstored.drain(..count));
         let highest = stamps.iter().map(|(_, stamp)| stamp.version).fold(self.stored, u64::max);
-        let command = StoreStamps { uid: uid.clone(), expected: self.stored, stamps };
-        let Ok(applied) = env.propose(slot, Command::Stamps(command)) else { return next(env, (self, false)) };
+        let command = self.command(env, uid.clone(), stamps);
+        let Ok(applied) = env.propose(slot, command) else { return next(env, (self, false)) };
         applied.unchecked().then(move |env, outcome| match outcome {
             Outcome::Done => Self { stored: highest, ..self }.store(env, uid, next),
             Outcome::Stale if env.slots.leads(slot) => next(env, (self, true)),

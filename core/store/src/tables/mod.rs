@@ -130,6 +130,8 @@ commands! {
     NotificationBatch(notifications::BatchCommand),
     /// Enqueues the hook tasks of many channels.
     HookBatches(hook_batches::AddHookBatches),
+    /// Stores the versions of a user's conversations in one row.
+    UserStamps(conversations::versions::StoreUserStamps),
 }
 
 const CREATED_ONCE: &str = "a fixed participant gets the row only with the channel's first message";
@@ -327,6 +329,9 @@ tables! {
             })
             .seqs(|row, clamp| clamp.seq(&mut row.read_seq).seq(&mut row.deleted_to).seq(&mut row.marked_seq))
             .loss("Conversations and read positions may be lost, and history that users had cleared may reappear");
+        /// The conversation versions that each user's syncs have stored together.
+        SYNC_STAMPS = 0x88, "lists of conversation versions",
+            sync_stamps(uid: UidTail) -> conversations::versions::UserStamps, owner: User;
         /// The highest version of each user's conversations, in Unix microseconds.
         SYNC_VERSION = 0x39, "conversation versions", sync_version(uid: UidTail) -> Counter, owner: User;
         /// The notification level, the mute and the pin that each user has set for each conversation.

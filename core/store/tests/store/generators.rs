@@ -21,7 +21,7 @@ use wukong_store::tables::Command;
 use wukong_store::tables::channel::ChannelCommand;
 use wukong_store::tables::config_entry::ConfigEntry;
 use wukong_store::tables::conversations::settings::{NotifyLevel, PatchSettings, SettingsPatch};
-use wukong_store::tables::conversations::versions::StoreStamps;
+use wukong_store::tables::conversations::versions::{StoreStamps, StoreUserStamps};
 use wukong_store::tables::conversations::{ChangeConversation, ConversationOp};
 use wukong_store::tables::files::{FileCommand, FileInfo, FileLink, FileMessage, FileRow, FoundLinks};
 use wukong_store::tables::hook_batches::{AddHookBatches, BatchId, BatchedTaskId, MessageRange, NewRange};
@@ -162,6 +162,12 @@ fn read_state_commands(p: &Parts) -> Vec<Command> {
             swept: p.seqs.iter().copied().collect(),
         })),
         Command::Retention(RetentionCommand::EraseRows { keys }),
+        Command::UserStamps(StoreUserStamps {
+            uid: uid(),
+            expected: choice,
+            channel: channel(),
+            stamps: vec![(generation, stamps[0].1), (seq, stamps[1].1)],
+        }),
         Command::Stamps(StoreStamps { uid: uid(), expected: choice, stamps }),
         Command::Conversation(ChangeConversation { uid: uid(), channel: channel(), op, now_ms }),
     ]

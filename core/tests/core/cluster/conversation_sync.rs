@@ -87,23 +87,23 @@ fn sync_of_20_conversations_stays_within_its_counts() {
         measure_sync(c, unread);
         c.advance(SECOND);
         let cost = measure_sync(c, unread);
-        // The only scan is that of Bob's membership rows. His slot and each channel's slot are confirmed once.
-        // Bob has one version row. The summaries of the ten groups have their newest messages.
-        assert_eq!((cost.queries, cost.scans), (2 + 10 * queries_per_direct_chat, 1), "{cost:?}");
-        assert!(cost.confirmations <= 21 && cost.frames <= 24, "{cost:?}");
+        // The scans are those of Bob's membership rows and settings. His slot and each channel's slot are confirmed
+        // once. Bob has one row of stamps and one version row. The summaries of the groups have their newest messages.
+        assert_eq!((cost.queries, cost.scans), (4 + 10 * queries_per_direct_chat, 2), "{cost:?}");
+        assert!(cost.confirmations <= 4 && cost.frames <= 24, "{cost:?}");
     };
     // The newest message and Bob's sender row.
     assert_cost(&mut c, 2, 2);
-    // An evicted channel also needs its head row, dirty row and generation row.
+    // An evicted channel also needs its head row.
     c.advance(60 * SECOND);
-    assert_cost(&mut c, 2, 5);
+    assert_cost(&mut c, 2, 3);
     // If the response has all unread messages, they show whether Bob has sent one of them.
     let read_first = |(id, kind): &(String, u8)| {
         let to = CursorMove::ReadTo(1);
         MoveCursor { uid: "bob".into(), channel_id: id.as_str().into(), channel_type: *kind, to }.into()
     };
     call_ok(&mut c, chats.iter().map(read_first));
-    assert_cost(&mut c, 1, 4);
+    assert_cost(&mut c, 1, 2);
 }
 
 #[test]

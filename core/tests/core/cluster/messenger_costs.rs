@@ -1,4 +1,4 @@
-//! Limits the work for notifications, badges and read receipts on three nodes, and tests the caches that keep it low.
+//! Limits the work for syncs, notifications, badges and read receipts, and tests the caches that keep it low.
 
 use super::Cluster;
 use super::leases::{call_all, slot_leader, sum_counter, wait_until};
@@ -7,8 +7,9 @@ use crate::support::SECOND;
 use wukong_core::api::hooks::{HookItem, HookPayload, HookResult};
 use wukong_core::api::notifications::*;
 use wukong_core::api::{
-    ApiRequest, ApiResponse, ChangeList, CountUnread, ListChange, MarkRead, RecordReceipt, RequestSpec, ResponseData,
-    SendRequest, SetConversationSettings, SettingsPatch, TransferSlot, UnreadTotal,
+    ApiRequest, ApiResponse, ChangeList, ConversationState, ConversationSync, CountUnread, ListChange, MarkRead,
+    RecordReceipt, RequestSpec, ResponseData, SendRequest, SetConversationSettings, SettingsPatch, TransferSlot,
+    UnreadTotal,
 };
 use wukong_core::config::FeatureLevels;
 use wukong_core::ids::channel::compose;
@@ -77,6 +78,8 @@ struct Cost {
     confirmations: u64,
     /// Point reads and scans.
     queries: u64,
+    rows_written: u64,
+    head_requests: u64,
 }
 
 fn measure(c: &mut Cluster, run: impl FnOnce(&mut Cluster)) -> Cost {
@@ -85,6 +88,8 @@ fn measure(c: &mut Cluster, run: impl FnOnce(&mut Cluster)) -> Cost {
         slot_entries: sum_counter(c, |n| n.slot.slot_entries),
         confirmations: sum_counter(c, |n| n.slot.slot_confirmations),
         queries: c.nodes.iter().flatten().map(|node| node.queries).sum(),
+        rows_written: c.nodes.iter().flatten().map(|node| node.rows_written).sum(),
+        head_requests: sum_counter(c, |n| n.channel.head_requests),
     };
     let before = totals(c);
     run(c);
@@ -94,6 +99,8 @@ fn measure(c: &mut Cluster, run: impl FnOnce(&mut Cluster)) -> Cost {
         slot_entries: after.slot_entries - before.slot_entries,
         confirmations: after.confirmations - before.confirmations,
         queries: after.queries - before.queries,
+        rows_written: after.rows_written - before.rows_written,
+        head_requests: after.head_requests - before.head_requests,
     }
 }
 
@@ -189,6 +196,39 @@ fn badge_costs_the_same_with_4_and_1000_conversations() {
     // Bob's own request, one lookup of changes on each node, and the read of the changed conversation.
     assert!(costs.iter().all(|cost| cost.leader_requests <= 5 && cost.slot_entries == 0), "{costs:?}");
     assert_eq!(costs[0].queries, costs[1].queries);
+}
+
+#[test]
+fn first_sync_after_a_restart_reads_two_rows_per_conversation() {
+    let mut c = cluster(|_| {});
+    create_group(&mut c, "g", &["ann".into(), "bob".into()]);
+    // Ann's sync is the first read in every slot, which builds the slot's filter.
+    let chats = (0..20).map(|n| (n, "bob")).chain((0..400).map(|n| (n, "ann")));
+    call_ok(&mut c, chats.map(|(n, uid)| text(&format!("u{n}"), (uid, 1))).chain([text("", ("g", 2))]));
+    c.advance(12 * SECOND);
+    (0..3).for_each(|n| c.crash(n));
+    (0..3).for_each(|n| c.start(n));
+    c.advance(10 * SECOND);
+    let [_, cost] = [("ann", 401), ("bob", 21)].map(|(uid, count)| {
+        c.advance(SECOND);
+        measure(&mut c, |c| {
+            let sync = ConversationSync { uid: uid.into(), msg_count: 1, ..ConversationSync::default() };
+            let list = request(c, leader_of(c, uid), sync);
+            let has_settings = list.iter().all(|entry| matches!(entry.state, ConversationState::ListedWithSettings(_)));
+            assert!(list.len() == count && has_settings);
+            c.advance(SECOND);
+        })
+    });
+    // Besides two rows per channel, Bob's rows take four queries, and each replica needs three to store the stamps.
+    let limit = Cost {
+        leader_requests: 4,
+        slot_entries: 1,
+        confirmations: 4,
+        queries: 2 * 21 + 4 + 3 * 3 + 2,
+        rows_written: 3 * 6,
+        head_requests: 0,
+    };
+    assert_eq!(cost, limit);
 }
 
 #[test]

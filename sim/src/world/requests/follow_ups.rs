@@ -44,7 +44,7 @@ fn next_sync(history: &RequestHistory, call: &RequestCall, query: &ConversationS
         let Some(ApiResponse::Conversations(list)) = &call.response else { continue };
         for entry in list.iter().filter(|entry| entry.state != ConversationState::Unresolved) {
             entries.entry((&entry.channel_id, entry.channel_type)).or_insert(entry);
-            version = version.max(if entry.state == ConversationState::Listed { entry.version } else { 0 });
+            version = version.max(if entry.state.is_listed() { entry.version } else { 0 });
         }
     }
     let last_seqs =

@@ -117,7 +117,7 @@ pub struct Conversation {
     pub state: ConversationState,
 }
 
-/// The kind of an entry in the response to a [`ConversationSync`]. Only `Listed` entries have messages.
+/// The kind of an entry in the response to a [`ConversationSync`]. Only listed entries have messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ConversationState {
     /// The client shows the conversation.
@@ -127,6 +127,17 @@ pub enum ConversationState {
     Deleted,
     /// The channel is unavailable, so the client keeps what it has.
     Unresolved,
+    /// Like `Listed`, with the user's settings, so that the caller need not read them. Between nodes, this variant
+    /// needs feature level 2.
+    ListedWithSettings(wukong_store::tables::conversations::settings::ConversationSettingsRow),
+}
+
+impl ConversationState {
+    /// Returns whether the client shows the conversation.
+    #[must_use]
+    pub const fn is_listed(self) -> bool {
+        matches!(self, Self::Listed | Self::ListedWithSettings(_))
+    }
 }
 
 /// Lists the channels of all conversations of a user (`POST /conversation/channels`, http-api 7.3).

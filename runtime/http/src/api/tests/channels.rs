@@ -4,8 +4,8 @@ use super::{server, texts};
 use axum::http::StatusCode;
 use serde_json::json;
 use wukong_api::api::{
-    ApiRequest, ApiResponse, ChangeList, Conversation, CursorMove, Disband, Events, ListChange, ListEntry, ListPage,
-    MoveCursor, ReadList, SetChannel, SetUserProfile, SyncByChannels,
+    ApiRequest, ApiResponse, ChangeList, Conversation, ConversationSettingsRow, ConversationState, CursorMove, Disband,
+    Events, ListChange, ListEntry, ListPage, MoveCursor, ReadList, SetChannel, SetUserProfile, SyncByChannels,
 };
 use wukong_api::ids::ChannelKey;
 use wukong_api::store::lists::{ChannelFlags, ListKind};
@@ -178,6 +178,16 @@ fn whitelist_returns_entries_as_objects() {
     let empty = super::server(ApiResponse::List(ListPage { entries: vec![], more: false }));
     assert_eq!(empty.get("/channel/whitelist?channel_id=g&channel_type=2").json(), json!([]));
     assert_eq!(empty.get("/channel/whitelist").code, StatusCode::BAD_REQUEST);
+}
+
+#[test]
+fn sync_reads_no_settings_that_its_entries_include() {
+    let settings = ConversationSettingsRow { position: 7, pinned: true, ..ConversationSettingsRow::default() };
+    let entry = |settings| Conversation { state: ConversationState::ListedWithSettings(settings), ..<_>::default() };
+    let server = server(ApiResponse::Conversations(vec![entry(settings), entry(<_>::default())]));
+    let response = server.post("/conversation/sync", r#"{"uid":"a","msg_count":1}"#).json();
+    assert_eq!((&response[0]["settings"]["pinned"], response[1].get("settings")), (&json!(true), None));
+    assert!(matches!(server.pop_request(), ApiRequest::ConversationSync(_)));
 }
 
 #[test]

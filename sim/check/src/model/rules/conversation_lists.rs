@@ -118,7 +118,7 @@ fn check_synced(
     let is_excluded = query.exclude_types.contains(&key.kind) && client_seq.is_none();
     let client_seq = client_seq.unwrap_or(0);
     let listed = m.conversation(&query.uid, key).filter(|listed| !listed.view.messages.is_empty() && !is_excluded);
-    let known = known_entry(m, key).filter(|known| known.state == ConversationState::Listed);
+    let known = known_entry(m, key).filter(|known| known.state.is_listed());
     match (entry.map(|entry| (entry, entry.state)), listed) {
         (Some((_, ConversationState::Unresolved)), _) => Ok(()),
         (Some((_, ConversationState::Deleted)), listed) => expect("a visible message", false, listed.is_some()),
@@ -168,6 +168,10 @@ impl Rule for ConversationSync {
         ensure(count <= capacity, format_args!("at most {capacity} conversations"))?;
         let newest = entries.iter().filter_map(|entry| entry.recents.first()).filter(|record| !record.is_tombstone());
         ensure(newest.rev().is_sorted_by_key(|record| record.order_key()), format_args!("the newest one first"))?;
+        m.for_each(&Vec::from_iter(entries.iter().take(10)), |entry| {
+            let ConversationState::ListedWithSettings(row) = &entry.state else { return Ok(()) };
+            expect("the settings", Settings::of(row), *m.get((&self.uid, &stored_key(entry))))
+        })?;
         let named = self.last_seqs.iter().filter_map(|(id, kind, _)| resolve(&self.uid, id, *kind).ok());
         let mut omitted = BTreeSet::from_iter(named.filter(|_| self.version > 0));
         omitted.retain(|key| entries.iter().all(|entry| stored_key(entry) != *key));

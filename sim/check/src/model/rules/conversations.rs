@@ -40,7 +40,7 @@ impl Conversation {
 }
 
 impl Settings {
-    fn of(row: &ConversationSettingsRow) -> Self {
+    pub fn of(row: &ConversationSettingsRow) -> Self {
         Self { notify: row.notify, mute_until: row.mute_until, pinned: row.pinned }
     }
 

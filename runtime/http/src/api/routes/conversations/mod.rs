@@ -9,7 +9,7 @@ use super::{ChannelRef, UserParam};
 use crate::api::streaming;
 use axum::http::HeaderValue;
 use axum::response::IntoResponse;
-use settings::settings_of;
+use settings::settings_of_entries;
 use wukong_api::api::{
     ChannelLocator, Conversation, ConversationChannels, ConversationState, ConversationSync, CursorMove, LastMessage,
     MoveCursor, ReadConversationFloor, RequestSpec, SyncByChannels,
@@ -66,8 +66,7 @@ async fn fetch_conversations<R: RequestSpec<Response = Vec<Conversation>>>(
     let is_partial = rows.iter().any(|row| row.state == ConversationState::Unresolved);
     rows.retain(|row| row.state != ConversationState::Unresolved);
     let is_truncated = rows.len() >= limits::CONVERSATIONS_MAX as usize;
-    let channels = rows.iter().map(|row| ChannelKey { id: row.channel_id.clone(), kind: row.channel_type }).collect();
-    let settings = settings_of(api, &uid, channels).await?;
+    let settings = settings_of_entries(api, &uid, &rows).await?;
     let peer_channel_id = has_peer_ids || api.settings.peer_channel_id;
     let items = rows.into_iter().zip(settings).map(move |(mut row, settings)| {
         if has_peer_ids {

@@ -4,8 +4,8 @@ use super::shorten_agent_id;
 use crate::api::routes::messages::updates::parse_cursor;
 use crate::api::routes::prelude::*;
 use wukong_api::api::{
-    ConversationSettingsRow, NotifyLevel, ReadConversationSettings, SetConversationSettings, SettingsPatch,
-    SyncConversationSettings, SyncReadState,
+    Conversation, ConversationSettingsRow, ConversationState, NotifyLevel, ReadConversationSettings,
+    SetConversationSettings, SettingsPatch, SyncConversationSettings, SyncReadState,
 };
 use wukong_api::ids::ChannelKey;
 use wukong_types::conversations::settings::{
@@ -49,7 +49,28 @@ pub async fn settings_of(
         return Ok(Vec::new());
     }
     let rows = call_shard(api, ReadConversationSettings { uid: uid.clone(), channels }).await?;
-    Ok(rows.into_iter().map(|row| (row.position > 0).then(|| settings_json(row))).collect())
+    Ok(rows.into_iter().map(changed_settings).collect())
+}
+
+fn changed_settings(row: ConversationSettingsRow) -> Option<ConversationSettings> {
+    (row.position > 0).then(|| settings_json(row))
+}
+
+/// Like [`settings_of`], for the entries of a sync. Calls no shard if all of them have their settings.
+pub(super) async fn settings_of_entries(
+    api: &Api,
+    uid: &Text,
+    entries: &[Conversation],
+) -> Result<Vec<Option<ConversationSettings>>, HttpError> {
+    let included = entries.iter().map(|entry| match entry.state {
+        ConversationState::ListedWithSettings(row) => Some(changed_settings(row)),
+        _ => None,
+    });
+    if let Some(settings) = included.collect() {
+        return Ok(settings);
+    }
+    let channels = entries.iter().map(|entry| ChannelKey { id: entry.channel_id.clone(), kind: entry.channel_type });
+    settings_of(api, uid, channels.collect()).await
 }
 
 async fn set_conversation_settings(
