@@ -515,6 +515,9 @@ impl Shard {
             match waiter {
                 SlotWaiter::NoWaiter => {}
                 SlotWaiter::Call(call) => self.resume_call(call, CallInput::Applied(outcome)),
+                SlotWaiter::Calls(calls) => {
+                    calls.into_iter().for_each(|call| self.resume_call(call, CallInput::Applied(outcome.clone())));
+                }
                 SlotWaiter::RemoteCall(reply_to) => {
                     ctx.respond(reply_to.shard, ShardResponse::Proposed { call: reply_to.id, outcome: outcome.into() });
                 }

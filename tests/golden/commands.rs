@@ -11,6 +11,7 @@ use wukong_api::store::lists::ObsoleteList;
 use wukong_api::store::rows::Device;
 use wukong_api::tables::Command;
 use wukong_api::tables::channel::ChannelCommand;
+use wukong_api::tables::command_list::{CommandList, ListedCommand};
 use wukong_api::tables::config_entry::ConfigEntry;
 use wukong_api::tables::conversations::settings::PatchSettings;
 use wukong_api::tables::conversations::versions::{StoreStamps, StoreUserStamps};
@@ -64,14 +65,12 @@ fn command(s: &Sampler<'_>) -> Command {
         Sweep { 0: Box::new(build!(s, SweepRows {
             channel, generation, keys: vec![keys::reaction(SlotId(0), 6, 7, "u").slice(2..)], swept: seqs(),
         })) },
-        Receipts { 0: build!(s, AdvanceReceipt {
-            channel, uid, receipt: build!(s, ReceiptRow { read_seq, read_at_ms }),
-        }) },
-        Conversation { 0: build!(s, ChangeConversation {
-            uid, channel, now_ms,
-            op: variants!(s, ConversationOp {
-                Read { 0 }, Rewind { 0 }, Hide { 0 }, Activate {}, MarkUnread { to, last_seq },
-            }),
+        Receipts { 0: advance_receipt(s) },
+        Conversation { 0: change_conversation(s) },
+        CommandList { 0: build!(s, CommandList {
+            commands: vec![variants!(s, ListedCommand {
+                Receipt { 0: advance_receipt(s) }, Conversation { 0: change_conversation(s) },
+            })],
         }) },
         ConversationSettings { 0: build!(s, PatchSettings { uid, channel, patch }) },
         Logout { 0: build!(s, RecordLogout { user, logout: build!(s, Logout { device_flag, at_ms }) }) },
@@ -100,6 +99,19 @@ fn command(s: &Sampler<'_>) -> Command {
             now_ms, ranges: vec![build!(s, NewRange { range: message_range(s), last, may_be_duplicate })],
         }) },
         UserStamps { 0: build!(s, StoreUserStamps { uid, expected, channel, stamps }) },
+    }}
+}
+
+fn advance_receipt(s: &Sampler<'_>) -> AdvanceReceipt {
+    build!(s, AdvanceReceipt { channel, uid, receipt: build!(s, ReceiptRow { read_seq, read_at_ms }) })
+}
+
+fn change_conversation(s: &Sampler<'_>) -> ChangeConversation {
+    build! { s, ChangeConversation {
+        uid, channel, now_ms,
+        op: variants!(s, ConversationOp {
+            Read { 0 }, Rewind { 0 }, Hide { 0 }, Activate {}, MarkUnread { to, last_seq },
+        }),
     }}
 }
 

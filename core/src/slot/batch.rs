@@ -1,7 +1,11 @@
-//! Collects the commands that new channels cause during a turn, and proposes them together at its end.
+//! Collects the commands that new channels and read positions cause during a turn, and proposes them at its end.
 //!
-//! All membership rows of a slot share one entry. Each creation needs its own entry, whose index becomes the channel's
-//! generation. If the slot rejects the proposal, every waiter gets [`Outcome::Stale`].
+//! All membership rows of a slot share one entry, and so do its [`ListedCommand`]s. Each creation needs its own entry,
+//! whose index becomes the channel's generation. If the slot rejects the proposal, every waiter gets
+//! [`Outcome::Stale`].
+//!
+//! A command is proposed in the epoch in which it was collected, or is rejected. To serve in a later epoch, the shard
+//! would need a write, and it emits none before the end of the turn.
 
 use super::group::Proposals;
 use super::slots::SlotPhase;
@@ -10,6 +14,7 @@ use crate::ids::{Address, ChannelKey, SlotId};
 use crate::instrument::Site;
 use crate::router::Router;
 use crate::shard_msg::ChannelRef;
+use crate::tables::command_list::{CommandList, LISTED_COMMANDS_MAX, ListedCommand};
 use crate::tables::users::UserCommand;
 use crate::tables::{Command, Outcome};
 use alloc::vec::Vec;
@@ -22,12 +27,22 @@ pub(super) struct CommandBatch {
     participants: Vec<(Text, ChannelKey)>,
     /// The requesting channel and the user of each item of `participants`.
     requesters: Vec<(Address<ChannelRef>, Text)>,
+    listed: Vec<ListedCommand>,
+    /// The number of the API call that waits for each item of `listed`.
+    calls: Vec<u64>,
 }
 
 impl Slots {
     /// Proposes `command` by the end of the turn. `waiter` always receives an outcome.
     pub fn propose_batched(&mut self, ctx: &mut Router, id: SlotId, command: Command, waiter: SlotWaiter) {
         self.batch_with_capacity(ctx, id).commands.push((command, waiter));
+    }
+
+    /// Proposes `command` by the end of the turn, if possible in a shared entry. `call` always receives an outcome.
+    pub fn propose_listed(&mut self, ctx: &mut Router, id: SlotId, command: ListedCommand, call: u64) {
+        let batch = self.batch_with_capacity(ctx, id);
+        batch.listed.push(command);
+        batch.calls.push(call);
     }
 
     /// Proposes the membership row of `uid` in `channel` by the end of the turn. `reply_to` always receives a response.
@@ -69,7 +84,8 @@ impl Slots {
     /// Returns the batch of slot `id`. A full batch is proposed first.
     fn batch_with_capacity(&mut self, ctx: &mut Router, id: SlotId) -> &mut CommandBatch {
         if let Some(batch) = self.batches.get_mut(&id)
-            && batch.commands.len() + batch.participants.len() >= ctx.config.page_sizes.command_uids as usize
+            && (batch.commands.len() + batch.participants.len() >= ctx.config.page_sizes.command_uids as usize
+                || batch.listed.len() >= LISTED_COMMANDS_MAX)
         {
             let batch = core::mem::take(batch);
             self.propose_batch(ctx, id, batch);
@@ -78,10 +94,16 @@ impl Slots {
     }
 
     fn propose_batch(&mut self, ctx: &mut Router, id: SlotId, batch: CommandBatch) {
-        let CommandBatch { mut commands, participants, requesters } = batch;
+        let CommandBatch { mut commands, participants, requesters, listed, calls } = batch;
         if !participants.is_empty() {
             let command = UserCommand::AddParticipants { participants };
             commands.push((Command::User(command), SlotWaiter::Memberships(requesters)));
+        }
+        if listed.len() > 1 && ctx.feature_level() >= 2 {
+            cover!(ctx, "commands shared an entry");
+            commands.push((Command::CommandList(CommandList { commands: listed }), SlotWaiter::Calls(calls)));
+        } else {
+            commands.extend(listed.into_iter().map(Command::from).zip(calls.into_iter().map(SlotWaiter::Call)));
         }
         let rejected = self.propose_all(ctx, id, commands.into());
         self.outcomes.extend(rejected.into_iter().map(|(_, waiter)| (waiter, Outcome::Stale)));

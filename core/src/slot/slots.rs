@@ -712,8 +712,9 @@ impl Slot {
             if rows.len() < entry.keys.len() {
                 break;
             }
+            let mut listed_outcomes = Vec::new();
             let ApplyResult { outcome, written: puts, applied_change } =
-                entry.command.apply(self.id, entry.index, &rows);
+                entry.command.apply_each(self.id, entry.index, &rows, &mut listed_outcomes);
             if outcome == Outcome::Corrupt {
                 self.phase = SlotPhase::Stopped;
                 break;
@@ -744,9 +745,16 @@ impl Slot {
                     Outcome::Done,
                 ));
             }
-            if entry.waiter != SlotWaiter::NoWaiter {
-                let outcome = super::inject::outcome_for(ctx, self.id, &entry.waiter, outcome);
-                outcomes.push_back((entry.waiter, outcome));
+            let mut report = |(waiter, outcome): (SlotWaiter, Outcome)| {
+                let outcome = super::inject::outcome_for(ctx, self.id, &waiter, outcome);
+                outcomes.push_back((waiter, outcome));
+            };
+            match entry.waiter {
+                SlotWaiter::NoWaiter => {}
+                SlotWaiter::Calls(calls) => {
+                    calls.into_iter().map(SlotWaiter::Call).zip(listed_outcomes).for_each(report)
+                }
+                waiter => report((waiter, outcome)),
             }
         }
         if self.applied > before {

@@ -24,6 +24,8 @@ pub enum SlotWaiter {
     NoWaiter,
     /// An API call on this shard, by call number.
     Call(u64),
+    /// The API call of each command in a `CommandList`. They share an outcome only if the list was not applied.
+    Calls(Vec<u64>),
     /// An API call on another shard.
     RemoteCall(Address<u64>),
     /// A request that another shard sent to this slot's leader, by request number. It waits for a leadership

@@ -302,7 +302,17 @@ impl Command {
     /// nothing is written.
     #[must_use]
     pub fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> ApplyResult {
-        self.try_apply(slot, index, rows).unwrap_or_else(|CorruptRow| ApplyResult::new(Outcome::Corrupt, Vec::new()))
+        self.apply_each(slot, index, rows, &mut Vec::new())
+    }
+
+    /// Like [`Self::apply`]. For a [`Self::CommandList`], also appends the outcome of each command to `outcomes`.
+    #[must_use]
+    pub fn apply_each(&self, slot: SlotId, index: u64, rows: &ReadRows, outcomes: &mut Vec<Outcome>) -> ApplyResult {
+        let result = match self {
+            Self::CommandList(list) => list.apply_each((slot, index), rows, outcomes),
+            _ => self.try_apply(slot, index, rows),
+        };
+        result.unwrap_or_else(|CorruptRow| ApplyResult::new(Outcome::Corrupt, Vec::new()))
     }
 }
 

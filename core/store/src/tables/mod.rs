@@ -11,6 +11,7 @@ pub mod changes;
 pub mod channel;
 pub mod cleanup;
 pub mod command;
+pub mod command_list;
 pub mod config_entry;
 pub mod conversations;
 pub mod files;
@@ -92,6 +93,8 @@ commands! {
     SetTopology(Box<Topology>),
     /// Records the feature levels that the nodes support, or raises the active level.
     Levels(levels::LevelCommand),
+    /// Applies several commands.
+    CommandList(command_list::CommandList),
     /// Advances a read receipt.
     Receipts(receipts::AdvanceReceipt),
     /// Reads, deletes or activates a conversation.

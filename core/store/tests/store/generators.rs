@@ -19,6 +19,7 @@ use wukong_store::roles::Role;
 use wukong_store::rows::Device;
 use wukong_store::tables::Command;
 use wukong_store::tables::channel::ChannelCommand;
+use wukong_store::tables::command_list::{CommandList, ListedCommand};
 use wukong_store::tables::config_entry::ConfigEntry;
 use wukong_store::tables::conversations::settings::{NotifyLevel, PatchSettings, SettingsPatch};
 use wukong_store::tables::conversations::versions::{StoreStamps, StoreUserStamps};
@@ -142,7 +143,12 @@ fn read_state_commands(p: &Parts) -> Vec<Command> {
     let ops = [ConversationOp::Read, ConversationOp::Rewind, ConversationOp::Hide].map(|op| op(read_seq));
     let op = ops.get((choice % 4) as usize).copied().unwrap_or(ConversationOp::Activate);
     let keys = vec![keys::reaction(SlotId(0), generation, seq, &p.uid).slice(2..); 2];
+    let listed = [
+        ListedCommand::Receipt(AdvanceReceipt { channel: channel(), uid: uid(), receipt }),
+        ListedCommand::Conversation(ChangeConversation { uid: uid(), channel: channel(), op, now_ms }),
+    ];
     vec![
+        Command::CommandList(CommandList { commands: [listed.clone(), listed].concat() }),
         Command::Receipts(AdvanceReceipt { channel: channel(), uid: uid(), receipt }),
         Command::ConversationSettings(PatchSettings { uid: uid(), channel: channel(), patch }),
         Command::React(Box::new(SetReaction { channel: channel(), generation, seq, uid: uid(), emoji: uid(), now_ms })),
