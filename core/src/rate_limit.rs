@@ -44,7 +44,7 @@ impl From<UserLimits> for Quota {
     }
 }
 
-/// Four token buckets, each stored as its *refill time*: the time at which the bucket is full again.
+/// Five token buckets, each stored as its *refill time*: the time at which the bucket is full again.
 ///
 /// Each use adds its cost to the refill time. The user is throttled while any refill time is more than `Quota::burst`
 /// in the future.
@@ -55,12 +55,24 @@ pub struct RateLimiter {
     new_chats: Instant,
     /// This bucket throttles no connection. See [`Self::try_add_login`].
     logins: Instant,
+    /// This bucket throttles no connection. See [`Self::try_add_request`].
+    requests: Instant,
 }
 
 impl RateLimiter {
     /// Returns the time at which all buckets are full again.
     pub fn refilled_at(self) -> Instant {
-        self.messages.max(self.bytes).max(self.new_chats).max(self.logins)
+        self.messages.max(self.bytes).max(self.new_chats).max(self.logins).max(self.requests)
+    }
+
+    /// Charges one request of a connection. Returns `false`, and charges nothing, if it exceeds the rate `per_second`.
+    pub fn try_add_request(&mut self, now: Instant, per_second: u32) -> bool {
+        let refilled_at = self.requests.max(now) + Duration::from_secs(1).checked_div(per_second).unwrap_or_default();
+        let is_allowed = refilled_at <= now + limits::USER_REQUEST_BURST;
+        if is_allowed {
+            self.requests = refilled_at;
+        }
+        is_allowed
     }
 
     /// Charges one login. Returns `false`, and charges nothing, if the login exceeds the limit.

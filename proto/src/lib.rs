@@ -29,6 +29,7 @@ pub mod frame;
 pub mod hello;
 pub mod hints;
 pub mod jsonrpc;
+pub mod mark_read;
 pub mod mentions;
 pub mod peer;
 pub mod text;

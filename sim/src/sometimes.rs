@@ -490,6 +490,7 @@ const REQUIRED: &[&str] = &[
     "row redacted",
     "subscription revoked",
     "hint sent as command",
+    "marked as read on a connection",
     "SUB rejected",
     core_counter!(receipts.receipt_notifications),
     "login with replaced token",

@@ -14,7 +14,7 @@ fn next(client: &mut JsonClient) -> Value {
     if document["params"]["header"]["dup"] == true { next(client) } else { document }
 }
 
-fn call(client: &mut JsonClient, method: &str, params: Value) -> Value {
+pub fn call(client: &mut JsonClient, method: &str, params: Value) -> Value {
     client
         .write_text(json!({"method": method, "params": params, "id": 7}).to_string().as_bytes())
         .expect("write failed");

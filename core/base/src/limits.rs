@@ -107,6 +107,8 @@ pub const CONNS_PER_UID: usize = 64;
 pub const LOGIN_RATE_DIVISOR: u64 = 10;
 /// Number of logins that an untrusted user may make at once.
 pub const LOGIN_BURST: u64 = 2 * CONNS_PER_UID as u64;
+/// A user may make the requests that `clientApi.requestsPerUser` allows for this time in one burst.
+pub const USER_REQUEST_BURST: Duration = Duration::from_secs(5);
 /// Maximum number of connections per shard.
 pub const CONNS_MAX: usize = 1_000_000;
 /// Maximum number of unauthenticated connections per shard. Above it, the oldest one is closed.

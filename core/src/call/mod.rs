@@ -44,6 +44,7 @@ use crate::slot::{SlotWaiter, Slots};
 use crate::store::access::Action;
 use crate::store::rows::GenerationRow;
 use crate::system::SystemAccounts;
+use crate::tables::command_list::ListedCommand;
 use crate::tables::{Command, Outcome};
 use crate::time::Instant;
 use crate::user::Users;
@@ -160,6 +161,13 @@ impl CallEnv<'_> {
         self.require_write_capacity()?;
         let accepted = self.slots.propose(self.ctx, slot, command, SlotWaiter::Call(self.call));
         if accepted { Ok(wait::APPLIED) } else { Err(Refusal::Busy) }
+    }
+
+    /// Like [`Self::propose`], but the command waits for the end of the turn, to share its entry with others.
+    pub(crate) fn propose_listed(&mut self, slot: SlotId, command: ListedCommand) -> Result<Pending<Outcome>, Refusal> {
+        self.require_write_capacity()?;
+        self.slots.propose_listed(self.ctx, slot, command, self.call);
+        Ok(wait::APPLIED)
     }
 
     /// Proposes `command` to a slot that another shard may lead.

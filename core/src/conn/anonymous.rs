@@ -158,6 +158,11 @@ impl AnonymousLimiter {
         address.is_some_and(|address| self.login_rate.take(now, address.logins, 1).is_none())
     }
 
+    /// Returns whether the connection `id` has logged in without a token.
+    pub fn contains(&self, id: ConnId) -> bool {
+        self.conns.contains_key(&id)
+    }
+
     /// Counts the connection `id` until [`Self::release`]. Returns `None` instead if it exceeds a limit.
     fn admit(&mut self, now: Instant, id: ConnId, uid: &Text, network: Network) -> Option<()> {
         let key = address_of(network);

@@ -66,6 +66,8 @@ crate::counters! {
     events_sent,
     /// Hints about edits and read positions sent to connections, as events or as commands.
     hints_sent,
+    /// Requests on connections that have marked a conversation as read.
+    reads_marked,
     /// SUB frames received from clients, to subscribe or to unsubscribe.
     subs,
     /// SUBACK frames that rejected a SUB or ended a subscription.

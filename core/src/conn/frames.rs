@@ -22,7 +22,7 @@ use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::string::ToString;
 use bytes::Bytes;
-use wukong_proto::{Connect, Detection, ForeignProtocol, Frame, Protocol, ReasonCode, Send, Text, detect};
+use wukong_proto::{Connect, Detection, ForeignProtocol, Frame, Protocol, ReasonCode, Send, Text, detect, mark_read};
 
 /// Whether the next frame may be handled now.
 enum FrameFlow {
@@ -224,6 +224,9 @@ impl Conns {
             }
             (_, Frame::Disconnect(_)) => self.close(ctx, id, CloseReason::PeerDisconnect),
             (_, Frame::Sub(sub)) => self.on_sub(ctx, id, &sub, &request_id),
+            (_, Frame::Event(event)) if event.kind == *mark_read::REQUEST_TYPE => {
+                self.on_mark_read(ctx, id, &event, &request_id);
+            }
             (_, Frame::Event(event)) => {
                 self.charge_frame(ctx, id, bytes);
                 self.on_client_event(ctx, id, &event, &request_id);

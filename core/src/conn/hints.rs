@@ -1,5 +1,6 @@
 //! The opt-in of a connection to *hints*, and their delivery (wire-protocol 8.8).
 
+use super::mark_read::offered_rate;
 use super::wire::WireFormat;
 use super::{Conns, crypto};
 use crate::ids::channel::{base_id, peer};
@@ -7,6 +8,7 @@ use crate::ids::{ChannelKey, ConnId, kind};
 use crate::router::Router;
 use crate::shard_msg::HintContent;
 use wukong_proto::hints::{HINT_MESSAGE_ID, HintTopic};
+use wukong_proto::mark_read::READY_DATA;
 use wukong_proto::{Event, Flags, Recv, Text};
 
 impl Conns {
@@ -16,7 +18,10 @@ impl Conns {
     pub(super) fn on_client_event(&mut self, ctx: &mut Router, id: ConnId, event: &Event, request_id: &Text) {
         if let Some(((topic, enabled), conn)) = HintTopic::parse_enable(event).zip(self.map.get_mut(&id)) {
             conn.hint_topics[topic as usize] = Some(enabled);
-            let ready = Event { timestamp: ctx.now.wall.0 as i64, ..topic.ready_event(enabled) };
+            let mut ready = Event { timestamp: ctx.now.wall.0 as i64, ..topic.ready_event(enabled) };
+            if enabled && topic == HintTopic::ReadReceipts && offered_rate(ctx).is_some() {
+                ready.data = READY_DATA.into();
+            }
             self.put_event(ctx, id, &ready);
         } else {
             ctx.counters.conn.frames_ignored += 1;

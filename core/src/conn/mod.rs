@@ -20,6 +20,7 @@ mod hints;
 pub mod id_allocator;
 mod lagging;
 pub mod limits;
+mod mark_read;
 pub mod output_buffer;
 mod presence;
 mod rate_limit;
@@ -253,6 +254,7 @@ pub struct Conns {
     fragmented: UnauthenticatedConns,
     refused: RefusedConns,
     pings: PingCounts,
+    reads: mark_read::PendingReads,
     lagging_count: usize,
     retries: RetryScheduler,
     presence: OwnerPresence,
@@ -289,6 +291,7 @@ impl Conns {
             fragmented: UnauthenticatedConns::default(),
             refused: RefusedConns::default(),
             pings: PingCounts::default(),
+            reads: mark_read::PendingReads::default(),
             lagging_count: 0,
             retries: RetryScheduler::default(),
             presence: OwnerPresence::new(ctx),

@@ -17,7 +17,7 @@ use crate::shard_msg::Notification;
 use crate::time::Instant;
 use alloc::boxed::Box;
 use core::time::Duration;
-use wukong_proto::{Frame, Send, Text};
+use wukong_proto::{Frame, Send, Text, mark_read};
 
 /// The state of a throttled connection.
 #[derive(Clone, Copy, Debug)]
@@ -111,6 +111,7 @@ impl Conns {
         let encoded_payload_max = match frame {
             Frame::Send(send) => 2 * send.payload.len(),
             Frame::RecvAck(_) | Frame::Sub(_) => 0,
+            Frame::Event(event) if event.kind == *mark_read::REQUEST_TYPE => 0,
             _ => return,
         };
         if let Some(padding) = bytes.checked_sub(encoded_payload_max + limits::FRAME_OVERHEAD_FREE) {

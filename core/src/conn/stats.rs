@@ -49,7 +49,7 @@ impl Conns {
 
     /// Returns labeled counts of the work in flight for connections. All of them are zero when the shard is idle.
     #[expect(clippy::disallowed_methods, reason = "the sums do not depend on the iteration order")]
-    pub fn in_flight(&self) -> [(&'static str, usize); 10] {
+    pub fn in_flight(&self) -> [(&'static str, usize); 11] {
         let sum_by = |f: fn(&Conn) -> usize| self.map.values().map(|c| f(c)).sum::<usize>();
         [
             ("SENDs without SENDACK", sum_by(|c| c.pending_ack_count)),
@@ -61,6 +61,7 @@ impl Conns {
             ),
             ("RECVs without RECVACK", sum_by(|c| c.unacked.count())),
             ("bytes of unacknowledged RECVs", self.retries.bytes),
+            ("requests to mark as read", self.reads.len()),
             ("lagging connections", self.lagging_count),
             ("logins waiting for a leader", self.presence.pending_login_count()),
             ("unauthenticated connections", self.unauthenticated.len() + self.refused.len()),

@@ -213,7 +213,14 @@ impl Conns {
     }
 
     /// Queues a JSON-RPC error response and returns its length in bytes. `code` is a reason code, or 0 if none applies.
-    fn put_error(&mut self, ctx: &mut Router, id: ConnId, request_id: &Text, code: i64, message: &dyn Display) -> u64 {
+    pub(super) fn put_error(
+        &mut self,
+        ctx: &mut Router,
+        id: ConnId,
+        request_id: &Text,
+        code: i64,
+        message: &dyn Display,
+    ) -> u64 {
         self.put(ctx, id, |out| jsonrpc::put_error(request_id, code, message, out))
     }
 

@@ -331,6 +331,9 @@ impl Shard {
             ShardResponse::Online { call, devices } => self.resume_call(call, CallInput::Online(devices)),
             ShardResponse::Unchanged { call, ids } => self.resume_call(call, CallInput::Unchanged(ids)),
             ShardResponse::Event { call, result } => self.resume_call(call, CallInput::Event(result)),
+            ShardResponse::Call { call, response } if call.is_conn_request() => {
+                conns.on_call_response(ctx, call, *response)
+            }
             ShardResponse::Call { call, response } => {
                 ctx.push_output(Output::ApiResponse { call, response: *response })
             }

@@ -84,10 +84,19 @@ impl Users {
 
     /// Charges a user for adding `count` members to a group, and returns whether that is within the limit.
     pub fn try_charge_invitations(&mut self, ctx: &Router, uid: &Text, count: u8) -> bool {
-        let index = self.get_or_insert(uid);
         let quota = self.limiter_cache.quota;
+        self.try_charge(ctx, uid, |limiter| limiter.try_add_new_chats(ctx.now.mono, quota, count))
+    }
+
+    /// Charges a user for a request of a connection, and returns whether that is within the rate `per_second`.
+    pub fn try_charge_request(&mut self, ctx: &Router, uid: &Text, per_second: u32) -> bool {
+        self.try_charge(ctx, uid, |limiter| limiter.try_add_request(ctx.now.mono, per_second))
+    }
+
+    fn try_charge(&mut self, ctx: &Router, uid: &Text, try_add: impl FnOnce(&mut RateLimiter) -> bool) -> bool {
+        let index = self.get_or_insert(uid);
         self.limiter_cache.last_charge_at = ctx.now.mono;
-        let is_allowed = self.slab[index as usize].limiter.try_add_new_chats(ctx.now.mono, quota, count);
+        let is_allowed = try_add(&mut self.slab[index as usize].limiter);
         self.remove_if_unused(index);
         is_allowed
     }

@@ -33,6 +33,7 @@ mod list_order;
 mod list_replacement;
 mod logins;
 mod many_conversations;
+mod mark_read;
 mod new_channels;
 mod noisy_neighbor;
 mod notifications;

@@ -75,7 +75,7 @@ pub fn row_count(n: &Node, table: u8) -> usize {
     n.disk.0.keys().filter(|(family, key)| *family == Family::Meta && key[2] == table).count()
 }
 
-fn mark(uid: &str, (id, channel_type): Chat<'_>, seq: u64) -> MarkRead {
+pub fn mark(uid: &str, (id, channel_type): Chat<'_>, seq: u64) -> MarkRead {
     MarkRead { uid: uid.into(), channel_id: id.into(), channel_type, seq }
 }
 
@@ -85,7 +85,7 @@ fn query(uid: &str, (id, channel_type): Chat<'_>, seq: u64) -> ReadReceipts {
 }
 
 /// Returns the readers as `uid:read_seq`, from pages of two readers.
-fn readers(n: &mut Node, uid: &str, chat: Chat<'_>, seq: u64) -> String {
+pub fn readers(n: &mut Node, uid: &str, chat: Chat<'_>, seq: u64) -> String {
     let (mut readers, mut count, mut position) = (Vec::new(), 0, Some(Text::EMPTY));
     while let Some(after) = position {
         let page = n.request(ReadReceipts { after, limit: 2, ..query(uid, chat, seq) });
@@ -98,14 +98,14 @@ fn readers(n: &mut Node, uid: &str, chat: Chat<'_>, seq: u64) -> String {
 }
 
 /// Logs in and enables the notifications.
-fn listen(n: &mut Node, conn: u64, uid: &str) {
+pub fn listen(n: &mut Node, conn: u64, uid: &str) {
     n.log_in(0, conn, uid);
     let mut frame = BytesMut::new();
     wukong_proto::encode(&Frame::Event(HintTopic::ReadReceipts.enable_event(true)), 5, &mut frame).unwrap();
     n.send_bytes(conn, &frame);
 }
 
-fn take_hints(n: &mut Node, conn: u64) -> Vec<Hint> {
+pub fn take_hints(n: &mut Node, conn: u64) -> Vec<Hint> {
     let parse = |frame| if let Frame::Event(event) = frame { Hint::parse(&event) } else { None };
     n.take_frames(conn).into_iter().filter_map(parse).map(|(_, _, hint)| hint).collect()
 }

@@ -7,6 +7,7 @@ use super::fields::{InvalidValue, RawField, read_fields};
 use super::{Document, ErrorKind, RequestError};
 use crate::codes::ReasonCode;
 use crate::frame::{Connect, Disconnect, Event, Frame, RecvAck, Send, Sub};
+use crate::mark_read;
 use crate::text::Text;
 
 /// The maximum length of a request ID, in bytes of raw JSON.
@@ -59,7 +60,7 @@ pub(super) fn read_id(id: RawField<'_>) -> Result<Text, ErrorKind> {
 /// `false` for a notification.
 fn read_frame(method: &str, params: RawField<'_>, is_request: bool) -> Result<Option<Frame>, ErrorKind> {
     Ok(Some(match (method, is_request) {
-        ("connect" | "send" | "subscribe" | "unsubscribe", false) => return Err(ErrorKind::NoId),
+        ("connect" | "send" | "subscribe" | "unsubscribe" | "markRead", false) => return Err(ErrorKind::NoId),
         ("connect", true) => Frame::Connect(connect(params)?),
         ("send", true) => Frame::Send(send(params)?),
         ("recvack", _) => match recv_ack(params)? {
@@ -69,6 +70,10 @@ fn read_frame(method: &str, params: RawField<'_>, is_request: bool) -> Result<Op
         ("subscribe", true) => Frame::Sub(sub(params, Sub::SUBSCRIBE)?),
         ("unsubscribe", true) => Frame::Sub(sub(params, Sub::UNSUBSCRIBE)?),
         ("event", _) => Frame::Event(event(params)?),
+        ("markRead", true) => {
+            let data = params.slice(params.json.ok_or(ErrorKind::Param("params"))?).into_bytes();
+            Frame::Event(Event { kind: Text::from_static(mark_read::REQUEST_TYPE), data, ..Event::default() })
+        }
         ("ping", true) => Frame::Ping,
         ("disconnect", _) => Frame::Disconnect(disconnect(params)),
         // Any other notification is ignored, because it has no ID for an error response.

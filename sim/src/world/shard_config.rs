@@ -53,6 +53,11 @@ impl<M: SimStateMachine> World<M> {
             slots: node.slots,
             token_auth: node.token_auth,
             read_receipts: self.scenario.requests.is_enabled(),
+            conn_reads_per_second: self
+                .scenario
+                .requests
+                .is_enabled()
+                .then_some([0, 2, 20][self.scenario.seed as usize % 3]),
             hint_commands: self.scenario.requests.is_enabled() && self.scenario.seed % 2 == 1,
             jwt_login: node.token_auth,
             prune_delay: (self.scenario.retention.channels > 0)

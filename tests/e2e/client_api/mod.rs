@@ -5,6 +5,7 @@ mod files;
 mod groups;
 mod hostile_users;
 mod limits;
+mod mark_read;
 mod matrix;
 mod mobile;
 mod notifications;

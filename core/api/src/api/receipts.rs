@@ -7,8 +7,8 @@ use crate::limits;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use wukong_base::error::{ErrorCode, Refusal};
-use wukong_base::ids::ChannelKey;
 use wukong_base::ids::channel::CMD_SUFFIX;
+use wukong_base::ids::{ChannelKey, access};
 use wukong_proto::Text;
 
 /// Advances a user's read cursor and receipt (`POST /conversations/read`, http-api 7.8).
@@ -31,9 +31,37 @@ impl Validate for MarkRead {
     }
 }
 
+/// A [`MarkRead`] that the user has sent, through the client API or a connection.
+///
+/// A user can invent any number of channels that need no membership, such as direct chats. The request therefore
+/// changes nothing if such a channel has never had a message. It fails with [`ErrorCode::ChannelNotAccessible`] for a
+/// channel that is closed to users (http-api 22).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MarkReadAsUser {
+    /// The request.
+    pub read: MarkRead,
+    /// The rate above which the user's requests fail with `RATE_LIMIT`. With 0, this request is not counted.
+    pub requests_per_second: u32,
+}
+
+impl MarkReadAsUser {
+    /// Returns the channel in stored form.
+    ///
+    /// # Errors
+    /// Fails if the channel is invalid, or closed to the user in any state.
+    pub fn resolve(&self) -> Result<ChannelKey, Refusal> {
+        access::resolve_own(&self.read.uid, &self.read.channel_id, self.read.channel_type)
+    }
+}
+
+impl Validate for MarkReadAsUser {
+    fn check(&self) -> CheckResult {
+        self.resolve().and_then(|_| self.read.check())
+    }
+}
+
 /// Advances a user's receipt, and notifies the users whose messages were read. This is the part of [`MarkRead`] that
-/// runs in the channel's slot. The response is the seq up to which the user has now read the channel, or `None` if the
-/// user has no access to it.
+/// runs in the channel's slot. The response is the channel's last seq, or `None` if the user has no access to it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordReceipt {
     /// The user who has read the messages.

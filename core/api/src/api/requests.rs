@@ -191,6 +191,7 @@ requests! { self:
         read_slot(first_user(&self.entries, |entry| &entry.uid), self.entries.len() * 3 * PAYLOAD_MAX), level 2;
     CountBadges -> Vec<Option<UnreadTotal>> = read_slot(first_user(&self.uids, |uid| uid), CALL_READS_BYTES), level 2;
     FinishNotifications -> () = removal(first_user(&self.attempts, |attempt| &attempt.entry.uid)), level 2;
+    MarkReadAsUser(Box<MarkReadAsUser>) -> () = write(Key(&self.read.uid)), level 2;
 }
 
 /// Returns the slot of the user of the first item.

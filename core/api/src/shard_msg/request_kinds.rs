@@ -178,7 +178,7 @@ request_kinds! {
             reads_slot: subcall.request.properties().reads_slot,
             min_level: 2,
             // Other requests rely on the order in which the leader starts forwarded calls.
-            is_valid: matches!(subcall.request, ApiRequest::RecordReceipt(_)),
+            is_valid: matches!(subcall.request, ApiRequest::RecordReceipt(_) | ApiRequest::ReadChannel(_)),
         }
         Self::Event(job) => {
             reply_to: job.reply_to,

@@ -3,7 +3,7 @@
 
 use super::channel::{self, SYSTEM_UID};
 use super::{ChannelKey, channel_type, kind};
-use crate::error::IdError;
+use crate::error::{ErrorCode, IdError, Refusal};
 use wukong_proto::Actor;
 
 /// Returns `true` if a request with this uid is made by the backend itself and not on behalf of a user.
@@ -46,6 +46,27 @@ pub fn resolve(uid: &str, id: &str, kind: u8) -> Result<ChannelKey, IdError> {
         return Err(IdError::ForeignChannel);
     }
     Ok(key)
+}
+
+/// Like [`resolve`], for a request that the user has sent without the backend.
+///
+/// # Errors
+///
+/// Fails with [`ErrorCode::ChannelNotAccessible`] for a two-party channel of other users, and for a command channel,
+/// whose history has commands from before the user joined.
+pub fn resolve_own(uid: &str, id: &str, kind: u8) -> Result<ChannelKey, Refusal> {
+    match resolve(uid, id, kind) {
+        Ok(key) if !key.id.ends_with(channel::CMD_SUFFIX) => Ok(key),
+        Ok(_) | Err(IdError::ForeignChannel) => Err(ErrorCode::ChannelNotAccessible.into()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Returns whether the channel is closed to the requests of users until it is created. Before that, only the backend
+/// knows who belongs to it.
+#[must_use]
+pub fn needs_record(key: &ChannelKey) -> bool {
+    !kind::is_two_party(key.kind) && key.kind != channel_type::INFO && kind::visitor(key).is_none()
 }
 
 #[cfg(test)]

@@ -193,6 +193,23 @@ pub struct ChannelKey {
     pub kind: u8,
 }
 
+impl CallId {
+    /// Marks the id of a call that a shard makes itself. The runtime's ids never reach this bit.
+    const CONN_BIT: u64 = 1 << 63;
+
+    /// Returns the id of the call that a shard makes for the request `number` of its connections.
+    #[must_use]
+    pub const fn for_conn_request(number: u64) -> Self {
+        Self(number | Self::CONN_BIT)
+    }
+
+    /// Returns whether this id was created by [`Self::for_conn_request`].
+    #[must_use]
+    pub const fn is_conn_request(self) -> bool {
+        self.0 & Self::CONN_BIT != 0
+    }
+}
+
 impl ConnId {
     /// Marks an id that represents an API call instead of a connection.
     const CALL_BIT: u64 = 1 << 63;

@@ -31,10 +31,11 @@ fn is_row_sufficient(record: &ChannelRecord) -> bool {
 impl Channels {
     /// Starts the authorization of `job`, with the channel's record from its summary if possible.
     pub(super) fn check_access(&mut self, ctx: &mut Router, slots: &mut Slots, job: Box<ReadJob>) {
-        match self.summarized_record(ctx, slots, &job.channel) {
-            Some(record) => {
-                self.decide_access(ctx, slots, job, AccessRows { record: Some(record), entries: Vec::new() })
-            }
+        // A receipt usually follows a message, which has removed the summary but has loaded the channel.
+        let active = job.skips_confirmation.then(|| self.find(&job.channel)).flatten();
+        let cached = active.and_then(|channel| channel.write.policy().record()).map(Option::<&ChannelRecord>::cloned);
+        match cached.or_else(|| self.summarized_record(ctx, slots, &job.channel).map(Some)) {
+            Some(record) => self.decide_access(ctx, slots, job, AccessRows { record, entries: Vec::new() }),
             None => self.load_access_rows(ctx, slots, job, ListGenerations::default()),
         }
     }

@@ -6,6 +6,7 @@ use crate::call::{CallEnv, Execute, StepResult, resolve_channel, respond};
 use crate::ids::{ChannelKey, channel};
 use crate::shard_msg::ReadKind;
 use crate::tables::Command;
+use crate::tables::command_list::ListedCommand;
 use crate::tables::conversations::{ChangeConversation, ConversationOp};
 use crate::tables::users::UserCommand;
 
@@ -20,7 +21,7 @@ impl Execute for ActivateConversation {
             let slot = env.slot_of(&self.uid);
             let now_ms = env.ctx.now.wall.0;
             let command = ChangeConversation { uid: self.uid, channel, op: ConversationOp::Activate, now_ms };
-            env.propose(slot, Command::Conversation(command))?.then_respond(())
+            env.propose_listed(slot, ListedCommand::Conversation(command))?.then_respond(())
         })
     }
 }

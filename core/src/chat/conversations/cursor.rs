@@ -4,18 +4,19 @@
 //! Each call moves a *cursor*, which is a seq (message sequence number) stored per user and channel. The first two
 //! calls move the read cursor. Deleting a conversation moves the seq up to which messages are hidden from the user.
 
-use crate::api::{CursorMove, MarkRead, MoveCursor, RecordReceipt};
+use crate::api::{CursorMove, MarkRead, MarkReadAsUser, MoveCursor, ReadChannel, RecordReceipt};
 use crate::call::step::Pending;
 use crate::call::{CallEnv, Execute, StepResult, invalid_channel, resolve_channel, respond};
 use crate::chat::receipts::{on_cursor_moved, record_receipt, records_receipts};
-use crate::error::Refusal;
-use crate::ids::{ChannelKey, channel};
+use crate::error::{ErrorCode, Refusal};
+use crate::ids::{ChannelKey, access, channel};
 use crate::shard_msg::{ReadKind, ReadResponse};
 use crate::store::access::Action;
+use crate::tables::Outcome;
+use crate::tables::command_list::ListedCommand;
 use crate::tables::conversations::{ChangeConversation, ConversationOp};
-use crate::tables::{Command, Outcome};
 use alloc::boxed::Box;
-use wukong_proto::Text;
+use wukong_proto::{ReasonCode, Text};
 
 /// Starts a read of `channel` that also shows whether `uid` may have a conversation for it.
 pub(super) fn read_conversation(
@@ -34,7 +35,18 @@ pub(super) fn read_conversation(
 impl Execute for MarkRead {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let channel = resolve_channel(&self.uid, &self.channel_id, self.channel_type)?;
-        move_cursor(env, self.uid, channel, CursorMove::Clear, self.seq)
+        CursorCall { uid: self.uid, channel, is_from_user: false }.mark_read(env, self.seq)
+    }
+}
+
+impl Execute for MarkReadAsUser {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
+        let channel = self.resolve()?;
+        let Self { read: MarkRead { uid, seq, .. }, requests_per_second } = self;
+        if requests_per_second > 0 && !env.users.try_charge_request(env.ctx, &uid, requests_per_second) {
+            return Err(Refusal::Reason(ReasonCode::RATE_LIMIT));
+        }
+        CursorCall { uid, channel, is_from_user: true }.mark_read(env, seq)
     }
 }
 
@@ -42,59 +54,82 @@ impl Execute for MoveCursor {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let Self { uid, channel_id, channel_type, to } = self;
         let channel = resolve_channel(&uid, &channel_id, channel_type)?;
-        move_cursor(env, uid, channel, to, u64::MAX)
+        CursorCall { uid, channel, is_from_user: false }.move_cursor(env, to, u64::MAX)
     }
 }
 
-/// Computes the new position from the channel's last seq, and proposes it to the user's slot. `seq_max` is the highest
-/// seq that [`CursorMove::Clear`] marks as read.
-fn move_cursor(env: &mut CallEnv<'_>, uid: Text, channel: ChannelKey, to: CursorMove, seq_max: u64) -> StepResult {
-    if to == CursorMove::Clear && records_receipts(env, &channel) {
-        return read_with_receipt(env, RecordReceipt { uid, channel, seq: seq_max });
+/// A call that moves a cursor of one conversation.
+#[derive(Clone, Debug)]
+struct CursorCall {
+    uid: Text,
+    channel: ChannelKey,
+    /// Whether the rules of [`MarkReadAsUser`] apply.
+    is_from_user: bool,
+}
+
+impl CursorCall {
+    fn mark_read(self, env: &mut CallEnv<'_>, seq: u64) -> StepResult {
+        self.move_cursor(env, CursorMove::Clear, seq)
     }
-    let kind = if let CursorMove::Unread(count) = to { ReadKind::Unread { count } } else { ReadKind::END };
-    read_conversation(env, &uid, &channel, kind)?.then(move |env, response| {
-        // Applications mark any open chat as read, even one that the user has just left, so this is not an error.
-        if response.is_outsider() {
+
+    /// Computes the new position from the channel's last seq, and proposes it to the user's slot. `seq_max` is the
+    /// highest seq that [`CursorMove::Clear`] marks as read.
+    fn move_cursor(self, env: &mut CallEnv<'_>, to: CursorMove, seq_max: u64) -> StepResult {
+        if to == CursorMove::Clear && records_receipts(env, &self.channel) {
+            return self.read_with_receipt(env, seq_max);
+        }
+        let kind = if let CursorMove::Unread(count) = to { ReadKind::Unread { count } } else { ReadKind::END };
+        read_conversation(env, &self.uid, &self.channel, kind)?.then(move |env, response| {
+            let last_seq = (!response.is_outsider()).then_some(response.last);
+            let Some(last_seq) = last_seq.filter(|seq| self.may_create_row(*seq)) else { return self.skip(env) };
+            let op = match to {
+                CursorMove::Clear => ConversationOp::Read(last_seq.min(seq_max)),
+                CursorMove::Unread(0) => ConversationOp::Rewind(last_seq),
+                CursorMove::Unread(n) => {
+                    // The cursor also moves back past the messages that do not count as unread.
+                    let to = last_seq.saturating_sub(n).saturating_sub(response.hidden);
+                    ConversationOp::MarkUnread { to, last_seq }
+                }
+                CursorMove::Delete => ConversationOp::Hide(last_seq),
+                CursorMove::ReadTo(seq) => ConversationOp::Rewind(seq.min(last_seq)),
+                CursorMove::DeleteTo(seq) => ConversationOp::Hide(seq.min(last_seq)),
+            };
+            self.propose(env, op)?.then(move |env, _| on_cursor_moved(env, self.uid, self.channel, last_seq))
+        })
+    }
+
+    /// Stores the receipt in the channel's slot, which also checks the access and the seq, and then moves the cursor.
+    fn read_with_receipt(self, env: &mut CallEnv<'_>, seq: u64) -> StepResult {
+        env.require_write_capacity()?;
+        let receipt = RecordReceipt { uid: self.uid.clone(), channel: self.channel.clone(), seq };
+        record_receipt(env, receipt, move |env, last_seq: Option<u64>| {
+            let Some(last_seq) = last_seq.filter(|seq| self.may_create_row(*seq)) else { return self.skip(env) };
+            // The receipt is already stored, so a failure must not claim that nothing has changed.
+            let moved = self.propose(env, ConversationOp::Read(last_seq.min(seq))).map_err(|_| Refusal::Timeout)?;
+            moved.then_result(move |env, outcome| {
+                outcome.map_err(|_| Refusal::Timeout)?;
+                on_cursor_moved(env, self.uid, self.channel, last_seq)
+            })
+        })
+    }
+
+    fn may_create_row(&self, last_seq: u64) -> bool {
+        !self.is_from_user || last_seq > 0 || !access::has_conversation(&self.uid, &self.channel, 0)
+    }
+
+    /// Ends a call that changes nothing. Applications mark any open chat as read, even one that the user has just left,
+    /// so this is an error only if the channel is closed to users.
+    fn skip(self, env: &mut CallEnv<'_>) -> StepResult {
+        if !self.is_from_user || !access::needs_record(&self.channel) {
             return respond(());
         }
-        let last_seq = response.last;
-        let op = match to {
-            CursorMove::Clear => ConversationOp::Read(last_seq.min(seq_max)),
-            CursorMove::Unread(0) => ConversationOp::Rewind(last_seq),
-            CursorMove::Unread(n) => {
-                // The cursor also moves back past the messages that do not count as unread.
-                ConversationOp::MarkUnread { to: last_seq.saturating_sub(n).saturating_sub(response.hidden), last_seq }
-            }
-            CursorMove::Delete => ConversationOp::Hide(last_seq),
-            CursorMove::ReadTo(seq) => ConversationOp::Rewind(seq.min(last_seq)),
-            CursorMove::DeleteTo(seq) => ConversationOp::Hide(seq.min(last_seq)),
-        };
-        propose_move(env, &uid, &channel, op)?.then(move |env, _| on_cursor_moved(env, uid, channel))
-    })
-}
+        let record = env.call_at_leader(env.slot_of(&self.channel.id), ReadChannel { channel: self.channel });
+        record.then(|_, record| record.map_or(Err(ErrorCode::ChannelNotAccessible.into()), |_| respond(())))
+    }
 
-/// Stores the receipt in the channel's slot, which also checks the access and the seq, and then moves the read cursor.
-fn read_with_receipt(env: &mut CallEnv<'_>, receipt: RecordReceipt) -> StepResult {
-    env.require_write_capacity()?;
-    let RecordReceipt { uid, channel, .. } = receipt.clone();
-    record_receipt(env, receipt, move |env, read_seq: Option<u64>| {
-        let Some(read_seq) = read_seq else { return respond(()) };
-        // The receipt is already stored, so a failure must not claim that nothing has changed.
-        let moved = propose_move(env, &uid, &channel, ConversationOp::Read(read_seq)).map_err(|_| Refusal::Timeout)?;
-        moved.then_result(move |env, outcome| {
-            outcome.map_err(|_| Refusal::Timeout)?;
-            on_cursor_moved(env, uid, channel)
-        })
-    })
-}
-
-fn propose_move(
-    env: &mut CallEnv<'_>,
-    uid: &Text,
-    channel: &ChannelKey,
-    op: ConversationOp,
-) -> Result<Pending<Outcome>, Refusal> {
-    let command = ChangeConversation { uid: uid.clone(), channel: channel.clone(), op, now_ms: env.ctx.now.wall.0 };
-    env.propose(env.slot_of(uid), Command::Conversation(command))
+    fn propose(&self, env: &mut CallEnv<'_>, op: ConversationOp) -> Result<Pending<Outcome>, Refusal> {
+        let now_ms = env.ctx.now.wall.0;
+        let command = ChangeConversation { uid: self.uid.clone(), channel: self.channel.clone(), op, now_ms };
+        env.propose_listed(env.slot_of(&self.uid), ListedCommand::Conversation(command))
+    }
 }

@@ -5,6 +5,8 @@
 //! 1. The channel's leader checks the access, stores the receipt, and notifies the users whose messages were read
 //!    (`notify.rs`). The commit of the receipt proves its leadership, so its reads need no confirmation.
 //! 2. The leader of the user's slot moves the cursor, and tells the user's own devices.
+//!
+//! The commands of one turn share an entry per slot (`slot/batch.rs`).
 
 mod limits;
 mod notify;
@@ -17,14 +19,14 @@ use crate::call::{CallEnv, Execute, StepResult, respond, wait};
 use crate::channel::hint_users;
 use crate::error::{Refusal, StoreFault};
 use crate::ids::{ChannelKey, Epoch, channel, channel_type, kind};
-use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
+use crate::shard_msg::{ReadJob, ReadKind};
 use crate::slot::SlotWaiter;
 use crate::store::access::Action;
 use crate::store::keys::table;
 use crate::store::rows::Membership;
+use crate::tables::Outcome;
+use crate::tables::command_list::ListedCommand;
 use crate::tables::receipts::{AdvanceReceipt, ReceiptRow};
-use crate::tables::{Command, Outcome};
-use alloc::vec::Vec;
 use core::slice;
 use wukong_proto::Text;
 use wukong_proto::hints::Hint;
@@ -68,7 +70,7 @@ pub(super) fn record_receipt(
 impl Execute for RecordReceipt {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let epoch = env.slots.leader_epoch(env.slot_of(&self.channel.id)).ok_or(Refusal::Busy)?;
-        advance_receipt(env, self, Some(epoch), |_, read_seq: Option<u64>| respond(read_seq))
+        advance_receipt(env, self, Some(epoch), |_, last_seq: Option<u64>| respond(last_seq))
     }
 }
 
@@ -88,29 +90,32 @@ fn advance_receipt(
     let job = env.user_job(Action::KeepConversation, 0, channel.clone(), &uid, ReadKind::END);
     env.read(ReadJob { skips_confirmation: is_leader, ..job }).then(move |env, read| {
         require_epoch(env)?;
-        let read_seq = (!read.is_outsider()).then(|| read.last.min(seq));
+        let last_seq = (!read.is_outsider()).then_some(read.last);
+        let read_seq = last_seq.map(|last_seq| last_seq.min(seq));
         let Some(receipt_seq) = read_seq.filter(|seq| *seq > 0 && records_receipts(env, &channel)) else {
             if !is_leader {
-                return next(env, read_seq);
+                return next(env, last_seq);
             }
             env.slots.confirm(slot, SlotWaiter::Call(env.call));
-            return wait::APPLIED.then(move |env, _| require_epoch(env).and_then(|()| next(env, read_seq)));
+            return wait::APPLIED.then(move |env, _| require_epoch(env).and_then(|()| next(env, last_seq)));
         };
         let receipt = ReceiptRow { read_seq: receipt_seq, read_at_ms: env.ctx.now.wall.0 };
-        let command = Command::Receipts(AdvanceReceipt { channel: channel.clone(), uid: uid.clone(), receipt });
-        let applied = if is_leader { env.propose(slot, command)? } else { env.propose_at_leader(slot, command) };
+        let command = ListedCommand::Receipt(AdvanceReceipt { channel: channel.clone(), uid: uid.clone(), receipt });
+        let applied =
+            if is_leader { env.propose_listed(slot, command)? } else { env.propose_at_leader(slot, command.into()) };
         applied.then(move |env, outcome| {
             env.ctx.counters.receipts.receipts_recorded += 1;
             if let Outcome::ReadSeqs(seqs) = outcome {
                 env.spawn(move |env, ()| notify::ReadMessages { reader: uid, channel, is_leader }.notify(env, *seqs));
             }
-            next(env, read_seq)
+            next(env, last_seq)
         })
     })
 }
 
 /// Tells the user's own devices about an applied move of a cursor, and ends the call. This shard leads the user's slot.
-pub(super) fn on_cursor_moved(env: &mut CallEnv<'_>, uid: Text, channel: ChannelKey) -> StepResult {
+/// `last_seq` is the end of the channel that the call has read.
+pub(super) fn on_cursor_moved(env: &mut CallEnv<'_>, uid: Text, channel: ChannelKey, last_seq: u64) -> StepResult {
     let slot = env.slot_of(&uid);
     if env.users.is_synced(slot) && env.users.online_devices(slice::from_ref(&uid)).is_empty() {
         return respond(());
@@ -124,22 +129,25 @@ pub(super) fn on_cursor_moved(env: &mut CallEnv<'_>, uid: Text, channel: Channel
         if !env.ctx.config.hint_commands {
             return respond(());
         }
+        if read_seq >= last_seq && membership.marked_seq == 0 {
+            // A message that has arrived since the read is not counted, like one that overtakes the hint.
+            hint_badge(env, (&uid, &channel), &membership, last_seq, 0);
+            return respond(());
+        }
         let kind = count_read(env, &membership, membership.deleted_to + 1);
         env.read(env.user_job(Action::Read, 0, channel.clone(), &uid, kind)).then_result(move |env, read| {
-            for hint in read.iter().flat_map(|read| badge_hints(&uid, &membership, read)) {
-                hint_users(env.ctx, &channel, slice::from_ref(&uid), &hint);
+            if let Some(read) = read.ok().filter(|read| !read.is_outsider()) {
+                hint_badge(env, (&uid, &channel), &membership, read.last, unread_count(&uid, &membership, &read));
             }
             respond(())
         })
     })
 }
 
-/// Returns the hints for the SDKs that store an unread count instead of a read position.
-fn badge_hints(uid: &Text, membership: &Membership, read: &ReadResponse) -> Vec<Hint> {
-    if read.is_outsider() {
-        return Vec::new();
+/// Sends the hints for the SDKs that store an unread count instead of a read position.
+fn hint_badge(env: &mut CallEnv<'_>, (uid, channel): (&Text, &ChannelKey), row: &Membership, last: u64, unread: u64) {
+    let is_deleted = row.deleted_to >= last.max(1) && row.activated_ms == 0;
+    for hint in [Hint::UnreadChanged { unread }].into_iter().chain(is_deleted.then_some(Hint::ConversationDeleted)) {
+        hint_users(env.ctx, channel, slice::from_ref(uid), &hint);
     }
-    let unread = unread_count(uid, membership, read);
-    let is_deleted = membership.deleted_to >= read.last.max(1) && membership.activated_ms == 0;
-    [Hint::UnreadChanged { unread }].into_iter().chain(is_deleted.then_some(Hint::ConversationDeleted)).collect()
 }

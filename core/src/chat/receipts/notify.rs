@@ -67,8 +67,10 @@ impl ReadMessages {
         if env.has_default_contact_rules(&peer) {
             return self.check_senders(env, alloc::vec![(peer, read_seq)]);
         }
+        let cache_version = env.ctx.contact_version(&peer);
         env.check_contact(&peer, &self.reader, false);
         wait::CONTACT.then(move |env, (_, found)| {
+            env.ctx.cache_contact(&peer, ContactMetadata { cache_version, ..found });
             if found.denied || found.unreadable || found.retry_later {
                 return respond(());
             }

@@ -8,8 +8,8 @@ use wukong_core::api::hooks::{HookItem, HookPayload, HookResult};
 use wukong_core::api::notifications::*;
 use wukong_core::api::{
     ApiRequest, ApiResponse, ChangeList, ConversationState, ConversationSync, CountUnread, ListChange, MarkRead,
-    RecordReceipt, RequestSpec, ResponseData, SendRequest, SetConversationSettings, SettingsPatch, TransferSlot,
-    UnreadTotal,
+    MarkReadAsUser, RecordReceipt, RequestSpec, ResponseData, SendRequest, SetConversationSettings, SettingsPatch,
+    TransferSlot, UnreadTotal,
 };
 use wukong_core::config::FeatureLevels;
 use wukong_core::ids::channel::compose;
@@ -233,19 +233,21 @@ fn first_sync_after_a_restart_reads_two_rows_per_conversation() {
 
 #[test]
 fn marking_as_read_takes_two_commands() {
-    let mut c = cluster(|_| {});
+    let mut c = cluster(|config| config.hint_commands = true);
     let node = leader_of(&c, "bob");
     let is_remote = |peer: &String| leader_of(&c, &compose(peer, "bob")) != node;
     let peer = (0..).map(|n| format!("u{n}")).find(is_remote).expect("other nodes lead slots");
     c.log_in(node, 1, "bob");
     let costs = [1, 2].map(|seq| {
         call_ok(&mut c, [SendRequest { check: true, ..text(&peer, ("bob", 1)) }]);
-        c.advance(SECOND / 2);
-        let mark = MarkRead { uid: "bob".into(), channel_id: peer.as_str().into(), channel_type: 1, seq };
-        measure(&mut c, |c| request(c, node, mark))
+        c.advance(SECOND / 4);
+        let read = MarkRead { uid: "bob".into(), channel_id: peer.as_str().into(), channel_type: 1, seq };
+        measure(&mut c, |c| request(c, node, MarkReadAsUser { read, requests_per_second: 0 }))
     });
     assert_eq!(badge(&mut c, "bob"), 0);
-    assert!(costs[1].slot_entries == 2 && costs[1].leader_requests <= 3 && costs[1].confirmations <= 1, "{costs:?}");
+    // The request itself and the receipt. The first read has cached the rows and the sender's lack of lists.
+    let Cost { leader_requests, slot_entries, confirmations, queries, .. } = costs[1];
+    assert_eq!([leader_requests, slot_entries, confirmations, queries], [2, 2, 0, 0], "{costs:?}");
 }
 
 #[test]

@@ -45,6 +45,8 @@ pub(super) struct Route {
     pub tag: &'static str,
     /// `None` if the handler needs only the user's uid.
     pub token_data: Option<TokenData>,
+    /// Whether the handler rejects the channels that are closed to users, so that the client API need not.
+    pub checks_channel: bool,
     /// The permissions that a console account needs. Empty if the console does not forward the route.
     permissions: &'static [Permission],
     /// `None` if the calls of the route are not in the audit log.
@@ -74,12 +76,17 @@ impl Route {
             operation::Method::Post => post(handler),
             operation::Method::Any => any(handler),
         });
-        Self { operation, name, tag, token_data: None, permissions: &[], audit: None, handler }
+        Self { operation, name, tag, token_data: None, checks_channel: false, permissions: &[], audit: None, handler }
     }
 
     /// Makes the client API pass `data` to the handler.
     pub fn needs(self, data: TokenData) -> Self {
         Self { token_data: Some(data), ..self }
+    }
+
+    /// Sets the field `checks_channel`.
+    pub fn checking_channel(self) -> Self {
+        Self { checks_channel: true, ..self }
     }
 
     /// Lets the console forward the route for accounts that have all of `permissions`. A route that needs a write

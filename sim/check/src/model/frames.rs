@@ -21,7 +21,7 @@ use wukong_api::ids::channel::base_key;
 use wukong_api::store::access::Action;
 use wukong_api::store::updates::{DELETED_VERSION, RECALLED_PAYLOAD};
 use wukong_proto::hints::{Hint, HintTopic};
-use wukong_proto::{Event, Frame, Recv, Text};
+use wukong_proto::{Event, Frame, Recv, Text, mark_read};
 
 /// The time without faults within which a hint follows its cause.
 const HINT_DELAY_MAX: u64 = 3 * SEC;
@@ -167,7 +167,12 @@ impl Connection {
         let (topic, is_on) = self.requested.pop_front().ok_or("an event that no call has sent")?;
         self.enabled.insert(topic, is_on);
         let ready = topic.ready_event(is_on);
-        if (&ready.kind, &ready.data) == (&event.kind, &event.data) { Ok(()) } else { Err("a wrong opt-in response") }
+        let is_offer = is_on && topic == HintTopic::ReadReceipts && event.data == mark_read::READY_DATA;
+        if ready.kind == event.kind && (is_offer || ready.data == event.data) {
+            Ok(())
+        } else {
+            Err("a wrong opt-in response")
+        }
     }
 
     fn on_stream_event(&self, oracle: &Oracle<'_>, call: &RequestCall, at: u64) -> Result<(), Problem> {

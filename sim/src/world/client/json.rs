@@ -8,6 +8,7 @@ use bytes::{BufMut, Bytes};
 use wukong_check::history::{ConnIx, Event as HistoryEvent};
 use wukong_core::Transport;
 use wukong_proto::jsonrpc::{Reply, ReplyBody, parse_reply};
+use wukong_proto::mark_read::result_event;
 use wukong_proto::{ConnAck, Frame, ReasonCode, SendAck, Text};
 
 /// ID of every `connect` request, as JSON text.
@@ -16,6 +17,8 @@ pub const CONNECT_ID: Text = Text::from_static("\"connect\"");
 pub const PING_ID: Text = Text::from_static("\"ping\"");
 /// ID of every `disconnect` request, as JSON text.
 pub const DISCONNECT_ID: Text = Text::from_static("\"bye\"");
+/// The start of the ID of a `markRead` request, which the ID of the equivalent EVENT follows.
+pub const READ_ID_PREFIX: &str = "read ";
 
 /// Requests that violate the protocol. The server responds to each with one error. Over TCP, it then closes the
 /// connection. Over WebSocket, it closes the connection only for the last request in this array (wire-protocol 9.4).
@@ -57,7 +60,11 @@ impl<M: SimStateMachine> World<M> {
             return None;
         };
         let numeric_id = id.trim_matches('"').parse().ok().filter(|n| send_request_id(*n) == id);
+        let read_id = id.trim_matches('"').strip_prefix(READ_ID_PREFIX).map(Text::from);
+        let read_result = |reason| read_id.clone().map(|id| Frame::Event(result_event(id, reason, &Text::EMPTY)));
         match (body, numeric_id) {
+            (ReplyBody::Pong, _) if read_id.is_some() => read_result(ReasonCode::SUCCESS),
+            (ReplyBody::Error { code, .. }, _) if read_id.is_some() => read_result(ReasonCode(code as u8)),
             (ReplyBody::ConnAck(ack), _) if id == CONNECT_ID => Some(Frame::ConnAck(ack)),
             (ReplyBody::Error { code, .. }, _) if id == CONNECT_ID => {
                 let server_version = Some(self.conns[conn as usize].version.min(6));

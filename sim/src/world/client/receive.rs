@@ -136,6 +136,7 @@ impl<M: SimStateMachine> World<M> {
 
     /// Handles the end of a connection on the client side, and schedules a reconnect.
     pub(crate) fn on_client_disconnected(&mut self, conn: ConnIx) {
+        self.mark_conn_requests_lost(conn);
         let device = self.conns[conn as usize].device;
         let d = &mut self.devices[device as usize];
         if d.state == DeviceState::Active(conn) || d.state == DeviceState::Connecting(conn) {

@@ -11,6 +11,7 @@ use wukong_check::rng::Rng;
 use wukong_core::ids::ChannelKey;
 use wukong_proto::hints::{HINT_MESSAGE_ID, Hint, HintTopic};
 use wukong_proto::jsonrpc::{put_event_request, put_sub};
+use wukong_proto::mark_read::parse_result;
 use wukong_proto::{Frame, ReasonCode, Sub, Text, encode_event, encode_sub};
 
 #[derive(Clone, Copy, Debug)]
@@ -124,11 +125,17 @@ impl<M: SimStateMachine> World<M> {
     /// Records a frame of the server if it belongs to this workload, and returns `true` in that case. The tap reports a
     /// hint or a SUBACK for any other device as a protocol violation.
     pub(in crate::world) fn try_take_chat_frame(&mut self, conn: ConnIx, frame: &Frame) -> bool {
-        let c = &self.conns[conn as usize];
-        let is_own = self.requests.has_device(c.device);
+        let is_own = self.requests.has_device(self.conns[conn as usize].device);
         if !is_own && !matches!(frame, Frame::Recv(recv) if recv.message_id == HINT_MESSAGE_ID) {
             return false;
         }
+        if let Frame::Event(event) = frame
+            && let Some(reason) = parse_result(event)
+        {
+            self.on_mark_read_result(conn, &event.id, reason);
+            return true;
+        }
+        let c = &self.conns[conn as usize];
         let mut recorded = frame.clone();
         match &mut recorded {
             Frame::Recv(recv) => {

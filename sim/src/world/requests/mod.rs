@@ -3,6 +3,7 @@
 //! `wukong_check::generator` builds the requests, and `wukong_check::model` checks the record in `History::requests`.
 //! The workload has its own users and channels, because the other oracles assume that a message never changes.
 
+mod conn_reads;
 mod devices;
 mod disks;
 mod follow_ups;
@@ -17,6 +18,7 @@ use hooks::FeedCall;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use wukong_check::clock::{MS, SEC};
 use wukong_check::generator::{Pools, kind_of};
+use wukong_check::history::ConnIx;
 use wukong_check::history::fault_windows::FaultWindows;
 use wukong_check::history::requests::{CallOutcome, PREFIX, RequestCall, UNKNOWN_OUTCOME_TIMEOUT};
 use wukong_check::rng::Rng;
@@ -78,6 +80,8 @@ pub struct RequestWorkload {
     failed: Vec<Job>,
     /// The calls without a response, by their index in the history.
     in_flight: BTreeMap<usize, Job>,
+    /// The connection of each of these calls that a device has sent.
+    conn_calls: BTreeMap<usize, ConnIx>,
     /// The newest successful call of each feed that a device follows.
     chains: BTreeMap<ChainKey, usize>,
     /// The hook calls that wait for an API call, by its index.
@@ -232,6 +236,11 @@ impl<M: SimStateMachine> World<M> {
             && self.requests.in_flight.len() < CALLS_MAX
             && let Some(job) = self.requests.queued.pop_front()
         {
+            if let Some((conn, params)) = self.choose_conn_for(&job.request) {
+                let index = self.record_request(self.conns[conn as usize].node, job);
+                self.send_mark_read(conn, index, &params);
+                continue;
+            }
             let leader = self.working_leader(job.request.serving_slot(self.scenario.node.slots).unwrap_or_default());
             let rng = &mut self.rng.clients;
             let n = leader.filter(|_| rng.chance(667)).unwrap_or_else(|| *rng.pick(&running));
@@ -241,6 +250,14 @@ impl<M: SimStateMachine> World<M> {
 
     /// Sends a request to node `n`, and returns the index of the call.
     fn start_request(&mut self, n: usize, job: Job) -> usize {
+        let request = job.request.clone();
+        let index = self.record_request(n, job);
+        self.deliver_call(n, RequestCall::id(index), request);
+        index
+    }
+
+    /// Records the start of a call at node `n`, and returns its index.
+    fn record_request(&mut self, n: usize, job: Job) -> usize {
         if let ApiRequest::Send(send) = &job.request {
             let uids = Vec::from_iter(send.subscribers.iter().cloned());
             self.requests.temp_channels.extend(send.channel_id.is_empty().then(|| temp_channel_id(&uids)));
@@ -257,7 +274,6 @@ impl<M: SimStateMachine> World<M> {
             response: None,
         };
         self.history.requests.calls.push(call);
-        self.deliver_call(n, RequestCall::id(index), job.request.clone());
         self.requests.in_flight.insert(index, job);
         index
     }
@@ -283,6 +299,7 @@ impl<M: SimStateMachine> World<M> {
 
     fn end_request(&mut self, index: usize, response: Option<ApiResponse>) {
         let Some(job) = self.requests.in_flight.remove(&index) else { return };
+        self.requests.conn_calls.remove(&index);
         let (earliest, latest) =
             if self.history.has_clock_jump(self.now) { (0, u64::MAX) } else { self.wall_clock_range() };
         let call = &mut self.history.requests.calls[index];

@@ -14,7 +14,7 @@ pub const BODIES_BYTES_MAX: usize = 32 * BODY_BYTES_MAX;
 /// that a user can write with edits.
 pub const BODY_BYTES_PER_REQUEST: usize = 32 * 1024;
 /// A user may make the requests that the rate limit allows for this time in one burst.
-pub const BURST: Duration = Duration::from_secs(5);
+pub const BURST: Duration = wukong_api::limits::USER_REQUEST_BURST;
 /// The maximum number of requests of one user whose responses are not completely written.
 pub const USER_IN_FLIGHT_MAX: usize = 16;
 /// The maximum number of requests of one user that run a handler, or hold a large body or a response. Others wait.

@@ -15,6 +15,7 @@ mod wrong_tokens;
 
 pub(super) use credentials::{LoginScope, ProfileClaims};
 pub use document::openapi_document;
+pub(super) use routes::check_channel;
 pub use wukong_types::operation::ClientFeature;
 
 use super::body_budget::BodyBudget;

@@ -13,9 +13,8 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
 use wukong_api::api::ReadChannel;
-use wukong_api::error::{ErrorCode, IdError, Refusal};
-use wukong_api::ids::channel::CMD_SUFFIX;
-use wukong_api::ids::{access, channel_type, kind};
+use wukong_api::error::{ErrorCode, Refusal};
+use wukong_api::ids::access;
 use wukong_proto::Uid;
 use wukong_types::Empty;
 use wukong_types::operation::{Access, Cost, Declaration};
@@ -26,6 +25,7 @@ pub(super) struct ClientRoute {
     pub operation: &'static Declaration,
     pub cost: Cost,
     pub token_data: Option<TokenData>,
+    checks_channel: bool,
     /// The fields of the operation's request type.
     fields: Vec<String>,
 }
@@ -47,7 +47,8 @@ impl ClientRoute {
     pub fn new(route: &Route) -> Option<Self> {
         let operation = route.operation;
         let cost = operation.access.user_cost()?;
-        Some(Self { operation, cost, token_data: route.token_data, fields: operation.request.field_names() })
+        let fields = operation.request.field_names();
+        Some(Self { operation, cost, token_data: route.token_data, checks_channel: route.checks_channel, fields })
     }
 
     /// Checks the `body` that the user `uid` has sent. `has_claims` is `true` if the handler gets the
@@ -77,6 +78,7 @@ impl ClientRoute {
         };
         let mut checked = parse_without_blocking(body, check).await?;
         match &checked.channel {
+            Some(_) if self.checks_channel => {}
             Some((id, kind)) => check_channel(api, uid, id, *kind).await?,
             None if has_claims => checked.replaced.0.extend(CLAIMED_FIELDS.map(|name| (name, "null".to_owned()))),
             None => {}
@@ -148,17 +150,10 @@ fn reaction_not_allowed(emoji: &str, allowed: &[String]) -> HttpError {
 }
 
 /// Rejects the channels that the access rule leaves for the backend to check: a channel that was never created, and a
-/// command channel, whose history has commands from before the user joined. The handler applies the rule itself.
-async fn check_channel(api: &Api, uid: &str, id: &str, kind: u8) -> Result<(), Refusal> {
-    let is_allowed = match access::resolve(uid, id, kind) {
-        Err(IdError::ForeignChannel) => false,
-        Err(error) => return Err(error.into()),
-        Ok(channel) if channel.id.ends_with(CMD_SUFFIX) => false,
-        Ok(channel) if kind::is_two_party(kind) || kind == channel_type::INFO || kind::visitor(&channel).is_some() => {
-            true
-        }
-        Ok(channel) => call_shard(api, ReadChannel { channel }).await?.is_some(),
-    };
+/// command channel. The handler applies the rule itself.
+pub(in crate::api) async fn check_channel(api: &Api, uid: &str, id: &str, kind: u8) -> Result<(), Refusal> {
+    let channel = access::resolve_own(uid, id, kind)?;
+    let is_allowed = !access::needs_record(&channel) || call_shard(api, ReadChannel { channel }).await?.is_some();
     if is_allowed { Ok(()) } else { Err(ErrorCode::ChannelNotAccessible.into()) }
 }
 

@@ -3,19 +3,31 @@
 use super::conversations::list::{decode_cursor, encode_cursor};
 use super::conversations::{conversation_floor, upsert};
 use super::prelude::*;
+use crate::api::client::check_channel;
 use crate::api::streaming;
-use wukong_api::api::{MarkRead, ReadReceipts, UserReceipt};
+use wukong_api::api::{MarkRead, MarkReadAsUser, ReadReceipts, UserReceipt};
+use wukong_api::error::Refusal;
+use wukong_api::ids::ChannelKey;
 use wukong_types::receipts::{MessageReader, ReceiptsResponse};
 
 pub(super) fn routes() -> Vec<Route> {
     routes! { "Conversations":
-        mark_read.coded_errors(),
+        mark_read.checking_channel().coded_errors(),
         list_receipts.coded_errors(),
     }
 }
 
 async fn mark_read(api: ApiState, Call { caller, subject, body }: Call<op::MarkRead>) -> HandlerResult {
     let build = |uid, channel_id, channel_type| MarkRead { uid, channel_id, channel_type, seq: body.message_seq };
+    if let Actor::User(uid) = &caller {
+        let ChannelKey { id, kind } = body.channel.clone().require_type()?.into_key();
+        // The client API has counted the request.
+        let request = MarkReadAsUser { read: build(uid.clone().into(), id.clone(), kind), requests_per_second: 0 };
+        match call_shard(&api, request).await {
+            Err(Refusal::FeatureLevelTooLow { .. }) => check_channel(&api, uid, &id, kind).await?,
+            result => return Ok(result.map(|()| ok())?),
+        }
+    }
     upsert(&api, &caller, subject, body.channel, build).await
 }
 

@@ -6,9 +6,9 @@ use crate::model::execution::Model;
 use crate::model::state::{Channel, Conversation, Log, Receipts, Settings};
 use std::collections::BTreeMap;
 use wukong_api::api::{
-    ActivateConversation, ApiResponse, ConversationSettingsRow, CursorMove, Floor, MarkRead, MoveCursor, NotifyLevel,
-    ReadConversationFloor, ReadConversationSettings, ReadReceipts, RecordReceipt, SetConversationSettings,
-    SyncConversationSettings, SyncReadState,
+    ActivateConversation, ApiResponse, ConversationSettingsRow, CursorMove, Floor, MarkRead, MarkReadAsUser,
+    MoveCursor, NotifyLevel, ReadConversationFloor, ReadConversationSettings, ReadReceipts, RecordReceipt,
+    SetConversationSettings, SyncConversationSettings, SyncReadState,
 };
 use wukong_api::error::ErrorCode;
 use wukong_api::ids::access::resolve;
@@ -136,12 +136,30 @@ impl Rule for MarkRead {
     }
 }
 
+impl Rule for MarkReadAsUser {
+    fn apply(&self, m: &Model<'_>, _: Reply<'_, Self>) -> Result {
+        let MarkRead { uid, channel_id, channel_type: key_type, seq } = &self.read;
+        let key = resolve(uid, channel_id, *key_type)?;
+        let is_info = key.kind == channel_type::INFO;
+        if open(m, uid, channel_id, *key_type)?.is_none() {
+            let is_implicit = is_info || kind::is_two_party(key.kind) || kind::visitor(&key).is_some();
+            // The server looks up the record after it has rejected the user.
+            let is_known = is_implicit || m.derive(|m| m.get::<Channel>(&key).exists);
+            return Ok(require(is_known, ErrorCode::ChannelNotAccessible)?);
+        }
+        if !(is_info || kind::names(&key, uid)) || !m.get::<Log>(&key).is_empty() {
+            move_cursor(m, uid, &key, CursorMove::Clear, *seq);
+        }
+        Ok(())
+    }
+}
+
 impl Rule for RecordReceipt {
     fn apply(&self, m: &Model<'_>, reply: Reply<'_, Self>) -> Result {
         let has_access = m.authorize_user(&self.uid, &self.channel, Action::KeepConversation).is_ok();
-        let read_seq = has_access.then(|| self.seq.min(m.get::<Log>(&self.channel).len() as u64));
-        record_receipt(m, &self.uid, &self.channel, read_seq.unwrap_or(0));
-        reply.expect("the seq", |seq| *seq, read_seq)
+        let last_seq = has_access.then(|| m.get::<Log>(&self.channel).len() as u64);
+        record_receipt(m, &self.uid, &self.channel, self.seq.min(last_seq.unwrap_or(0)));
+        reply.expect("the last seq", |seq| *seq, last_seq)
     }
 }
 
