@@ -347,6 +347,25 @@ await test("the SDK's own methods read the list and the history, and report read
   await eventually(async () => assert.deepEqual(await list(), [["a-b", 1, "two"]]));
 });
 
+await test("reads use the connection, and HTTP without one or after a failure", async (client) => {
+  // The long name needs a frame whose length has two bytes.
+  const chat = { id: "李".repeat(40), type: 1 };
+  for (const content of "1234") await sendViaApi(chat.id, client.uid, text(content));
+  const markRead = async (seq) => {
+    await client.api.markRead(chat, seq);
+    const [{ unread }] = await api("/conversation/sync", { uid: client.uid, msg_count: 1 });
+    return [unread, responsesOf("/conversations/read").length];
+  };
+  assert.deepEqual(await markRead(1), [3, 1]);
+  await catchUp(client);
+  assert.deepEqual(await markRead(2), [2, 1]);
+  await assert.rejects(client.api.markRead({ id: "invented", type: 2 }, 1), { code: "channel_not_accessible" });
+  assert.deepEqual(await markRead(3), [1, 3]);
+  client.disconnect();
+  await catchUp(client);
+  assert.deepEqual(await markRead(4), [0, 3]);
+});
+
 await test("a reconnect reads only the changed conversations", async (client) => {
   const list = () => client.conversations.map((each) => [each.id, each.unread, ...texts(each)].join(" "));
   const change = (route, channel_id, fields) =>

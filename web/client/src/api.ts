@@ -53,12 +53,13 @@ export const toMessage = (stored: ApiMessage | MessageUpdate): Message => ({
 
 /** A failed call throws a `ChatError`. */
 export class ClientApi {
-  /** `url` is empty if the server has no client API. */
+  /** `url` is empty if the server has no client API. `tryMarkRead` returns whether it has made the request. */
   constructor(
     readonly url: string,
     private readonly uid: string,
     private readonly token: Token,
     private readonly deviceFlag: number,
+    private readonly tryMarkRead: (channel: Channel, seq: number) => Promise<boolean>,
   ) {}
 
   /** Gives a new JWT to the connection of this device. */
@@ -122,6 +123,7 @@ export class ClientApi {
   }
 
   async markRead(channel: Channel, seq: number) {
+    if (await this.tryMarkRead(channel, seq)) return;
     await this.call("/conversations/read", { ...channelFields(channel), message_seq: seq });
   }
 

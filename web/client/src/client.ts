@@ -72,7 +72,9 @@ export class ChatClient {
   constructor(sdk: Sdk, { wsUrl, apiUrl, uid, token, renewToken, features = [] }: Options) {
     this.uid = uid;
     this.token = new Token(token, renewToken && (async () => this.renew(await requestToken(renewToken))));
-    this.api = new ClientApi(apiUrl, uid, this.token, sdk.WKSDK.shared().config.deviceFlag);
+    this.api = new ClientApi(apiUrl, uid, this.token, sdk.WKSDK.shared().config.deviceFlag, (channel, seq) =>
+      this.connection.tryMarkRead(channel, seq),
+    );
     this.sync = new Sync(
       this.api,
       () => this.onChange(),

@@ -45,6 +45,8 @@ export class Connection {
   /** The unacknowledged messages of `chatManager.send`, by client seq. */
   private readonly sdkSends = new Map<number, wk.Message>();
   private login?: Promise<void>;
+  /** Whether the server has offered `mark_read` since the last login. */
+  private canMarkRead = false;
   /** Increases with each login attempt and each disconnect, which cancels an attempt that waits for its token. */
   private attempt = 0;
   private retryTimer?: ReturnType<typeof setTimeout>;
@@ -137,13 +139,33 @@ export class Connection {
     await this.request(`sub ${fields.clientMsgNo}`, () => this.encode(Object.assign(new this.sdk.SubPacket(), fields)));
   }
 
-  /** Asks for the hints of a topic. SDK 1.3.5 cannot encode an EVENT. Each length in this one fits in a byte. */
+  /** Asks for the hints of a topic. */
   async enableHints(topic: string) {
-    const [emptyId, type, timestamp] = [[0, 0], utf8(`${topic}.enable`), new Uint8Array(8)];
-    const body = [...emptyId, 0, type.length, ...type, ...timestamp, ...utf8('{"enabled":true}')];
-    await this.request(`event ${topic}.ready`, () =>
-      Uint8Array.of(this.sdk.PacketType.Event << 4, body.length, ...body),
-    );
+    await this.request(`event ${topic}.ready`, () => this.encodeEvent("", `${topic}.enable`, { enabled: true }));
+  }
+
+  /** Marks messages as read if the server offers that. After a failure, it returns false until the next login. */
+  async tryMarkRead({ id, type }: Channel, seq: number) {
+    if (!this.canMarkRead) return false;
+    const requestId = newId();
+    const data = { channel_id: id, channel_type: type, message_seq: seq };
+    try {
+      await this.request(`read ${requestId}`, () => this.encodeEvent(requestId, "mark_read", data));
+      return true;
+    } catch {
+      this.canMarkRead = false;
+      return false;
+    }
+  }
+
+  /** SDK 1.3.5 cannot encode an EVENT. `id` and `type` must be shorter than 256 bytes. */
+  private encodeEvent(id: string, type: string, data: object) {
+    const texts = [id, type].map(utf8).flatMap((text) => [0, text.length, ...text]);
+    const timestamp = new Uint8Array(8);
+    const body = [...texts, ...timestamp, ...utf8(JSON.stringify(data))];
+    const length = [];
+    for (let rest = body.length; rest > 0; rest >>= 7) length.push((rest & 0x7f) | (rest > 0x7f ? 0x80 : 0));
+    return Uint8Array.from([this.sdk.PacketType.Event << 4, ...length, ...body]);
   }
 
   private request<T>(key: string, encode: () => Uint8Array) {
@@ -175,6 +197,7 @@ export class Connection {
 
   private setStatus(status: Status, error?: ChatError) {
     this.status = status;
+    this.canMarkRead = false;
     if (status === "online") this.settle("login");
     else this.waiters.forEach(({ reject }) => reject(error ?? noResponse()));
     this.handler.onStatus(error);
@@ -257,7 +280,9 @@ export class Connection {
     });
   }
 
-  private readonly onEvent = ({ type, dataJson }: wk.WKEvent) => {
+  private readonly onEvent = ({ id, type, dataJson }: wk.WKEvent) => {
+    if (type === "mark_read.result") return this.settle(`read ${id}`, { reasonCode: dataJson.reason_code });
+    if (type === "read_receipts.ready") this.canMarkRead = dataJson.mark_read === true;
     this.settle(`event ${type}`);
     this.handler.onEvent(type, Object(dataJson));
   };
