@@ -360,7 +360,8 @@ fn one_sender_does_not_fill_buffer_of_transient_events() {
 #[test]
 fn offline_events_are_dropped_while_backlog_on_disk_is_full() {
     let feed = FeedConfig { backlog_bytes_max: 2_000, ..FeedConfig::new(Receiver::WEBHOOK, FeedKind::Offline) };
-    let hooks = HookConfig { feeds: vec![feed], ..HookConfig::default() };
+    let hooks =
+        HookConfig { feeds: vec![feed], batch_delay: Some(core::time::Duration::ZERO), ..HookConfig::default() };
     let mut config = ShardConfig { hooks, slots: SLOTS, ..config(1) };
     (config.page_sizes.hook_tasks, config.page_sizes.hook_rows) = (4, 2);
     let mut n = Node::new(config);

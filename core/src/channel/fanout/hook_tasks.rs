@@ -104,9 +104,11 @@ impl PendingHookTasks {
         !self.offline_tasks.is_empty() && (self.in_slot_queue || self.in_ready_list)
     }
 
-    /// Returns whether the tasks that may be proposed now can wait for those of other channels.
+    /// Returns whether the tasks that may be proposed now can wait for those of other channels. The rest of a long list
+    /// of recipients cannot, because a crash would repeat its first part.
     fn can_wait(&self) -> bool {
-        !self.slice_started && self.offline_tasks.len() < limits::OFFLINE_LISTS_MAX / 4
+        let is_rest = self.offline_tasks.front().is_some_and(|task| task.range.pending_to <= self.offline_proposed_to);
+        !self.slice_started && !is_rest && self.offline_tasks.len() < limits::OFFLINE_LISTS_MAX / 4
     }
 
     /// Queues the channel for a proposal of its hook tasks. No tasks are needed if `distributed` has reached
