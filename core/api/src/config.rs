@@ -64,7 +64,7 @@ pub struct ShardConfig {
     pub hint_commands: bool,
     /// The rate at which each user may mark conversations as read on connections. `None` rejects these requests, and 0
     /// means unlimited.
-    pub conn_reads_per_second: Option<u32>,
+    pub mark_reads_per_second: Option<u32>,
     /// The connection limits per IP address on this shard.
     pub address_limits: AddressLimits,
     /// The rate limits per user.
@@ -194,7 +194,7 @@ impl Default for ShardConfig {
             access: AccessRules::default(),
             read_receipts: false,
             hint_commands: false,
-            conn_reads_per_second: None,
+            mark_reads_per_second: None,
             address_limits: AddressLimits::default(),
             user_limits: UserLimits::default(),
             anonymous_limits: AnonymousLimits::DEFAULT,

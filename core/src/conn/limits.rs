@@ -43,12 +43,12 @@ pub const CATCH_UP_ATTEMPTS_MAX: u8 = 20;
 /// send one per minute.
 pub const PINGS_PER_SECOND: u32 = 100;
 /// Maximum number of requests to mark as read that one user's connections on a shard have in flight.
-pub const USER_READS_MAX: usize = 16;
+pub const USER_MARK_READS_MAX: usize = 16;
 /// Maximum number of such requests of all users, which is divided among the shards of a node. It leaves most of a
 /// leader's call queue to the backend.
-pub const NODE_READS_MAX: usize = 512;
-/// Minimum part of [`NODE_READS_MAX`] that a shard gets, so that a few users cannot use it up.
-pub const SHARD_READS_MIN: usize = 64;
+pub const NODE_MARK_READS_MAX: usize = 512;
+/// Minimum part of [`NODE_MARK_READS_MAX`] that a shard gets, so that a few users cannot use it up.
+pub const SHARD_MARK_READS_MIN: usize = 64;
 /// Number of usage reports per second from a connection that sends exactly at the rate limit.
 ///
 /// A connection reports its usage to the user authority whenever it has used 1/N of the per-second quota, where N is

@@ -6,7 +6,7 @@ use super::{ConnState, Conns, limits};
 use crate::api::{ApiResponse, MarkRead, MarkReadAsUser, Validate};
 use crate::ctx::Ctx;
 use crate::error::{ErrorCode, Refusal};
-use crate::ids::{CallId, ConnId};
+use crate::ids::{CallId, ConnId, ConnRef};
 use crate::map::BTreeMap;
 use crate::router::Router;
 use crate::shard_msg::ShardRequest;
@@ -28,19 +28,20 @@ struct Requester {
 
 /// The requests of a shard's connections that have no result yet. They remain after their connection has closed.
 #[derive(Clone, Debug, Default)]
-pub(super) struct PendingReads {
+pub(super) struct PendingMarkReads {
     by_call: BTreeMap<CallId, Requester>,
     last_number: u64,
 }
 
-impl PendingReads {
+impl PendingMarkReads {
     pub fn len(&self) -> usize {
         self.by_call.len()
     }
 
     fn has_capacity(&self, ctx: &Ctx, uid: &Text) -> bool {
-        let shard_max = (limits::NODE_READS_MAX / usize::from(ctx.config.shards)).max(limits::SHARD_READS_MIN);
-        self.len() < shard_max && self.by_call.values().filter(|r| r.uid == *uid).count() < limits::USER_READS_MAX
+        let shard_max =
+            (limits::NODE_MARK_READS_MAX / usize::from(ctx.config.shards)).max(limits::SHARD_MARK_READS_MIN);
+        self.len() < shard_max && self.by_call.values().filter(|r| r.uid == *uid).count() < limits::USER_MARK_READS_MAX
     }
 }
 
@@ -72,7 +73,7 @@ impl From<Refusal> for Failure {
 
 /// Returns each user's limit of requests per second, or `None` if connections cannot mark messages as read.
 pub(super) fn offered_rate(ctx: &Ctx) -> Option<u32> {
-    ctx.config.conn_reads_per_second.filter(|_| ctx.feature_level() >= 2)
+    ctx.config.mark_reads_per_second.filter(|_| ctx.feature_level() >= 2)
 }
 
 impl Conns {
@@ -85,12 +86,12 @@ impl Conns {
         let requester = Requester { conn: id, uid: conn.uid.clone(), id: echo, is_json_request };
         match self.check_mark_read(ctx, &requester, event) {
             Ok(request) => {
-                self.reads.last_number += 1;
-                let call = CallId::for_conn_request(self.reads.last_number);
+                self.mark_reads.last_number += 1;
+                let call = CallId::for_conn_request(self.mark_reads.last_number);
                 let request =
                     ShardRequest::Call { reply_to: ctx.local_address(call), request: Box::new(request.into()) };
                 ctx.send_to_leader(ctx.leader_for_key(&requester.uid), request);
-                self.reads.by_call.insert(call, requester);
+                self.mark_reads.by_call.insert(call, requester);
             }
             Err(failure) => self.finish_mark_read(ctx, requester, Some(failure)),
         }
@@ -100,7 +101,7 @@ impl Conns {
 
     fn check_mark_read(&self, ctx: &Ctx, requester: &Requester, event: &Event) -> Result<MarkReadAsUser, Failure> {
         let Requester { conn, uid, .. } = requester;
-        let message = "this needs the setting clientApi.addr and feature level 2; use POST /conversations/read";
+        let message = "this needs clientApi.addr, tokens and feature level 2; use POST /conversations/read";
         let requests_per_second = offered_rate(ctx).ok_or(Failure::new(ReasonCode::NOT_SUPPORT_HEADER, message))?;
         let is_active = self.map.get(conn).is_some_and(|conn| conn.state == ConnState::Active);
         if !is_active || self.anonymous.contains(*conn) || *uid == ctx.config.manager_uid {
@@ -111,9 +112,9 @@ impl Conns {
         ))?;
         let MarkReadParams { channel_id, channel_type, message_seq } = params;
         let read = MarkRead { uid: uid.clone(), channel_id: channel_id.detached(), channel_type, seq: message_seq };
-        let request = MarkReadAsUser { read, requests_per_second };
+        let request = MarkReadAsUser { read, requests_per_second, conn: Some(ConnRef { shard: ctx.me(), id: *conn }) };
         request.check()?;
-        if self.reads.has_capacity(ctx, uid) {
+        if self.mark_reads.has_capacity(ctx, uid) {
             Ok(request)
         } else {
             Err(Refusal::Reason(ReasonCode::RATE_LIMIT).into())
@@ -122,7 +123,7 @@ impl Conns {
 
     /// Handles the response to a call whose ID is from [`CallId::for_conn_request`].
     pub fn on_call_response(&mut self, ctx: &mut Router, call: CallId, response: ApiResponse) {
-        let Some(requester) = self.reads.by_call.remove(&call) else { return };
+        let Some(requester) = self.mark_reads.by_call.remove(&call) else { return };
         let failure = match response {
             ApiResponse::Done => None,
             ApiResponse::Refused(refusal) => Some(refusal.into()),
@@ -134,7 +135,7 @@ impl Conns {
     fn finish_mark_read(&mut self, ctx: &mut Router, requester: Requester, failure: Option<Failure>) {
         let Requester { conn, id, is_json_request, .. } = requester;
         if failure.is_some() {
-            // Other requests are free, because a sender could otherwise use up the message rate of a reader.
+            // Successful requests are free, because a sender could otherwise use up the message rate of a reader.
             self.charge_frame(ctx, conn, 0);
         } else {
             ctx.counters.conn.reads_marked += 1;

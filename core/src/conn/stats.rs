@@ -61,7 +61,7 @@ impl Conns {
             ),
             ("RECVs without RECVACK", sum_by(|c| c.unacked.count())),
             ("bytes of unacknowledged RECVs", self.retries.bytes),
-            ("requests to mark as read", self.reads.len()),
+            ("requests to mark as read", self.mark_reads.len()),
             ("lagging connections", self.lagging_count),
             ("logins waiting for a leader", self.presence.pending_login_count()),
             ("unauthenticated connections", self.unauthenticated.len() + self.refused.len()),

@@ -40,6 +40,12 @@ impl Slots {
 
     /// Proposes `command` by the end of the turn, if possible in a shared entry. `call` always receives an outcome.
     pub fn propose_listed(&mut self, ctx: &mut Router, id: SlotId, command: ListedCommand, call: u64) {
+        if let Some(batch) = self.batches.get_mut(&id)
+            && batch.listed.iter().any(|other| command.conflicts_with(other))
+        {
+            let batch = core::mem::take(batch);
+            self.propose_batch(ctx, id, batch);
+        }
         let batch = self.batch_with_capacity(ctx, id);
         batch.listed.push(command);
         batch.calls.push(call);

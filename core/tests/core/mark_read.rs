@@ -6,8 +6,9 @@ use crate::support::{Node, SECOND, config, connect_frame};
 use bytes::BytesMut;
 use wukong_core::api::{ApiResponse, CursorMove, ListChange, MarkReadAsUser, QuitDevices};
 use wukong_core::config::FeatureLevels;
-use wukong_core::conn::limits::{NODE_READS_MAX, USER_READS_MAX};
-use wukong_core::ids::CallId;
+use wukong_core::conn::limits::{NODE_MARK_READS_MAX, USER_MARK_READS_MAX};
+use wukong_core::error::Refusal;
+use wukong_core::ids::{CallId, ConnId, ConnRef, ShardAddr};
 use wukong_core::store::keys::table;
 use wukong_core::tables::command_list::LISTED_COMMANDS_MAX;
 use wukong_core::{Input, ShardConfig};
@@ -21,7 +22,7 @@ const ANN: Chat<'static> = ("ann", 1);
 
 /// Starts a node on which Ann has sent a message to Bob, who has the connection 1.
 fn node(shards: u8, configure: impl FnOnce(&mut ShardConfig)) -> Node {
-    let mut config = ShardConfig { read_receipts: true, conn_reads_per_second: Some(0), ..config(shards) };
+    let mut config = ShardConfig { read_receipts: true, mark_reads_per_second: Some(0), ..config(shards) };
     configure(&mut config);
     let mut n = Node::new(config);
     send(&mut n, message("ann", ("bob", 1)));
@@ -102,7 +103,7 @@ fn closed_and_invented_channels_get_no_rows() {
 fn request_is_offered_only_with_the_client_api_and_level_2() {
     for (rate, level, is_offered) in [(Some(0), 2, true), (None, 2, false), (Some(0), 1, false)] {
         let mut n = node(1, |config| {
-            config.conn_reads_per_second = rate;
+            config.mark_reads_per_second = rate;
             config.levels = FeatureLevels { supported: 2, stored: 1, initial: level };
         });
         write(&mut n, 1, &HintTopic::ReadReceipts.enable_event(true));
@@ -118,7 +119,7 @@ fn request_needs_a_current_login_with_an_own_token() {
     assert_eq!(call(&mut n, 1, &request(ANN, 1)), ReasonCode::AUTH_FAIL);
 
     let manager_token = Some("secret".into());
-    let mut n = Node::new(ShardConfig { token_auth: true, manager_token, conn_reads_per_second: Some(0), ..config(1) });
+    let mut n = Node::new(ShardConfig { token_auth: true, manager_token, mark_reads_per_second: Some(0), ..config(1) });
     for (conn, uid) in [(1, "guest___vstr".into()), (2, n.config.manager_uid.clone())] {
         n.open_from(0, conn, "192.0.2.1:9");
         n.send_bytes(conn, &connect_frame(&uid, "device", "secret"));
@@ -129,7 +130,7 @@ fn request_needs_a_current_login_with_an_own_token() {
 
 #[test]
 fn rate_limit_covers_all_connections_of_a_user_and_outlasts_them() {
-    let mut n = node(2, |config| config.conn_reads_per_second = Some(1));
+    let mut n = node(2, |config| config.mark_reads_per_second = Some(1));
     assert_eq!([(); 6].map(|()| call(&mut n, 1, &request(ANN, 1))), [OK, OK, OK, OK, OK, LIMITED]);
     n.close(1);
     n.log_in(1, 2, "bob");
@@ -142,19 +143,19 @@ fn rate_limit_covers_all_connections_of_a_user_and_outlasts_them() {
 #[test]
 fn requests_in_flight_are_limited_per_user_and_per_node() {
     let mut n = node(1, |_| {});
-    let conns = 2..=(NODE_READS_MAX / USER_READS_MAX) as u64 + 1;
+    let conns = 2..=(NODE_MARK_READS_MAX / USER_MARK_READS_MAX) as u64 + 1;
     for conn in conns.clone() {
         send(&mut n, message("ann", (&format!("u{conn}"), 1)));
         n.log_in(0, conn, &format!("u{conn}"));
     }
     n.hold_writes = true;
     for conn in conns.clone() {
-        (0..=USER_READS_MAX).for_each(|_| write(&mut n, conn, &request(ANN, 1)));
+        (0..=USER_MARK_READS_MAX).for_each(|_| write(&mut n, conn, &request(ANN, 1)));
         assert_eq!(take_results(&mut n, conn), [LIMITED]);
     }
     assert_eq!(call(&mut n, 1, &request(ANN, 1)), LIMITED);
     n.release_writes();
-    conns.for_each(|conn| assert_eq!(take_results(&mut n, conn), [OK; USER_READS_MAX]));
+    conns.for_each(|conn| assert_eq!(take_results(&mut n, conn), [OK; USER_MARK_READS_MAX]));
     assert_eq!(call(&mut n, 1, &request(ANN, 1)), OK);
 }
 
@@ -168,28 +169,49 @@ fn reads_of_one_turn_share_entries_and_keep_their_own_outcomes() {
         let peers = Vec::from_iter((0..100).map(|i| format!("u{i}")));
         assert!(peers.len() > LISTED_COMMANDS_MAX);
         for (count, peer) in (0..).zip(&peers) {
-            (0..=count % 3).for_each(|_| send(&mut n, message(peer, ("bob", 1))));
+            (0..=count % 3).for_each(|_| send(&mut n, message(peer, (&format!("r{peer}"), 1))));
         }
         (2..).zip(&peers).for_each(|(conn, peer)| listen(&mut n, conn, peer));
         let entries = n.counter("slot_entries");
         for (call, peer) in (1..).zip(&peers) {
-            n.feed(0, Input::Call { call: CallId(call), request: mark("bob", (peer, 1), 9).into() });
+            n.feed(0, Input::Call { call: CallId(call), request: mark(&format!("r{peer}"), (peer, 1), 9).into() });
         }
         n.run_until_idle();
         assert_eq!(n.responses, vec![ApiResponse::Done; peers.len()]);
         assert_eq!(n.counter("slot_entries") - entries, expected_entries);
         for count in 0..peers.len() as u64 {
-            let expected = Hint::MessageRead { read_seq: count % 3 + 1, uid: "bob".into() };
+            let expected = Hint::MessageRead { read_seq: count % 3 + 1, uid: format!("ru{count}").into() };
             assert_eq!(take_hints(&mut n, count + 2), [expected]);
         }
     }
 }
 
 #[test]
+fn conversations_of_one_user_change_in_separate_entries() {
+    let mut n = node(1, |config| config.slots = 1);
+    send(&mut n, message("eve", ("bob", 1)));
+    let entries = n.counter("slot_entries");
+    for (call, chat) in (1..).zip([ANN, ("eve", 1)]) {
+        n.feed(0, Input::Call { call: CallId(call), request: mark("bob", chat, 1).into() });
+    }
+    n.run_until_idle();
+    assert_eq!(n.counter("slot_entries") - entries, 3, "only the two receipts may share an entry");
+}
+
+#[test]
+fn user_authority_rejects_a_connection_that_is_not_logged_in() {
+    let mut n = node(1, |_| {});
+    let conn = Some(ConnRef { shard: ShardAddr(0), id: ConnId(2) });
+    let request = MarkReadAsUser { read: mark("bob", ANN, 1), requests_per_second: 0, conn };
+    assert_eq!(n.call(request), ApiResponse::Refused(Refusal::Busy));
+    assert_eq!(readers(&mut n, "ann", ("bob", 1), 1), "");
+}
+
+#[test]
 fn rejected_request_does_not_affect_the_others_of_its_turn() {
     let mut n = node(1, |config| config.slots = 1);
     for (call, chat) in (1..).zip([ANN, ("invented", 2), ANN]) {
-        let request = MarkReadAsUser { read: mark("bob", chat, 1), requests_per_second: 0 };
+        let request = MarkReadAsUser { read: mark("bob", chat, 1), requests_per_second: 0, conn: None };
         n.feed(0, Input::Call { call: CallId(call), request: request.into() });
     }
     n.run_until_idle();

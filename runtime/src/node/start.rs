@@ -291,8 +291,13 @@ pub(super) async fn start(
             access: config.access_rules.clone(),
             read_receipts: config.read_receipts,
             hint_commands: config.hint_commands,
-            // The client API of the chat page is on loopback, so it must not enable anything on the chat ports.
-            conn_reads_per_second: config.client_api.as_ref().and_then(|api| api.addr.map(|_| api.requests_per_second)),
+            // The client API of the chat page is on loopback, and so is any without token authentication. These must not
+            // enable anything on the chat ports.
+            mark_reads_per_second: config
+                .client_api
+                .as_ref()
+                .filter(|api| api.addr.is_some() && api.token_auth)
+                .map(|api| api.requests_per_second),
             manager_uid: Text::from(config.manager_uid.as_str()),
             manager_token: config.manager_token.as_deref().map(Text::from),
             accepted_manager_token: config.accepted_manager_token.as_deref().map(Text::from),

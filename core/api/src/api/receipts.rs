@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use wukong_base::error::{ErrorCode, Refusal};
 use wukong_base::ids::channel::CMD_SUFFIX;
-use wukong_base::ids::{ChannelKey, access};
+use wukong_base::ids::{ChannelKey, ConnRef, access};
 use wukong_proto::Text;
 
 /// Advances a user's read cursor and receipt (`POST /conversations/read`, http-api 7.8).
@@ -42,6 +42,9 @@ pub struct MarkReadAsUser {
     pub read: MarkRead,
     /// The rate above which the user's requests fail with `RATE_LIMIT`. With 0, this request is not counted.
     pub requests_per_second: u32,
+    /// The connection that has sent the request, or `None` for the client API. If the user authority does not know it as
+    /// logged in, the request fails with [`Refusal::Busy`], because its owner may have missed a logout.
+    pub conn: Option<ConnRef>,
 }
 
 impl MarkReadAsUser {

@@ -42,7 +42,10 @@ impl Execute for MarkRead {
 impl Execute for MarkReadAsUser {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let channel = self.resolve()?;
-        let Self { read: MarkRead { uid, seq, .. }, requests_per_second } = self;
+        let Self { read: MarkRead { uid, seq, .. }, requests_per_second, conn } = self;
+        if conn.is_some_and(|conn| env.users.online_conns(&uid).all(|entry| entry.conn != conn)) {
+            return Err(Refusal::Busy);
+        }
         if requests_per_second > 0 && !env.users.try_charge_request(env.ctx, &uid, requests_per_second) {
             return Err(Refusal::Reason(ReasonCode::RATE_LIMIT));
         }

@@ -129,8 +129,9 @@ pub(super) fn on_cursor_moved(env: &mut CallEnv<'_>, uid: Text, channel: Channel
         if !env.ctx.config.hint_commands {
             return respond(());
         }
-        if read_seq >= last_seq && membership.marked_seq == 0 {
-            // A message that has arrived since the read is not counted, like one that overtakes the hint.
+        if read_seq >= last_seq && membership.deleted_to < last_seq && membership.marked_seq == 0 {
+            // A message that has arrived since the read is not counted, like one that overtakes the hint. The hint of a
+            // deletion would hide that message, so it needs a new read.
             hint_badge(env, (&uid, &channel), &membership, last_seq, 0);
             return respond(());
         }

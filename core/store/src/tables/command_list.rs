@@ -28,6 +28,12 @@ pub enum ListedCommand {
 oneof!(ListedCommand { 1 Receipt(1 command), 2 Conversation(1 command) });
 
 impl ListedCommand {
+    /// Returns whether the two commands need separate entries. An entry may advance a user's change feed only once.
+    #[must_use]
+    pub fn conflicts_with(&self, other: &Self) -> bool {
+        matches!((self, other), (Self::Conversation(first), Self::Conversation(second)) if first.uid == second.uid)
+    }
+
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         match self {
             Self::Receipt(command) => command.read_keys(slot),

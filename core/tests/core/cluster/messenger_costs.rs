@@ -242,7 +242,7 @@ fn marking_as_read_takes_two_commands() {
         call_ok(&mut c, [SendRequest { check: true, ..text(&peer, ("bob", 1)) }]);
         c.advance(SECOND / 4);
         let read = MarkRead { uid: "bob".into(), channel_id: peer.as_str().into(), channel_type: 1, seq };
-        measure(&mut c, |c| request(c, node, MarkReadAsUser { read, requests_per_second: 0 }))
+        measure(&mut c, |c| request(c, node, MarkReadAsUser { read, requests_per_second: 0, conn: None }))
     });
     assert_eq!(badge(&mut c, "bob"), 0);
     // The request itself and the receipt. The first read has cached the rows and the sender's lack of lists.

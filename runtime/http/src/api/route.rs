@@ -84,7 +84,7 @@ impl Route {
         Self { token_data: Some(data), ..self }
     }
 
-    /// Sets the field `checks_channel`.
+    /// Declares that the handler itself rejects the channels that are closed to users.
     pub fn checking_channel(self) -> Self {
         Self { checks_channel: true, ..self }
     }

@@ -48,6 +48,8 @@ impl Source<'_> {
             // A cursor comes from an earlier response.
             "login_index" | "original" => 0,
             "after" if self.request == "ListConversations" => 0,
+            // The server sets this field for a request that a device sends on its connection.
+            "conn" if self.request == "MarkReadAsUser" => 0,
             "cursor" | "after" => 100,
             "sweep" | "expected_version" | "mute_until" | "only_channel" => 300,
             "author_rule" | "notify" => 750,

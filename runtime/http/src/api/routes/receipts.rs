@@ -22,7 +22,8 @@ async fn mark_read(api: ApiState, Call { caller, subject, body }: Call<op::MarkR
     if let Actor::User(uid) = &caller {
         let ChannelKey { id, kind } = body.channel.clone().require_type()?.into_key();
         // The client API has counted the request.
-        let request = MarkReadAsUser { read: build(uid.clone().into(), id.clone(), kind), requests_per_second: 0 };
+        let request =
+            MarkReadAsUser { read: build(uid.clone().into(), id.clone(), kind), requests_per_second: 0, conn: None };
         match call_shard(&api, request).await {
             Err(Refusal::FeatureLevelTooLow { .. }) => check_channel(&api, uid, &id, kind).await?,
             result => return Ok(result.map(|()| ok())?),
