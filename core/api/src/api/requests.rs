@@ -119,7 +119,8 @@ requests! { self:
     ReadLogStates -> Vec<LogState> = read_slot(Slot(self.slot), NO_MESSAGES);
     FindUserLists -> UserLists = read_slot(Slot(self.slot), NO_MESSAGES);
     EraseRows(Box<EraseRows>) -> ErasedRows =
-        if self.dry_run { read_slot(Slot(self.slot), NO_MESSAGES) } else { cleanup(Slot(self.slot)) };
+        if self.dry_run { read_slot(Slot(self.slot), NO_MESSAGES) } else { cleanup(Slot(self.slot)) },
+        level wukong_store::levels::of_table(self.table);
     ReadAppliedIndex -> u64 = read_slot(Slot(self.slot), NO_MESSAGES);
     TruncateLog -> bool = local(Slot(self.slot));
     ReadClock -> ClockStatus = local(Slot(SlotId(0)));

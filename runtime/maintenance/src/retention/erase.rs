@@ -67,7 +67,11 @@ impl Retention {
     async fn erase_table(&self, mut scan: EraseRows) -> Result<[u64; 4], Refusal> {
         let mut totals = [0_u64; 4];
         loop {
-            let ErasedRows { counts, next } = self.call_with_permit(scan.clone()).await?;
+            let ErasedRows { counts, next } = match self.call_with_permit(scan.clone()).await {
+                // The table has no rows yet, and older nodes do not know it.
+                Err(Refusal::FeatureLevelTooLow { .. }) => return Ok(totals),
+                result => result?,
+            };
             totals.iter_mut().zip(counts).for_each(|(total, count)| *total += u64::from(count));
             if next.is_none() {
                 return Ok(totals);
@@ -162,13 +166,15 @@ impl Retention {
 }
 
 /// Groups the scans of an erasure into consecutive stages. The scans of one stage may run concurrently.
-fn scan_stages(subjects: &[RowSubject], slots: u16, dry_run: bool) -> [Vec<EraseRows>; 3] {
-    let mut stages: [Vec<EraseRows>; 3] = Default::default();
+fn scan_stages(subjects: &[RowSubject], slots: u16, dry_run: bool) -> [Vec<EraseRows>; 4] {
+    let mut stages: [Vec<EraseRows>; 4] = Default::default();
     for scan in subjects.iter().flat_map(|subject| EraseRows::all(subject, slots, dry_run)) {
         // A feed goes before its attributes, so that no valid cursor misses their removal.
         let stage: usize = match scan.table {
             table::USER_FEED if !dry_run => 0,
             table::USER_CHANGE if !dry_run => 1,
+            // A sync can write these rows while the user has membership rows.
+            table::SYNC_STAMPS | table::SYNC_VERSION if !dry_run => 3,
             _ => 2,
         };
         stages[stage].push(scan);
@@ -181,7 +187,7 @@ mod tests {
     use super::super::tests::retention;
     use super::*;
     use crate::fake_shards::FakeShards;
-    use wukong_api::api::ApiRequest;
+    use wukong_api::api::{ApiRequest, ApiResponse};
     use wukong_api::store::lists::ChannelRecord;
 
     #[tokio::test]
@@ -190,6 +196,22 @@ mod tests {
         let retention = retention(&shards, 64);
         let erasures = concurrent::map(0..8, 8, |_| retention.erase_rows(&subjects, true));
         shards.assert_stalls_with(limits::NODE_TABLE_SCANS_MAX..=limits::NODE_TABLE_SCANS_MAX, erasures).await;
+    }
+
+    #[tokio::test]
+    async fn erasure_at_level_1_skips_the_tables_that_older_nodes_do_not_know() {
+        let shards = FakeShards::new(|request| {
+            let ApiRequest::EraseRows(scan) = request else { return None };
+            let refusal = match request.min_level() {
+                1 if scan.table <= table::NOTIFICATION_QUEUE => {
+                    return Some(ErasedRows { counts: [0; 4], next: None }.into());
+                }
+                1 => Refusal::invalid("the rows of this table cannot be erased"),
+                required => Refusal::FeatureLevelTooLow { required, active: 1 },
+            };
+            Some(ApiResponse::Refused(refusal))
+        });
+        assert_eq!(retention(&shards, 64).erase_rows(&[RowSubject::User("u".into())], false).await, Ok([0; 4]));
     }
 
     #[tokio::test]
