@@ -40,9 +40,9 @@ struct CachedUser {
     sources: MembershipKeys,
     /// The key of each of `rows`.
     keys: Vec<Bytes>,
-    /// The rows, to which `listed` is applied.
+    /// The rows, to which `user_stamps` is applied.
     rows: Memberships,
-    listed: UserStamps,
+    user_stamps: UserStamps,
     /// The highest version of the user's conversations.
     version: u64,
     /// The estimated memory of the rows.
@@ -52,7 +52,7 @@ struct CachedUser {
 }
 
 impl CachedUser {
-    /// Applies a write. Returns `false` if a new scan is needed: for an added or deleted row, or new listed stamps.
+    /// Applies a write. Returns `false` if a new scan is needed: for an added or deleted row, or new `UserStamps`.
     fn apply(&mut self, key: &Bytes, value: Option<&Bytes>) -> bool {
         if *key == self.sources.version {
             let Some(Ok(row)) = value.map(Counter::decode) else { return false };
@@ -65,7 +65,7 @@ impl CachedUser {
         let (Ok(index), Some(Ok(mut row))) = (self.keys.binary_search(key), value.map(Membership::decode)) else {
             return false;
         };
-        self.listed.apply_to(&self.rows[index].0, &mut row);
+        self.user_stamps.apply_to(&self.rows[index].0, &mut row);
         Arc::make_mut(&mut self.rows)[index].1 = row;
         true
     }
@@ -106,13 +106,14 @@ impl MembershipCache {
         stored: &[(Bytes, Bytes)],
         rows: &Memberships,
         version: u64,
-        listed: UserStamps,
+        user_stamps: UserStamps,
     ) {
         let Some(Scan { sources, .. }) = self.scan.take_if(|scan| scan.call == call) else { return };
         let keys = stored.iter().map(|(key, _)| key.clone()).collect();
-        let bytes = stored.iter().map(|(key, _)| key.len() + limits::CACHED_MEMBERSHIP_BYTES).sum();
+        let row_bytes: usize = stored.iter().map(|(key, _)| key.len() + limits::CACHED_MEMBERSHIP_BYTES).sum();
+        let bytes = row_bytes + size_of_val(&user_stamps.stamps[..]);
         let rows = Arc::clone(rows);
-        self.users.push_back(CachedUser { sources, keys, rows, listed, version, bytes, used_by: call });
+        self.users.push_back(CachedUser { sources, keys, rows, user_stamps, version, bytes, used_by: call });
         if self.users.len() > limits::CACHED_USERS_MAX {
             self.users.pop_front();
         }

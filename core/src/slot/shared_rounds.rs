@@ -19,13 +19,13 @@ pub(super) struct SharedRounds {
     /// The number of the latest round.
     pub last_round: u64,
     /// The number of requests to which each shard has not responded.
-    unanswered: BTreeMap<ShardAddr, usize>,
+    pending_requests: BTreeMap<ShardAddr, usize>,
 }
 
 impl SharedRounds {
     /// Returns the shard to which a request for `voter` goes, or `None` if it is unreachable or far behind.
     fn target(&self, ctx: &Router, voter: Replica, slot: SlotId) -> Option<ShardAddr> {
-        let has_capacity = |to: &ShardAddr| self.unanswered.get(to) < Some(&limits::CONFIRM_REQUESTS_MAX);
+        let has_capacity = |to: &ShardAddr| self.pending_requests.get(to) < Some(&limits::CONFIRM_REQUESTS_MAX);
         ctx.voter_shard(voter, slot).filter(has_capacity)
     }
 
@@ -52,7 +52,7 @@ impl Slots {
         self.shared_rounds.last_round += 1;
         let round = self.shared_rounds.last_round;
         for (to, slots) in requests {
-            *self.shared_rounds.unanswered.entry(to).or_default() += 1;
+            *self.shared_rounds.pending_requests.entry(to).or_default() += 1;
             ctx.notify(to, Notification::ConfirmLeader { round, slots });
         }
         round
@@ -68,7 +68,7 @@ impl Slots {
 
     /// Handles a voter's response to the shared round `round`.
     pub fn on_confirm_response(&mut self, ctx: &mut Router, from: ShardAddr, round: u64, ids: &[SlotId]) {
-        self.shared_rounds.unanswered.entry(from).and_modify(|count| *count = count.saturating_sub(1));
+        self.shared_rounds.pending_requests.entry(from).and_modify(|count| *count = count.saturating_sub(1));
         let Some(peer) = ctx.peer(from.node()).filter(|_| round <= self.shared_rounds.last_round) else { return };
         let voter = Replica { node: peer.node, store: peer.store };
         for id in ids {
@@ -83,6 +83,6 @@ impl Slots {
 
     /// Forgets the requests to `process`, whose link is down.
     pub fn on_shard_link_down(&mut self, process: ShardAddr) {
-        self.shared_rounds.unanswered.retain(|to, _| !to.is_same_process(process));
+        self.shared_rounds.pending_requests.retain(|to, _| !to.is_same_process(process));
     }
 }

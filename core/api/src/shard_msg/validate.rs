@@ -67,6 +67,8 @@ impl ShardMsg {
             Self::Notification(Notification::Health(msg)) => matches!(msg, HealthMsg::Node(report)
                 if report.own.node == from.node() && u8::try_from(report.peers.len()).is_ok()),
             Self::Notification(Notification::Topology(topology)) => topology.is_valid(),
+            Self::Notification(Notification::ConfirmLeader { slots, .. }) => slots.is_sorted_by(|a, b| a.0 < b.0),
+            Self::Notification(Notification::LeaderConfirmed { slots, .. }) => slots.is_sorted_by(|a, b| a < b),
             Self::Notification(_) => true,
             Self::Credit { count, .. } => *count as usize <= limits::SHARD_MSG_CREDIT_RETURN_MAX,
             Self::Run(run) => run.item_count() <= limits::MSG_RUN_ITEMS_MAX && run.has_valid_items(from, to),

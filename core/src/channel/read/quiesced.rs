@@ -6,9 +6,9 @@
 //! generation. The *head row* says where a replica's log ends. The *dirty row* exists while a replica is not quiesced.
 //! Such a replica is *dirty*, and its head row may be out of date.
 //!
-//! This shard first confirms that it still leads the slot. The generation row that it then loads includes every change
-//! that was committed before the read arrived. If the local replica is quiesced, its log is known to be complete in
-//! three cases:
+//! This shard first confirms that it still leads the slot. Its generation rows, and the filter that can replace them,
+//! then include every change that was committed before the read arrived. If the local replica is quiesced, its log is
+//! known to be complete in three cases:
 //!
 //! - The log ends in the current epoch. Only this process appends in that epoch, after it has recovered all committed
 //!   entries, and a load from the store sees all writes of this process.

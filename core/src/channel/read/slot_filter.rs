@@ -31,14 +31,16 @@ enum FilterState {
     Unreadable,
 }
 
-/// The knowledge about the channels of one slot, which holds in one epoch.
+/// The exceptions among the channels of one slot. Valid only in `epoch`.
 #[derive(Clone, Debug)]
 struct SlotFilter {
     epoch: Epoch,
     state: FilterState,
     /// The bits of the dirty channels and of the logs with deletions. Empty while there are none.
     bits: Vec<u64>,
+    /// Whether bulk sync has compared all logs with those of a quorum.
     has_all_entries: bool,
+    /// Whether a row repair has started, which invalidates the other fields.
     is_repaired: bool,
 }
 

@@ -35,7 +35,7 @@ pub const USER_PAGE_ORDERS_SIZE_MAX: usize = 10_000;
 /// Maximum number of conversations whose versions one slot command stores.
 pub const STAMPS_PER_COMMAND_MAX: usize = 1_000;
 /// Minimum number of stamps that a sync stores in the user's list. Fewer cost less in their membership rows.
-pub const LISTED_STAMPS_MIN: usize = 2;
+pub const USER_STAMPS_MIN: usize = 2;
 /// The number of needless channel reads that justifies a write, and the maximum number that one sync records.
 pub const REFRESHED_STAMPS: core::ops::Range<usize> = 16..512;
 /// Maximum time in microseconds by which a client's version can move new versions ahead of the clock.

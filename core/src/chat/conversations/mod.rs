@@ -258,20 +258,20 @@ impl ConversationSyncCall {
         let needs_settings = self.query.version <= 0 && (env.ctx.feature_level() >= 2 || env.slots.is_sole_voter());
         let settings = needs_settings.then(|| user_scan(env, table::CONVERSATION_SETTINGS, uid, None)).transpose()?;
         env.load(((versions, scan), Vec::from_iter(settings))).then(
-            move |env, (((highest, listed), page), settings)| {
+            move |env, (((highest, user_stamps), page), settings)| {
                 let highest_version = highest.map_or(0, |row| row.value);
                 self.versions = Versions::new(env, self.query.version, highest_version);
-                self.versions.listed = Some(listed.unwrap_or_default());
-                let rows = self.versions.with_listed_stamps(memberships(&page)?);
-                // A later page could have a stamp that stands for newer settings.
+                self.versions.user_stamps = Some(user_stamps.unwrap_or_default());
+                let rows = self.versions.with_user_stamps(memberships(&page)?);
+                // The settings and the membership rows must come from one snapshot.
                 let settings = settings.first().filter(|settings| settings.next.is_none() && page.next.is_none());
                 self.settings = settings.map(AllSettings::decode).transpose()?;
                 if page.next.is_none()
                     && rows.len() >= env.ctx.config.page_sizes.cached_memberships_min as usize
                     && let Some(cache) = env.slots.membership_cache(slot)
                 {
-                    let listed = self.versions.listed.clone().unwrap_or_default();
-                    cache.finish_scan(env.call, &page.rows, &rows, highest_version, listed);
+                    let user_stamps = self.versions.user_stamps.clone().unwrap_or_default();
+                    cache.finish_scan(env.call, &page.rows, &rows, highest_version, user_stamps);
                     env.slots.trim_membership_caches(env.ctx.config.channel_bytes_max);
                 }
                 self.after_key = page.next;
@@ -282,7 +282,7 @@ impl ConversationSyncCall {
 
     fn on_page(mut self: Box<Self>, env: &mut CallEnv<'_>, page: &Page) -> StepResult {
         self.after_key = page.next.clone();
-        let rows = self.versions.with_listed_stamps(memberships(page)?);
+        let rows = self.versions.with_user_stamps(memberships(page)?);
         self.probe(env, rows)
     }
 

@@ -92,7 +92,7 @@ pub(super) struct Versions {
     /// The stamps that only spare later syncs a read.
     optional: Vec<(ChannelKey, SyncStamp)>,
     /// The user's list of stamps. `None` if the membership rows came from the cache.
-    pub listed: Option<UserStamps>,
+    pub user_stamps: Option<UserStamps>,
     /// The number of membership rows that were loaded.
     row_count: usize,
 }
@@ -109,10 +109,10 @@ impl Versions {
     }
 
     /// Applies the user's list of stamps to a loaded page of membership rows.
-    pub fn with_listed_stamps(&mut self, mut rows: Vec<(ChannelKey, Membership)>) -> Memberships {
+    pub fn with_user_stamps(&mut self, mut rows: Vec<(ChannelKey, Membership)>) -> Memberships {
         self.row_count += rows.len();
-        if let Some(listed) = &self.listed {
-            rows.iter_mut().for_each(|(channel, row)| listed.apply_to(channel, row));
+        if let Some(user_stamps) = &self.user_stamps {
+            rows.iter_mut().for_each(|(channel, row)| user_stamps.apply_to(channel, row));
         }
         Memberships::new(rows)
     }
@@ -120,10 +120,11 @@ impl Versions {
     /// Returns the command that stores `stamps`. A list is only for a user whose conversations all fit in it.
     fn command(&mut self, env: &mut CallEnv<'_>, uid: Text, stamps: Vec<(ChannelKey, SyncStamp)>) -> Command {
         let expected = self.stored;
-        let is_worthwhile = stamps.len() >= limits::LISTED_STAMPS_MIN && self.row_count <= UserStamps::LEN_MAX;
-        if let Some(mut listed) = self.listed.take().filter(|_| is_worthwhile && env.ctx.feature_level() >= 2) {
+        let is_worthwhile = stamps.len() >= limits::USER_STAMPS_MIN && self.row_count <= UserStamps::LEN_MAX;
+        if let Some(mut user_stamps) = self.user_stamps.take().filter(|_| is_worthwhile && env.ctx.feature_level() >= 2)
+        {
             let by_id = Vec::from_iter(stamps.iter().map(|(channel, stamp)| (UserStamps::id_of(channel), *stamp)));
-            if listed.set(&by_id) {
+            if user_stamps.set(&by_id) {
                 cover!(env.ctx, "sync stored its stamps in one row");
                 let channel = stamps[0].0.clone();
                 return Command::UserStamps(StoreUserStamps { uid, expected, channel, stamps: by_id });
