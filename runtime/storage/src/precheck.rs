@@ -31,7 +31,14 @@ pub struct PrecheckReport {
 pub fn check_before_open(db: &Path, synced_seq_path: &Path, scratch: &Path) -> Result<PrecheckReport, OpenError> {
     let synced_seq = SyncedSeqFile::peek(synced_seq_path)?;
     let min_seq = synced_seq.unwrap_or(0);
-    let seq_without = |torn: &TornTail| Ok(open_read_only(db, Some(torn), scratch, Filters::Off)?.latest_seq());
+    let seq_without = |torn: &TornTail| match open_read_only(db, Some(torn), scratch, Filters::Off) {
+        Err(OpenError::Corrupt { reason, .. })
+            if reason.contains("Size mismatch: WAL") || reason.contains("Missing WAL") =>
+        {
+            Ok(u64::MAX)
+        }
+        opened => Ok(opened?.latest_seq()),
+    };
     let wal = wal::check(db, synced_seq_path, min_seq, seq_without)?;
     check_current_file(db, synced_seq_path, min_seq)?;
     Ok(PrecheckReport { synced_seq, wal })

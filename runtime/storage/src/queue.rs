@@ -75,8 +75,8 @@ struct ShardState {
 struct Inner {
     persists: Vec<Persist>,
     shards: Vec<ShardState>,
-    /// The number of rows that justifies another thread.
-    parallel_rows: u64,
+    /// The number of rows that justifies another thread, or `None` while only one thread may write.
+    parallel_rows: Option<u64>,
     /// The total size of `persists`.
     bytes: usize,
     /// The number of queued persists of class `Sync`.
@@ -89,7 +89,7 @@ struct Inner {
     is_round_running: bool,
     /// The number of threads that wait for a job.
     idle_threads: usize,
-    /// Whether one of them has been notified and has not run yet.
+    /// Whether an idle thread has been notified and has not run yet.
     is_waking: bool,
     /// Whether `stop` was called.
     stopping: bool,
@@ -99,18 +99,23 @@ struct Inner {
 
 impl WriteQueue {
     pub fn new(shards: u8, options: &StorageOptions) -> Self {
-        let parallel_rows = match options.writer_threads {
-            0 => u64::MAX,
-            _ if options.faults.always_parallel => 1,
-            _ => PARALLEL_ROWS_MIN,
-        };
-        let inner = Inner { shards: vec![ShardState::default(); shards.into()], parallel_rows, ..Inner::default() };
+        let inner = Inner { shards: vec![ShardState::default(); shards.into()], ..Inner::default() };
         Self {
             inner: Mutex::new(inner),
             wake: Condvar::new(),
             ops_max: options.queue_ops_max,
             bytes_max: options.queue_bytes_max,
         }
+    }
+
+    /// Returns whether several threads may write at the same time.
+    pub fn is_parallel(&self) -> bool {
+        lock(&self.inner).parallel_rows.is_some()
+    }
+
+    /// Lets several threads write at the same time.
+    pub fn enable_parallel_writes(&self, options: &StorageOptions) {
+        lock(&self.inner).parallel_rows = Some(if options.faults.always_parallel { 1 } else { PARALLEL_ROWS_MIN });
     }
 
     /// Queues a persist. Returns the persist as an error if the queue is closed.
@@ -271,7 +276,7 @@ impl Inner {
             let shard = &self.shards[usize::from(load.shard.0)];
             shard.rows > 0 && !shard.is_writing
         };
-        self.writable_rows() >= self.parallel_rows || self.loads.iter().any(is_writable)
+        self.parallel_rows.is_some_and(|rows| self.writable_rows() >= rows || self.loads.iter().any(is_writable))
     }
 
     /// Returns the time until the next job is due, or `None` if only a change of the queue can make one due.
@@ -303,7 +308,7 @@ impl Inner {
         let should_take = |persist: &mut Persist| {
             let index = usize::from(persist.shard.0);
             let shard = &mut self.shards[index];
-            let is_enough = chosen_rows.min(writable_rows - chosen_rows) >= self.parallel_rows;
+            let is_enough = chosen_rows.min(writable_rows - chosen_rows) >= self.parallel_rows.unwrap_or(u64::MAX);
             if !is_chosen[index] && (shard.is_writing || is_enough) {
                 return false;
             }
@@ -356,20 +361,28 @@ mod tests {
         job.persists.iter().map(|persist| persist.batch.len()).collect()
     }
 
-    fn queue_with_backlog(writer_threads: u8) -> WriteQueue {
-        let queue = WriteQueue::new(4, &StorageOptions { writer_threads, ..StorageOptions::default() });
+    fn new_queue(is_parallel: bool) -> WriteQueue {
+        let queue = WriteQueue::new(4, &StorageOptions::default());
+        if is_parallel {
+            queue.enable_parallel_writes(&StorageOptions::default());
+        }
+        queue
+    }
+
+    fn queue_with_backlog(is_parallel: bool) -> WriteQueue {
+        let queue = new_queue(is_parallel);
         [(0, 100), (1, 200), (0, 50), (2, 3), (1, 4)].into_iter().for_each(|(shard, rows)| push(&queue, shard, rows));
         queue
     }
 
     #[test]
     fn single_thread_takes_all_shards() {
-        assert_eq!(sizes(&due_job(&queue_with_backlog(0)).unwrap()), [100, 200, 50, 3, 4]);
+        assert_eq!(sizes(&due_job(&queue_with_backlog(false)).unwrap()), [100, 200, 50, 3, 4]);
     }
 
     #[test]
     fn backlog_is_split_by_shard_and_shares_one_sync() {
-        let queue = queue_with_backlog(2);
+        let queue = queue_with_backlog(true);
         let [round, parallel] = [(); 2].map(|()| due_job(&queue).unwrap());
         assert_eq!([&round, &parallel].map(sizes), [vec![100, 50], vec![200, 3, 4]]);
         push(&queue, 1, 500);
@@ -381,7 +394,7 @@ mod tests {
 
     #[test]
     fn few_rows_wait_for_the_next_round() {
-        let queue = WriteQueue::new(2, &StorageOptions { writer_threads: 2, ..StorageOptions::default() });
+        let queue = new_queue(true);
         push(&queue, 0, 1);
         queue.finish_write(&due_job(&queue).unwrap());
         push(&queue, 1, PARALLEL_ROWS_MIN - 1);

@@ -58,7 +58,7 @@ pub struct TornTail {
 /// Checks all WAL files in `db` without modifying them. Fails on any invalid record other than a torn tail.
 ///
 /// `seq_without` returns the last sequence number that the database would have without a tail. It is called only if
-/// the batch before that tail may be in the SST files.
+/// the batch before that tail may be in the SST files, and returns `u64::MAX` if the manifest lists the tail as synced.
 pub fn check(
     db: &Path,
     synced_seq_path: &Path,
@@ -76,9 +76,10 @@ pub fn check(
     };
     let mut report = WalReport { files: files.len(), bytes: total_bytes(&scans), ..WalReport::default() };
     for (n, scan) in scans.iter().enumerate() {
-        // An older file may have lost its unsynced end. RocksDB itself detects the loss of a synced one.
+        // An older file may have lost its end, or may be missing because its batches are in SST files.
         let previous_seq = scan.first_marked_seq.map_or(0, |first| first.saturating_sub(1));
-        if previous_seq > synced_seq.max(sync_marker) && report.last_seq != Some(previous_seq) {
+        let is_gap = |last| last < previous_seq;
+        if report.last_seq.map_or(is_gap(synced_seq.max(sync_marker)), is_gap) {
             let torn = tail_from(n, 0, "a gap in the sequence numbers");
             if seq_without(&torn)? < previous_seq {
                 report.torn = Some(torn);
@@ -125,6 +126,11 @@ impl TornTail {
             repair_hint: None,
             accept_loss_hint: is_newest.then_some(accept_loss_hint),
         }
+    }
+
+    /// Returns whether the tail includes a whole file or a closed one, whose synced size RocksDB may have recorded.
+    pub const fn may_be_in_manifest(&self) -> bool {
+        !self.newer_files.is_empty() || self.offset == 0
     }
 
     fn truncate_hint(&self, synced_seq_path: &Path) -> String {

@@ -26,6 +26,7 @@ use crate::rocks::{Rocks, RocksGauges};
 use crate::space::{OnLowSpace, SpaceMonitor};
 use crate::stats::Stats;
 use crate::synced_seq::{self, SyncedSeqFile};
+use crate::wal::TornTail;
 use compact::Compactor;
 use readers::ReadQueue;
 use scrub::Scrubber;
@@ -245,6 +246,11 @@ impl Storage {
         &self.shared.stats
     }
 
+    #[cfg(test)]
+    pub(crate) fn write_queue(&self) -> &WriteQueue {
+        &self.shared.write_queue
+    }
+
     /// Queries RocksDB for its current memory and disk usage.
     #[must_use]
     pub fn gauges(&self) -> RocksGauges {
@@ -313,10 +319,11 @@ fn open(
     let db = dir.db_path();
     let precheck = precheck::check_before_open(&db, &dir.synced_seq_path(), dir.path())?;
     let synced_seq = precheck.synced_seq.unwrap_or(0);
-    if synced_seq > 0 && db.exists() && precheck.wal.last_seq.is_none_or(|last| last < synced_seq) {
-        // The WAL does not reach the last synced sequence number. This does not prove data loss, because the writes may
-        // have been flushed to SST files. Open the database read-only to check, since a read-write open would modify
-        // the files.
+    let is_short = synced_seq > 0 && db.exists() && precheck.wal.last_seq.is_none_or(|last| last < synced_seq);
+    if is_short || precheck.wal.torn.as_ref().is_some_and(TornTail::may_be_in_manifest) {
+        // A WAL that does not reach the last synced sequence number does not prove data loss, because the writes may
+        // have been flushed to SST files. And the manifest may prove that a tail was synced. Open the database read-only
+        // to check, since a read-write open would modify the files.
         synced_seq::check_no_data_loss(
             &db,
             &dir.synced_seq_path(),

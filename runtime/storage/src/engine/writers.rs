@@ -20,6 +20,8 @@ use std::{io, thread};
 use wukong_api::Completion;
 use wukong_api::error::StoreFault;
 use wukong_api::ids::{OpId, ShardId};
+use wukong_api::store::Family;
+use wukong_api::store::levels::{marker_level, marker_range};
 use wukong_util::sync::lock;
 
 /// The state that the writer threads share.
@@ -90,7 +92,7 @@ impl Writers {
         }
     }
 
-    /// Ends a round.
+    /// Ends a round: syncs the WAL, lets the next round start, and completes the persists.
     fn sync_and_complete(&self, unsynced: Vec<(ShardId, OpId)>) {
         // A write that ends after this point may miss the sync.
         let written_seq = self.shared.rocks.latest_seq();
@@ -99,6 +101,7 @@ impl Writers {
         let mut synced_seq_file = lock(&self.synced_seq_file);
         if has_synced {
             self.synced_seq.store(written_seq, Ordering::Release);
+            self.enable_parallel_writes_if_allowed();
         }
         self.shared.write_queue.finish_round();
         if has_synced {
@@ -106,6 +109,20 @@ impl Writers {
         }
         self.complete(unsynced, self.status());
         self.check_synced_seq_write(synced_seq_file.sync_if_due());
+    }
+
+    /// Lets the threads write during a sync once feature level 2 is durable. Until then, an operator may return to a
+    /// version that cannot recover a WAL with several unsynced batches.
+    fn enable_parallel_writes_if_allowed(&self) {
+        let Shared { rocks, options, write_queue, .. } = &*self.shared;
+        if options.writer_threads > 0 && !write_queue.is_parallel() {
+            let (from, to) = marker_range();
+            let is_level_1 = |key: &[u8], _: &[u8]| marker_level(key) < 2;
+            // After a read error, the next round tries again.
+            if rocks.scan(Family::Raft, rocksdb::ReadOptions::default(), (&from, &to), false, is_level_1) == Ok(false) {
+                write_queue.enable_parallel_writes(options);
+            }
+        }
     }
 
     /// Syncs the WAL, after any injected test faults. Returns `true` if all earlier writes are now durable.

@@ -4,6 +4,7 @@ use super::corruption::{check_and_open, copy_dir, list_wal_files};
 use super::*;
 use crate::FaultInjection;
 use crate::synced_seq::SyncedSeqFile;
+use wukong_api::store::levels::marker_key;
 
 const SHARDS: u8 = 6;
 /// The number of rows of each persist of [`write_version`].
@@ -44,7 +45,8 @@ fn parallel_writes_keep_order_of_each_shard_and_survive_reopening() {
         let faults = FaultInjection { always_parallel, ..FaultInjection::default() };
         // The small write buffers make RocksDB switch memtables and WAL files during the rounds.
         let options = StorageOptions { write_buffer_bytes: 256 * 1024, ..options(faults) };
-        let mut world = World::with_shards(&scratch, SHARDS, options).unwrap();
+        let mut world = World::with_shards(&scratch, SHARDS, options.clone()).unwrap();
+        world.storage().write_queue().enable_parallel_writes(&options);
         for version in 1..=10 {
             assert!(write_version(&mut world, version).iter().all(Result::is_ok));
             assert_version(&mut world, version);
@@ -53,6 +55,18 @@ fn parallel_writes_keep_order_of_each_shard_and_survive_reopening() {
         assert!((0..SHARDS).all(|shard| world.completions.ops(ShardId(shard)).is_sorted()));
         world.close().unwrap();
         assert_version(&mut World::with_shards(&scratch, SHARDS, StorageOptions::default()).unwrap(), 10);
+    }
+}
+
+#[test]
+fn parallel_writes_begin_with_feature_level_2() {
+    let scratch = ScratchDir::new();
+    let mut world = World::with_shards(&scratch, SHARDS, options(FaultInjection::default())).unwrap();
+    for level in [1, 2] {
+        let mut batch = WriteBatch::new();
+        batch.put(Family::Raft, &marker_key(level, ShardId(0)), &[]);
+        world.persist(0, batch).unwrap();
+        assert_eq!(world.storage().write_queue().is_parallel(), level == 2);
     }
 }
 
@@ -72,6 +86,7 @@ impl StalledStore {
         let [stall, fail_sync] = ["stall", "fail"].map(|name| Some(flags.join(name)));
         let faults = FaultInjection { stall, fail_sync, ..FaultInjection::default() };
         let mut world = World::with_shards(&dir, SHARDS, options(faults)).unwrap();
+        world.storage().write_queue().enable_parallel_writes(&StorageOptions::default());
         ["0", "1"].into_iter().for_each(|key| world.persist(0, put(key, b"value")).unwrap());
         fs::write(flags.join("stall"), "").unwrap();
         let mut store = Self { flags, world, unsynced_ops: Vec::new(), dir };
@@ -154,8 +169,12 @@ fn power_loss_keeps_the_batches_before_the_first_lost_one() {
 #[test]
 fn sync_marker_reveals_corruption_of_a_synced_batch() {
     let store = StalledStore::new();
-    let cases: [(&[&str], &str); 3] =
-        [(&["0x234"], "truncate -s"), (&["x1234"], "truncate -s 0"), (&["0x", "234"], "followed by a newer WAL file")];
+    let cases: [(&[&str], &str); 4] = [
+        (&["0x234"], "truncate -s"),
+        (&["x1234"], "truncate -s 0"),
+        (&["0x", "234"], "followed by a newer WAL file"),
+        (&["0", "234"], "a gap in the sequence numbers"),
+    ];
     for (files, expected) in cases {
         let error = store.recover(files).unwrap_err();
         assert!(error.contains(expected), "{files:?}: {error}");
