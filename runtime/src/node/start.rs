@@ -291,8 +291,8 @@ pub(super) async fn start(
             access: config.access_rules.clone(),
             read_receipts: config.read_receipts,
             hint_commands: config.hint_commands,
-            // The client API of the chat page is on loopback, and so is any without token authentication. These must not
-            // enable anything on the chat ports.
+            // The client API of the chat page is on loopback, and so is any without token authentication. These must
+            // not enable anything on the chat ports.
             mark_reads_per_second: config
                 .client_api
                 .as_ref()

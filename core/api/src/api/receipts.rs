@@ -42,8 +42,8 @@ pub struct MarkReadAsUser {
     pub read: MarkRead,
     /// The rate above which the user's requests fail with `RATE_LIMIT`. With 0, this request is not counted.
     pub requests_per_second: u32,
-    /// The connection that has sent the request, or `None` for the client API. If the user authority does not know it as
-    /// logged in, the request fails with [`Refusal::Busy`], because its owner may have missed a logout.
+    /// The connection that has sent the request, or `None` for the client API. If the user authority does not know it
+    /// as logged in, the request fails with [`Refusal::Busy`], because its owner may have missed a logout.
     pub conn: Option<ConnRef>,
 }
 

@@ -228,7 +228,7 @@ pub enum Notification {
     ConfirmLeader {
         /// The sender's number for the confirmation round.
         round: u64,
-        /// The slots, each with the epoch in which the sender leads it.
+        /// The slots in ascending order, each with the epoch in which the sender leads it.
         slots: Vec<(SlotId, Epoch)>,
     },
     /// Voter to slot leader: the reply to a [`Self::ConfirmLeader`].

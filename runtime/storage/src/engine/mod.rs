@@ -322,8 +322,8 @@ fn open(
     let is_short = synced_seq > 0 && db.exists() && precheck.wal.last_seq.is_none_or(|last| last < synced_seq);
     if is_short || precheck.wal.torn.as_ref().is_some_and(TornTail::may_be_in_manifest) {
         // A WAL that does not reach the last synced sequence number does not prove data loss, because the writes may
-        // have been flushed to SST files. And the manifest may prove that a tail was synced. Open the database read-only
-        // to check, since a read-write open would modify the files.
+        // have been flushed to SST files. And the manifest may prove that a tail was synced. Open the database
+        // read-only to check, since a read-write open would modify the files.
         synced_seq::check_no_data_loss(
             &db,
             &dir.synced_seq_path(),
