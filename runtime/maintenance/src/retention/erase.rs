@@ -201,7 +201,7 @@ mod tests {
     #[tokio::test]
     async fn erasure_at_level_1_skips_the_tables_that_older_nodes_do_not_know() {
         let shards = FakeShards::new(|request| {
-            let ApiRequest::EraseRows(scan) = request else { return None };
+            let ApiRequest::EraseRows(scan) = &request else { return None };
             let refusal = match request.min_level() {
                 1 if scan.table <= table::NOTIFICATION_QUEUE => {
                     return Some(ErasedRows { counts: [0; 4], next: None }.into());
@@ -240,7 +240,7 @@ mod tests {
     #[test]
     fn only_the_feeds_of_a_user_are_erased_before_other_tables() {
         let early_tables = |dry_run| {
-            let [first, second, _] = scan_stages(&[RowSubject::User("u".into())], 64, dry_run);
+            let [first, second, ..] = scan_stages(&[RowSubject::User("u".into())], 64, dry_run);
             [first, second].map(|stage| Vec::from_iter(stage.iter().map(|scan| scan.table)))
         };
         assert_eq!(early_tables(false), [vec![table::USER_FEED], vec![table::USER_CHANGE]]);
