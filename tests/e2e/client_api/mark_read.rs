@@ -23,7 +23,7 @@ fn method_stores_the_receipt_and_reports_errors() {
     assert_eq!(receipts["readers"][0]["uid"], "bob");
     assert_eq!(mark("invented", 1)["error"]["code"], 5);
     assert!(mark("team", 0)["error"]["message"].as_str().unwrap().starts_with("message_seq is required"));
-    assert_eq!(server.metric("reads_marked"), 1);
+    assert_eq!(server.metric("reads_marked_total"), 1);
 }
 
 #[test]
