@@ -54,12 +54,6 @@ pub fn stored_level(store: &dyn Snapshot) -> Result<u16, StoreFault> {
     Ok(level)
 }
 
-/// Returns the feature level that has introduced the erasable table with this id. New tables get ascending ids.
-#[must_use]
-pub fn of_erasable_table(table_id: u8) -> u16 {
-    if table_id >= table::PINS && crate::tables::Table::erasable(table_id).is_some() { 2 } else { FIRST_LEVEL }
-}
-
 /// The stores that have last reported support for a higher level than the active one, each with that level.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeLevels(pub Vec<(Replica, u16)>);

@@ -64,7 +64,12 @@ fn hook_oracles_detect_falsified_histories() {
             }
         }
     });
-    assert_detected("DEAD-LETTER", "disappeared", &|h| h.hooks.remaining_dead_letters.clear());
+    assert_detected("DEAD-LETTER", "disappeared", &|h| {
+        h.hooks.remaining_dead_letters.clear();
+        for record in h.hooks.dead_letters.values_mut().filter(|record| record.retried.is_none()) {
+            record.dropped = false;
+        }
+    });
     for cause in [DeadLetterCause::Rejected, DeadLetterCause::Unreadable] {
         assert_detected("DEAD-LETTER", "not justified", &|h| {
             h.hooks.dead_letters.values_mut().for_each(|l| l.dead_letter.cause = cause)

@@ -120,7 +120,7 @@ requests! { self:
     FindUserLists -> UserLists = read_slot(Slot(self.slot), NO_MESSAGES);
     EraseRows(Box<EraseRows>) -> ErasedRows =
         if self.dry_run { read_slot(Slot(self.slot), NO_MESSAGES) } else { cleanup(Slot(self.slot)) },
-        level wukong_store::levels::of_erasable_table(self.table);
+        level self.table_level();
     ReadAppliedIndex -> u64 = read_slot(Slot(self.slot), NO_MESSAGES);
     TruncateLog -> bool = local(Slot(self.slot));
     ReadClock -> ClockStatus = local(Slot(SlotId(0)));

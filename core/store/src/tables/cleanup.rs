@@ -3,6 +3,7 @@
 use super::owners::{Erasure, Names, Owner};
 use super::users::logouts::hash;
 use super::{TABLES, Table};
+use crate::levels::FIRST_LEVEL;
 use crate::tables::key_part::{self, Kind, Part};
 use crate::{Family, keys};
 use alloc::vec;
@@ -88,6 +89,12 @@ impl Table {
     #[must_use]
     pub fn erasable(id: u8) -> Option<&'static Self> {
         TABLES.iter().find(|table| table.table_id == Some(id) && table.is_erasable())
+    }
+
+    /// Returns the feature level that has introduced the table. New tables get ascending ids.
+    #[must_use]
+    pub fn min_level(&self) -> u16 {
+        if self.table_id >= Some(keys::table::PINS) { 2 } else { FIRST_LEVEL }
     }
 
     fn is_erasable(&self) -> bool {

@@ -144,8 +144,9 @@ fn feed_that_is_removed_while_a_batch_is_added_loses_nothing() {
 fn transfer_records_the_offline_tasks_that_wait() {
     let mut c = start(3, |config| config.hooks.feeds = vec![FeedConfig::new(Receiver::WEBHOOK, FeedKind::Offline)]);
     send(&mut c, "m1");
-    assert_eq!(accept(&mut c, 30), [1]);
+    c.wait_for(1, |c| c.nodes.iter().flatten().any(|node| !node.hook_calls.is_empty()));
     send(&mut c, "m2");
+    assert_eq!(accept(&mut c, 100), [1]);
     c.log_in(0, 2, "bob");
     c.config.hooks.feeds[0].any_connection = true;
     let hooks = Input::Hooks(Box::new(c.config.hooks.clone()));

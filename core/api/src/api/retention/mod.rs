@@ -24,7 +24,7 @@ use wukong_base::ids::{ChannelKey, SlotId};
 use wukong_proto::Text;
 use wukong_store::lists::ListKind;
 use wukong_store::retention::{RetentionRule, SeqSet};
-use wukong_store::tables::TABLES;
+use wukong_store::tables::{TABLES, Table};
 
 /// Sets or removes a retention rule.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -190,6 +190,11 @@ pub struct EraseRows {
 }
 
 impl EraseRows {
+    /// Returns the feature level of the table. An unknown table is invalid at any level.
+    pub(super) fn table_level(&self) -> u16 {
+        Table::erasable(self.table).map_or(wukong_store::levels::FIRST_LEVEL, Table::min_level)
+    }
+
     /// Returns the first request of each scan that `subject` needs. `slots` is the number of all slots.
     pub fn all(subject: &RowSubject, slots: u16, dry_run: bool) -> impl Iterator<Item = Self> {
         TABLES.iter().flat_map(move |table| {
