@@ -19,20 +19,10 @@ import time
 
 DOCS = pathlib.Path(__file__).resolve().parent.parent / "docs"
 RUN_TIMEOUT_SECONDS = 600
-PROJECTED_CORES = (16, 32)
-# The default size of each thread pool on a host with the given number of cores (docs/reference/configuration.md). The
-# threads of a pool are named POOL-N. Every other thread is serial work in the projection.
-POOL_SIZES = {
-    "shard": lambda cores: min(cores, 16),
-    "http": lambda cores: min(cores // 2, 16),
-    "peers": lambda cores: min(cores // 4, 8),
-    "reader": lambda cores: min(cores, 32),
-    "writer": lambda cores: min(cores // 2, 8),
-}
 # The server quiesces a channel after at most this many seconds without a message.
 QUIESCE_SECONDS = 10
 
-Scope = collections.namedtuple("Scope", "warmup seconds load_shares channels shards sparse sync")
+Scope = collections.namedtuple("Scope", "warmup seconds load_shares channels shards sparse")
 FULL = Scope(
     warmup=1,
     seconds=3,
@@ -40,7 +30,6 @@ FULL = Scope(
     channels=(100, 1_000, 10_000, 36_000),
     shards=(1, 2, 4, 16),
     sparse="--channels 10000",
-    sync="--users 500",
 )
 QUICK = Scope(
     warmup=0,
@@ -49,7 +38,6 @@ QUICK = Scope(
     channels=(100, 2_000),
     shards=(1, 4),
     sparse="--channels 1000 --states restarted --idle 0",
-    sync="--users 100 --idle 0",
 )
 
 
@@ -91,18 +79,10 @@ class Bench:
         return {"nodes": nodes, "rate": results["rate_acked"], "cpu_us": results["server_cpu_seconds_per_million"]}
 
 
-def thread_costs(name, rate, costs):
-    """Returns the CPU time per operation of each thread on the busiest node."""
-    node = max(costs["nodes"], key=lambda node: node["cpu_us"])
-    return {"name": name, "rate": rate, "threads_us": node["threads_us"], "serial_us": costs["serial_us"]}
-
-
 def measure_latency(bench, data):
     """Finds the capacity in a closed loop, and measures the latency at fractions of it."""
     for nodes in (1, 3):
         capacity = bench.pairs(nodes, "--in-flight 1000")
-        name = f"busy channel, {node_label(nodes)}"
-        data["threads"].append(thread_costs(name, capacity["rate_acked"], capacity["costs"]))
         for share in bench.scope.load_shares:
             results = bench.pairs(nodes, f"--rate {share * capacity['rate_acked']:.0f}")
             percentiles = {f"{p}_ms": results["send_ack"][f"{p}_us"] / 1000 for p in ("p50", "p99")}
@@ -120,7 +100,6 @@ def measure_cpu(bench, data):
     for state in (state for state in ("new", "evicted", "restarted") if state in sparse):
         results = sparse[state]
         data["states"].append({"state": state, "rate": results["rate_acked"], "cpu_us": results["costs"]["cpu_us"]})
-    data["threads"].append(thread_costs("new channel, 3 nodes", sparse["new"]["rate_acked"], sparse["new"]["costs"]))
 
 
 def measure_nodes(bench, data):
@@ -132,16 +111,9 @@ def measure_nodes(bench, data):
         data["nodes"].append({"nodes": nodes, "rate": results["rate_acked"], **per_node})
 
 
-def measure_calls(bench, data):
-    """Measures the threads under HTTP load."""
-    for route, load in (("/message/send", "http-send"), ("/conversation/sync", f"sync {bench.scope.sync}")):
-        results = bench.run(1, f"--workload {load}")
-        data["threads"].append(thread_costs(f"{route}, 1 node", results["rate"], results["costs"]))
-
-
 def measure(options):
     bench, data = Bench(options, QUICK if options.quick else FULL), collections.defaultdict(list)
-    for step in (measure_latency, measure_cpu, measure_nodes, measure_calls):
+    for step in (measure_latency, measure_cpu, measure_nodes):
         step(bench, data)
 
     # One line per data point, with three significant digits, keeps the file small and its changes readable.
@@ -215,56 +187,6 @@ def plot_nodes(figure, data):
     axes.legend(ncols=2, loc="upper right")
 
 
-def split_threads(threads_us):
-    """Returns the CPU time of each thread pool, and that of each thread outside the pools."""
-    pools, serial = collections.Counter(), collections.Counter()
-    for thread, micros in threads_us.items():
-        pool, _, number = thread.rpartition("-")
-        if pool in POOL_SIZES and number.isdigit():
-            pools[pool] += micros
-        else:
-            serial[thread] = micros
-    return pools, serial
-
-
-def plot_threads(figure, data):
-    figure.suptitle("CPU time per operation of each thread on the busiest node (measured, closed loop)")
-    for axes, point in zip(figure.subplots(1, len(data["threads"])), data["threads"]):
-        pools, serial = split_threads(point["threads_us"])
-        micros_min = 0.01 * sum(point["threads_us"].values())
-        names, micros = zip(*(thread for thread in (pools + serial).most_common() if thread[1] >= micros_min))
-        colors = ["C0" if name in pools else "C1" for name in names]
-        axes.bar_label(axes.bar(names, micros, color=colors), fmt="%.3g", fontsize="small")
-        axes.set(title=point["name"].replace(", ", "\n"), ymargin=0.1)
-        axes.tick_params(axis="x", rotation=60)
-    figure.axes[0].set_ylabel("µs (blue: thread pool that grows\nwith the CPUs; orange: serial)")
-
-
-def project(point, cores):
-    """Returns the highest rate per second of a node with `cores` cores, and the thread or pool that limits it."""
-    pools, serial = split_threads(point["threads_us"])
-    bounds = {pool: POOL_SIZES[pool](cores) * 1e6 / micros for pool, micros in pools.items()}
-    bounds |= {thread: 1e6 / point["serial_us"][thread] for thread in serial}
-    bounds["all cores"] = cores * 1e6 / sum(point["threads_us"].values())
-    cause = min(bounds, key=bounds.get)
-    return bounds[cause], cause
-
-
-def plot_projection(figure, data):
-    figure.suptitle("PROJECTION, not a measurement: the rate at which the first thread or thread pool is fully busy")
-    for axes, point in zip(figure.subplots(1, len(data["threads"])), data["threads"]):
-        measured = axes.bar(["measured"], [point["rate"]], color="C0")
-        axes.bar_label(measured, [f"{point['rate']:,.0f}"], fontsize="small")
-        for cores in PROJECTED_CORES:
-            rate, cause = project(point, cores)
-            print(f"projection, {point['name']}, {cores} cores per node: {rate:,.0f}/s, limited by {cause}")
-            bar = axes.bar([f"{cores} cores"], [rate], color="white", edgecolor="C1", hatch="//")
-            axes.bar_label(bar, [f"{float(f'{rate:.2g}'):,.0f}\n{cause}"], fontsize="small")
-        axes.set(title=point["name"].replace(", ", "\n"), ymargin=0.2, yticks=[])
-        axes.tick_params(axis="x", labelsize="small")
-    figure.axes[0].set_ylabel("operations per second (hatched: projected\nfor cores per node, with the limit)")
-
-
 def plot(options):
     try:
         import matplotlib
@@ -283,7 +205,7 @@ def plot(options):
         "axes.grid": True, "axes.grid.axis": "y", "axes.axisbelow": True, "grid.alpha": 0.3, "axes.titlesize": "medium",
     })
     options.pictures.mkdir(parents=True, exist_ok=True)
-    for draw in (plot_latency, plot_cpu, plot_nodes, plot_threads, plot_projection):
+    for draw in (plot_latency, plot_cpu, plot_nodes):
         figure = Figure(figsize=(11, 4), layout="constrained")
         draw(figure, data)
         figure.supxlabel(caption, fontsize="small", color="dimgray")
