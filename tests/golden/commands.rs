@@ -69,7 +69,7 @@ fn command(s: &Sampler<'_>) -> Command {
         Conversation { 0: change_conversation(s) },
         CommandList { 0: build!(s, CommandList {
             commands: vec![variants!(s, ListedCommand {
-                Receipt { 0: advance_receipt(s) }, Conversation { 0: change_conversation(s) },
+                Receipts { 0: advance_receipt(s) }, Conversation { 0: change_conversation(s) },
             })],
         }) },
         ConversationSettings { 0: build!(s, PatchSettings { uid, channel, patch }) },

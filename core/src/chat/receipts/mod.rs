@@ -100,7 +100,7 @@ fn advance_receipt(
             return wait::APPLIED.then(move |env, _| require_epoch(env).and_then(|()| next(env, last_seq)));
         };
         let receipt = ReceiptRow { read_seq: receipt_seq, read_at_ms: env.ctx.now.wall.0 };
-        let command = ListedCommand::Receipt(AdvanceReceipt { channel: channel.clone(), uid: uid.clone(), receipt });
+        let command = ListedCommand::Receipts(AdvanceReceipt { channel: channel.clone(), uid: uid.clone(), receipt });
         let applied =
             if is_leader { env.propose_listed(slot, command)? } else { env.propose_at_leader(slot, command.into()) };
         applied.then(move |env, outcome| {

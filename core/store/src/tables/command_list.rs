@@ -20,12 +20,12 @@ pub const LISTED_COMMANDS_MAX: usize = 64;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ListedCommand {
     /// Advances a read receipt.
-    Receipt(AdvanceReceipt),
+    Receipts(AdvanceReceipt),
     /// Changes a conversation.
     Conversation(ChangeConversation),
 }
 
-oneof!(ListedCommand { 1 Receipt(1 command), 2 Conversation(1 command) });
+oneof!(ListedCommand { 1 Receipts(1 command), 2 Conversation(1 command) });
 
 impl ListedCommand {
     /// Returns whether the two commands need separate entries. An entry may advance a user's change feed only once.
@@ -36,14 +36,14 @@ impl ListedCommand {
 
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         match self {
-            Self::Receipt(command) => command.read_keys(slot),
+            Self::Receipts(command) => command.read_keys(slot),
             Self::Conversation(command) => command.read_keys(slot),
         }
     }
 
     fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
         match self {
-            Self::Receipt(command) => command.apply(slot, index, rows),
+            Self::Receipts(command) => command.apply(slot, index, rows),
             Self::Conversation(command) => command.apply(slot, index, rows),
         }
     }
@@ -52,7 +52,7 @@ impl ListedCommand {
 impl From<ListedCommand> for Command {
     fn from(command: ListedCommand) -> Self {
         match command {
-            ListedCommand::Receipt(command) => Self::Receipts(command),
+            ListedCommand::Receipts(command) => Self::Receipts(command),
             ListedCommand::Conversation(command) => Self::Conversation(command),
         }
     }

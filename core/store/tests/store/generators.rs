@@ -144,7 +144,7 @@ fn read_state_commands(p: &Parts) -> Vec<Command> {
     let op = ops.get((choice % 4) as usize).copied().unwrap_or(ConversationOp::Activate);
     let keys = vec![keys::reaction(SlotId(0), generation, seq, &p.uid).slice(2..); 2];
     let listed = [
-        ListedCommand::Receipt(AdvanceReceipt { channel: channel(), uid: uid(), receipt }),
+        ListedCommand::Receipts(AdvanceReceipt { channel: channel(), uid: uid(), receipt }),
         ListedCommand::Conversation(ChangeConversation { uid: uid(), channel: channel(), op, now_ms }),
     ];
     vec![

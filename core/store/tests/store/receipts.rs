@@ -100,7 +100,7 @@ fn listed_command((is_receipt, user, seq): (bool, u64, u64)) -> ListedCommand {
     let uid = user.to_string().into();
     if is_receipt {
         let receipt = ReceiptRow { read_seq: seq, read_at_ms: 1 };
-        return ListedCommand::Receipt(AdvanceReceipt { channel: group(), uid, receipt });
+        return ListedCommand::Receipts(AdvanceReceipt { channel: group(), uid, receipt });
     }
     let channel = ChannelKey { id: (seq % 2).to_string().into(), kind: 2 };
     ListedCommand::Conversation(ChangeConversation { uid, channel, op: ConversationOp::Read(seq), now_ms: 1 })
