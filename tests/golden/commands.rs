@@ -98,7 +98,7 @@ fn command(s: &Sampler<'_>) -> Command {
         HookBatches { 0: build!(s, AddHookBatches {
             now_ms, ranges: vec![build!(s, NewRange { range: message_range(s), last, may_be_duplicate })],
         }) },
-        UserStamps { 0: build!(s, StoreUserStamps { uid, expected, channel, stamps }) },
+        UserStamps { 0: build!(s, StoreUserStamps { uid, expected, channel, stamps, row_version, row_position }) },
     }}
 }
 

@@ -12,11 +12,14 @@ use wukong_core::api::{
 };
 use wukong_core::config::HistoryVisibility;
 use wukong_core::error::Refusal;
-use wukong_core::ids::{channel::compose, slot_of};
+use wukong_core::ids::{CallId, channel::compose, slot_of};
 use wukong_core::shard_msg::{Notification, ShardMsg};
-use wukong_core::store::keys::table;
+use wukong_core::store::Family;
+use wukong_core::store::keys::{self, table};
 use wukong_core::store::lists::ChannelFlags;
+use wukong_core::store::rows::RowFormat;
 use wukong_core::tables::conversations::settings::SettingsPatch;
+use wukong_core::tables::conversations::versions::UserStamps;
 use wukong_core::{Input, ShardConfig};
 use wukong_proto::Text;
 
@@ -342,6 +345,31 @@ fn newer_stamp_of_the_list_and_the_membership_row_is_valid() {
     assert_eq!(n.counter("slot_entries"), entries);
     erase(n, &RowSubject::User("bob".into()));
     assert_eq!(row_count(n, table::SYNC_STAMPS), 0);
+}
+
+#[test]
+fn first_sync_during_an_erasure_stores_no_stamp_of_a_removed_conversation() {
+    let n = &mut Node::new(config(1));
+    for group in [("g", 2), ("h", 2)] {
+        change_members(n, group, ListChange::Add, &["ann", "bob"]);
+        send(n, message("ann", group));
+    }
+    send_to_bob(n, &["ann", "cat"]);
+    // Hold the sync after it has read the membership rows.
+    (n.hold_loads, n.evaluate_loads_early) = (true, true);
+    n.feed_and_run(0, Input::Call { call: CallId(u64::MAX >> 8), request: Phone::of("bob").request().into() });
+    let held = std::mem::take(&mut n.loads);
+    assert!(!held.is_empty());
+    (n.hold_loads, n.evaluate_loads_early) = (false, false);
+    erase(n, &RowSubject::User("bob".into()));
+    n.loads.extend(held);
+    while n.complete_next_load() {
+        n.run_until_idle();
+    }
+    assert!(matches!(n.responses.pop(), Some(ApiResponse::Conversations(_))));
+    let list = n.disk.0.get(&(Family::Meta, keys::sync_stamps(slot_of("bob", n.config.slots), "bob").to_vec()));
+    let stamps = list.map_or_else(Vec::new, |row| UserStamps::decode(&row.clone().into()).unwrap().stamps);
+    assert!(stamps.iter().all(|(id, _)| *id != UserStamps::id_of(&key(("g", 2)))), "{stamps:?}");
 }
 
 #[test]

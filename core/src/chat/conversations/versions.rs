@@ -13,7 +13,7 @@ use super::limits;
 use crate::call::step::Step;
 use crate::call::{CallEnv, StepResult, wait};
 use crate::channel::ChangeFilter;
-use crate::ids::{ChannelKey, SlotId, slot_of};
+use crate::ids::{ChannelKey, SlotId, kind, slot_of};
 use crate::map::BTreeMap;
 use crate::shard_msg::{BatchedRead, ChangeProbe, ReadResponse};
 use crate::slot::Memberships;
@@ -95,6 +95,8 @@ pub(super) struct Versions {
     pub user_stamps: Option<UserStamps>,
     /// The number of membership rows that were loaded.
     row_count: usize,
+    /// The loaded row by which [`StoreUserStamps`] detects an erasure of the user.
+    checked_row: Option<(ChannelKey, Membership)>,
 }
 
 impl Versions {
@@ -113,6 +115,10 @@ impl Versions {
         self.row_count += rows.len();
         if let Some(user_stamps) = &self.user_stamps {
             rows.iter_mut().for_each(|(channel, row)| user_stamps.apply_to(channel, row));
+            // An erasure keeps the rows of fixed participants. Of the others, the oldest is the least likely to change.
+            let candidates = self.checked_row.iter().chain(&rows);
+            let best = candidates.min_by_key(|(channel, row)| (kind::participants(channel).count(), row.position));
+            self.checked_row = best.cloned();
         }
         Memberships::new(rows)
     }
@@ -122,12 +128,14 @@ impl Versions {
         let expected = self.stored;
         let is_worthwhile = stamps.len() >= limits::USER_STAMPS_MIN && self.row_count <= UserStamps::LEN_MAX;
         if let Some(mut user_stamps) = self.user_stamps.take().filter(|_| is_worthwhile && env.ctx.feature_level() >= 2)
+            && let Some((channel, row)) = self.checked_row.take()
         {
             let by_id = Vec::from_iter(stamps.iter().map(|(channel, stamp)| (UserStamps::id_of(channel), *stamp)));
             if user_stamps.set(&by_id) {
                 cover!(env.ctx, "sync stored its stamps in one row");
-                let channel = stamps[0].0.clone();
-                return Command::UserStamps(StoreUserStamps { uid, expected, channel, stamps: by_id });
+                let (row_version, row_position, stamps) = (row.version, row.position, by_id);
+                let command = StoreUserStamps { uid, expected, channel, row_version, row_position, stamps };
+                return Command::UserStamps(command);
             }
         }
         Command::Stamps(StoreStamps { uid, expected, stamps })

@@ -172,6 +172,8 @@ fn read_state_commands(p: &Parts) -> Vec<Command> {
             uid: uid(),
             expected: choice,
             channel: channel(),
+            row_version: choice,
+            row_position: 0,
             stamps: vec![(generation, stamps[0].1), (seq, stamps[1].1)],
         }),
         Command::Stamps(StoreStamps { uid: uid(), expected: choice, stamps }),

@@ -74,13 +74,18 @@ pub struct StoreUserStamps {
     pub uid: Text,
     /// The user's highest version before the sync has read anything. If it has changed, the outcome is `Stale`.
     pub expected: u64,
-    /// One of the channels. If its membership row is gone, the user was erased, and the outcome is `Stale`.
+    /// One of the user's channels; if possible, one whose membership row an erasure of the user removes. If that row is
+    /// gone or has another `row_version` or `row_position`, the outcome is `Stale`.
     pub channel: ChannelKey,
+    /// [`Membership::version`] as the sync has read it.
+    pub row_version: u64,
+    /// [`Membership::position`] as the sync has read it.
+    pub row_position: u64,
     /// The new stamps, each with its [`UserStamps::id_of`].
     pub stamps: Vec<(u64, SyncStamp)>,
 }
 
-message!(StoreUserStamps { 1 uid, 2 expected, 3 channel, 4 stamps });
+message!(StoreUserStamps { 1 uid, 2 expected, 3 channel, 4 stamps, 5 row_version, 6 row_position });
 
 impl SlotCommand for StoreUserStamps {
     command_type!(175);
@@ -101,7 +106,9 @@ impl SlotCommand for StoreUserStamps {
     fn apply(&self, slot: SlotId, _: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
         let [membership, list, highest] = rows else { return Err(CorruptRow) };
         let mut list = decode::<UserStamps>(list)?.unwrap_or_default();
-        if is_overtaken(highest, self.expected)? || membership.is_none() || !list.set(&self.stamps) {
+        let identity = decode::<Membership>(membership)?.map(|row| (row.version, row.position));
+        let is_same_row = identity == Some((self.row_version, self.row_position));
+        if is_overtaken(highest, self.expected)? || !is_same_row || !list.set(&self.stamps) {
             return Ok(ApplyResult::new(Outcome::Stale, Vec::new()));
         }
         let value = self.stamps.iter().map(|(_, stamp)| stamp.version).fold(self.expected, u64::max);
@@ -151,5 +158,20 @@ impl SlotCommand for StoreStamps {
         }
         written.insert(keys::sync_version(slot, &self.uid), Some(highest.to_bytes()));
         Ok(ApplyResult::done(written.into_iter().collect()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn user_stamps_need_the_membership_row_that_the_sync_has_read() {
+        let (channel, stamps) = (ChannelKey { id: "g".into(), kind: 2 }, alloc::vec![(1, SyncStamp::default())]);
+        let command =
+            StoreUserStamps { uid: "u".into(), expected: 0, channel, row_version: 3, row_position: 7, stamps };
+        let row = |version, position| Some(Membership { version, position, ..Membership::default() }.to_bytes());
+        let is_stored = |row| command.apply(SlotId(0), 9, &[row, None, None]).unwrap().outcome == Outcome::Done;
+        assert_eq!([row(3, 7), None, row(4, 7), row(3, 0)].map(is_stored), [true, false, false, false]);
     }
 }
