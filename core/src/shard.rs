@@ -586,6 +586,7 @@ impl Shard {
                 interceptors,
                 chat: &mut self.chat,
                 changes: &self.channels.changes,
+                pusher: &self.pusher,
                 unpruned_logs,
             },
         )

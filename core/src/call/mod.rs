@@ -34,6 +34,7 @@ use crate::hook::Feeds;
 use crate::hook::intercept::Interceptors;
 use crate::ids::{ChannelKey, SlotId, access};
 use crate::map::BTreeMap;
+use crate::pusher::Pusher;
 use crate::router::Router;
 use crate::shard_msg::{
     BatchedRead, CheckRequester, InterceptJob, Invalidation, ReadJob, ReadKind, ReadResponse, ShardRequest,
@@ -85,6 +86,7 @@ pub struct CallEnv<'a> {
     pub interceptors: &'a Interceptors,
     pub chat: &'a mut ChatState,
     pub(crate) changes: &'a ChangeFilter,
+    pub pusher: &'a Pusher,
     /// The number of channel logs on this shard that still store the rows of deleted messages. Removing these rows is
     /// called *pruning*.
     pub unpruned_logs: usize,

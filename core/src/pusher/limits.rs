@@ -16,6 +16,9 @@ pub const PUSH_CONFIRM_EAGER_MAX: u64 = 16;
 /// Maximum number of unacknowledged pushes that a user authority rechecks after every response from an owner. If there
 /// are more, it checks them only once per [`PUSH_ACCEPT_INTERVAL`].
 pub const PUSH_ACCEPT_EAGER_MAX: usize = 128;
+/// Number of hash buckets in which a user authority records the channels whose messages it has pushed. A collision
+/// only causes a needless read of an unread count.
+pub const PUSHED_CHANNEL_BUCKETS: usize = 4_096;
 /// Maximum size in bytes of a push that is sent to a remote owner grouped by recipient. A larger push is grouped by
 /// message, so that each message crosses the link only once.
 pub const PUSH_BY_RECIPIENT_BYTES_MAX: usize = 64 * KIB;

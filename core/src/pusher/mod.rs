@@ -25,10 +25,11 @@ pub(crate) use waiters::{PusherRun, PusherTimer};
 
 pub use confirm::{is_outdated, on_delivery_barrier};
 
+use crate::channel::ChangeFilter;
 use crate::ctx::TimerState;
 use crate::hook::offline;
 use crate::ids::channel::SYSTEM_UID;
-use crate::ids::{Epoch, Feed, ShardAddr, SlotId, SlotSet};
+use crate::ids::{ChannelKey, Epoch, Feed, ShardAddr, SlotId, SlotSet};
 use crate::map::BTreeMap;
 use crate::pools::Handler;
 use crate::router::Router;
@@ -93,6 +94,8 @@ pub struct Pusher {
     last_push_seq: u64,
     /// The value of `last_push_seq` at the previous confirmation round.
     round_push_seq: u64,
+    /// The sequence number of the latest push of a stored message, by [`bucket_of`] its channel.
+    message_push_seqs: Vec<u64>,
     timer: TimerState,
     /// `true` if an entry of `unacked` may have become ready to acknowledge.
     needs_ack_check: bool,
@@ -113,6 +116,10 @@ fn send_push_ack(
         let ack = ctx.spare_boxes.box_ack(PushAck { id, slots, outcome, offline });
         ctx.respond(to, ShardResponse::PushAck(ack));
     }
+}
+
+fn bucket_of(channel: &ChannelKey) -> usize {
+    usize::from(ChangeFilter::bucket_of(channel)) % limits::PUSHED_CHANNEL_BUCKETS
 }
 
 fn slots_of(push: &Push) -> PushSlots {
@@ -145,6 +152,13 @@ impl Pusher {
             ("pushes waiting for an owner", self.owners.values().map(OwnerQueue::len).sum()),
             ("delivered pushes without an ack", self.unacked.len()),
         ]
+    }
+
+    /// Returns a number that changes when this shard pushes a stored message of `channel`, and sometimes for another
+    /// channel. It is always 0 unless hints are sent as commands.
+    #[must_use]
+    pub fn last_message_push(&self, channel: &ChannelKey) -> u64 {
+        self.message_push_seqs.get(bucket_of(channel)).copied().unwrap_or(0)
     }
 
     fn observe_epoch(&mut self, slot: SlotId, epoch: Epoch) {
@@ -242,6 +256,12 @@ impl Pusher {
     fn enqueue(&mut self, ctx: &mut Router, slots: &Slots, users: &Users, from: ShardAddr, push: &Push) -> usize {
         let call = ctx.start_handler(Handler::PushLookup);
         self.last_push_seq += 1;
+        if ctx.config.hint_commands
+            && let Some(message) = push.deliveries.iter().find(|delivery| delivery.seq() > 0)
+        {
+            self.message_push_seqs.resize(limits::PUSHED_CHANNEL_BUCKETS, 0);
+            self.message_push_seqs[bucket_of(&message.channel)] = self.last_push_seq;
+        }
         let mut owners: SmallVec<[ShardAddr; 2]> = SmallVec::new();
         let mut local_owners = 0;
         for (owner, conns) in find_conns(ctx, users, &mut self.online, &self.owners, push) {

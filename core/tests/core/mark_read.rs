@@ -4,8 +4,10 @@ use crate::jwt::connack;
 use crate::receipts::{Chat, change_members, listen, mark, message, move_cursor, readers, row_count, send, take_hints};
 use crate::support::{Node, SECOND, config, connect_frame};
 use bytes::BytesMut;
+use md5::{Digest, Md5};
 use wukong_core::api::{ApiResponse, CursorMove, ListChange, MarkReadAsUser, QuitDevices};
 use wukong_core::config::FeatureLevels;
+use wukong_core::conn::crypto::{CryptoBuffers, SessionKeys, encrypt_recv};
 use wukong_core::conn::limits::{NODE_MARK_READS_MAX, USER_MARK_READS_MAX};
 use wukong_core::error::Refusal;
 use wukong_core::ids::{CallId, ConnId, ConnRef, ShardAddr};
@@ -14,7 +16,7 @@ use wukong_core::tables::command_list::LISTED_COMMANDS_MAX;
 use wukong_core::{Input, ShardConfig};
 use wukong_proto::hints::{Hint, HintTopic};
 use wukong_proto::mark_read::{MarkReadParams, READY_DATA, parse_result};
-use wukong_proto::{Event, Frame, ReasonCode, encode_event};
+use wukong_proto::{Event, Frame, ReasonCode, Recv, encode_event};
 
 const OK: ReasonCode = ReasonCode::SUCCESS;
 const LIMITED: ReasonCode = ReasonCode::RATE_LIMIT;
@@ -68,6 +70,29 @@ fn result_follows_both_durable_commands() {
     listen(&mut n, 1, "bob");
     move_cursor(&mut n, "bob", ANN, CursorMove::DeleteTo(0));
     assert_eq!(take_hints(&mut n, 1), [Hint::ConversationRead { read_seq: 1 }]);
+}
+
+#[test]
+fn unread_command_counts_a_message_that_overtakes_the_read() {
+    let mut n = node(1, |config| config.hint_commands = true);
+    n.log_in(0, 2, "ann");
+    n.connect(0, 3, "bob", "phone");
+    let [Frame::ConnAck(ack)] = &n.take_frames(3)[..] else { panic!("the login must succeed") };
+    // The test client's public key is the base point, so the shared secret is the server's key.
+    let key = format!("{:032x}", u128::from_be_bytes(Md5::digest(ack.server_key.as_bytes()).into()));
+    let keys = SessionKeys::new(key.as_bytes()[..16].try_into().unwrap(), ack.salt.as_bytes().try_into().unwrap());
+    n.hold_writes = true;
+    n.feed_and_run(0, Input::Call { call: CallId(1), request: mark("bob", ANN, 1).into() });
+    n.send(2, "bob", "second", "text");
+    while !n.held_writes.is_empty() {
+        n.sync_next_write();
+    }
+    let frames = n.take_frames(3);
+    let [Frame::Recv(message), Frame::Recv(command)] = &frames[..] else { panic!("{frames:?}") };
+    let payload = Hint::UnreadChanged { unread: 1 }.to_command("ann", 1).unwrap();
+    let mut expected = Recv { payload, ..command.clone() };
+    encrypt_recv(&keys, &mut expected, &mut CryptoBuffers::default());
+    assert_eq!((message.message_seq, &command.payload), (2, &expected.payload));
 }
 
 #[test]

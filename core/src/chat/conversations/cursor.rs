@@ -35,7 +35,7 @@ pub(super) fn read_conversation(
 impl Execute for MarkRead {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let channel = resolve_channel(&self.uid, &self.channel_id, self.channel_type)?;
-        CursorCall { uid: self.uid, channel, is_from_user: false }.mark_read(env, self.seq)
+        CursorCall::new(env, self.uid, channel).mark_read(env, self.seq)
     }
 }
 
@@ -49,7 +49,7 @@ impl Execute for MarkReadAsUser {
         if requests_per_second > 0 && !env.users.try_charge_request(env.ctx, &uid, requests_per_second) {
             return Err(Refusal::Reason(ReasonCode::RATE_LIMIT));
         }
-        CursorCall { uid, channel, is_from_user: true }.mark_read(env, seq)
+        CursorCall { is_from_user: true, ..CursorCall::new(env, uid, channel) }.mark_read(env, seq)
     }
 }
 
@@ -57,7 +57,7 @@ impl Execute for MoveCursor {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         let Self { uid, channel_id, channel_type, to } = self;
         let channel = resolve_channel(&uid, &channel_id, channel_type)?;
-        CursorCall { uid, channel, is_from_user: false }.move_cursor(env, to, u64::MAX)
+        CursorCall::new(env, uid, channel).move_cursor(env, to, u64::MAX)
     }
 }
 
@@ -68,9 +68,15 @@ struct CursorCall {
     channel: ChannelKey,
     /// Whether the rules of [`MarkReadAsUser`] apply.
     is_from_user: bool,
+    /// [`Pusher::last_message_push`](crate::pusher::Pusher::last_message_push) before the channel is read.
+    last_push: u64,
 }
 
 impl CursorCall {
+    fn new(env: &CallEnv<'_>, uid: Text, channel: ChannelKey) -> Self {
+        Self { last_push: env.pusher.last_message_push(&channel), uid, channel, is_from_user: false }
+    }
+
     fn mark_read(self, env: &mut CallEnv<'_>, seq: u64) -> StepResult {
         self.move_cursor(env, CursorMove::Clear, seq)
     }
@@ -97,7 +103,7 @@ impl CursorCall {
                 CursorMove::ReadTo(seq) => ConversationOp::Rewind(seq.min(last_seq)),
                 CursorMove::DeleteTo(seq) => ConversationOp::Hide(seq.min(last_seq)),
             };
-            self.propose(env, op)?.then(move |env, _| on_cursor_moved(env, self.uid, self.channel, last_seq))
+            self.propose(env, op)?.then(move |env, _| self.on_moved(env, last_seq))
         })
     }
 
@@ -111,9 +117,13 @@ impl CursorCall {
             let moved = self.propose(env, ConversationOp::Read(last_seq.min(seq))).map_err(|_| Refusal::Timeout)?;
             moved.then_result(move |env, outcome| {
                 outcome.map_err(|_| Refusal::Timeout)?;
-                on_cursor_moved(env, self.uid, self.channel, last_seq)
+                self.on_moved(env, last_seq)
             })
         })
+    }
+
+    fn on_moved(self, env: &mut CallEnv<'_>, last_seq: u64) -> StepResult {
+        on_cursor_moved(env, self.uid, self.channel, last_seq, self.last_push)
     }
 
     fn may_create_row(&self, last_seq: u64) -> bool {

@@ -114,8 +114,14 @@ fn advance_receipt(
 }
 
 /// Tells the user's own devices about an applied move of a cursor, and ends the call. This shard leads the user's slot.
-/// `last_seq` is the end of the channel that the call has read.
-pub(super) fn on_cursor_moved(env: &mut CallEnv<'_>, uid: Text, channel: ChannelKey, last_seq: u64) -> StepResult {
+/// `last_seq` is the end of the channel that the call has read, and `last_push` its latest push before that read.
+pub(super) fn on_cursor_moved(
+    env: &mut CallEnv<'_>,
+    uid: Text,
+    channel: ChannelKey,
+    last_seq: u64,
+    last_push: u64,
+) -> StepResult {
     let slot = env.slot_of(&uid);
     if env.users.is_synced(slot) && env.users.online_devices(slice::from_ref(&uid)).is_empty() {
         return respond(());
@@ -129,9 +135,10 @@ pub(super) fn on_cursor_moved(env: &mut CallEnv<'_>, uid: Text, channel: Channel
         if !env.ctx.config.hint_commands {
             return respond(());
         }
-        if read_seq >= last_seq && membership.deleted_to < last_seq && membership.marked_seq == 0 {
-            // A message that has arrived since the read is not counted, like one that overtakes the hint. The hint of a
-            // deletion would hide that message, so it needs a new read.
+        // The devices have counted a message that was pushed since the read. One that is not pushed yet follows the
+        // hint. The hint of a deletion would hide that message, so it always needs a new read.
+        let is_last_current = env.pusher.last_message_push(&channel) == last_push;
+        if is_last_current && read_seq >= last_seq && membership.deleted_to < last_seq && membership.marked_seq == 0 {
             hint_badge(env, (&uid, &channel), &membership, last_seq, 0);
             return respond(());
         }
