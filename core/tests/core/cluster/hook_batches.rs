@@ -5,14 +5,14 @@ use super::leases::{call_all, slot_leader, sum_counter};
 use super::moves::SLOT;
 use super::{Cluster, replica};
 use crate::receipts::message;
-use crate::support::SECOND;
+use crate::support::{Node, SECOND};
 use wukong_core::api::hooks::{HookItem, HookPayload, HookResult};
 use wukong_core::api::retention::{HookRowPage, HookRowPosition, ScanHookRows};
 use wukong_core::api::{ApiRequest, ResponseData, TransferSlot};
 use wukong_core::config::{FeatureLevels, FeedConfig};
 use wukong_core::ids::{FeedKind, Receiver};
-use wukong_core::store::Family;
 use wukong_core::store::keys::table;
+use wukong_core::store::{Family, Query};
 use wukong_core::{Input, ShardConfig};
 
 fn start(nodes: usize, configure: impl FnOnce(&mut ShardConfig)) -> Cluster {
@@ -54,6 +54,10 @@ fn respond(c: &mut Cluster, ms: u64, result: &HookResult) -> Vec<u64> {
 
 fn accept(c: &mut Cluster, ms: u64) -> Vec<u64> {
     respond(c, ms, &HookResult::Accepted)
+}
+
+fn table_prefix(table: u8) -> Vec<u8> {
+    [&SLOT.0.to_be_bytes()[..], &[table]].concat()
 }
 
 /// Returns the numbers of batches and of task rows on node 0.
@@ -163,8 +167,7 @@ fn new_leader_delivers_old_batches_first() {
     c.advance(100 * MS);
     assert_eq!(stored_rows(&mut c), [1, 0]);
     c.crash(0);
-    let batches = [&SLOT.0.to_be_bytes()[..], &[table::HOOK_BATCH]].concat();
-    c.start_with(0, |node| node.failing_scans = Some((Family::Meta, batches)));
+    c.start_with(0, |node| node.failing_scans = Some((Family::Meta, table_prefix(table::HOOK_BATCH))));
     c.advance(SECOND);
     c.log_in(0, 1, "alice");
     send(&mut c, "m2");
@@ -172,6 +175,45 @@ fn new_leader_delivers_old_batches_first() {
     c.node(0).failing_scans = None;
     assert_eq!(accept(&mut c, 3_000), [1, 2]);
     assert_eq!(stored_rows(&mut c), [0, 0]);
+}
+
+#[test]
+fn batch_waits_for_the_rows_that_a_new_leader_has_not_loaded() {
+    let mut c = start(1, |_| {});
+    send(&mut c, "m1");
+    respond(&mut c, 20_000, &HookResult::Unavailable("connection refused".into()));
+    assert_eq!(stored_rows(&mut c), [0, 1]);
+    c.crash(0);
+    c.start_with(0, |node| node.failing_scans = Some((Family::Meta, table_prefix(table::HOOK_TASK))));
+    c.advance(SECOND);
+    c.log_in(0, 1, "alice");
+    send(&mut c, "m2");
+    let mut seqs = accept(&mut c, 1_000);
+    c.node(0).failing_scans = None;
+    seqs.extend(accept(&mut c, 3_000));
+    assert_eq!(seqs, [1, 2]);
+}
+
+#[test]
+fn batch_that_is_added_during_the_last_load_of_a_new_leader_is_delivered() {
+    let mut c = start(1, |_| {});
+    let batches = table_prefix(table::HOOK_BATCH);
+    c.crash(0);
+    c.start_with(0, |node| node.failing_scans = Some((Family::Meta, batches.clone())));
+    c.advance(SECOND);
+    c.log_in(0, 1, "alice");
+    let node = c.node(0);
+    (node.failing_scans, node.hold_loads, node.evaluate_loads_early) = (None, true, true);
+    let is_scan = |query: &Query| matches!(query, Query::Range { from, .. } if from.starts_with(&batches));
+    let position = |node: &Node| node.loads.iter().position(|(.., load)| load.queries.iter().any(is_scan));
+    c.wait_for(5, |c| position(c.node(0)).is_some());
+    let node = c.node(0);
+    let scan = position(node).and_then(|index| node.loads.remove(index));
+    (node.hold_loads, node.evaluate_loads_early) = (false, false);
+    send(&mut c, "m1");
+    assert_eq!((accept(&mut c, 1_000), stored_rows(&mut c)), (vec![], [1, 0]));
+    c.node(0).loads.extend(scan);
+    assert_eq!(accept(&mut c, 3_000), [1]);
 }
 
 #[test]

@@ -17,6 +17,7 @@ use std::ops::Range;
 use wukong_core::ShardConfig;
 use wukong_core::api::retention::{Deletion, Selection};
 use wukong_core::api::{ApiRequest, ApiResponse, MessageSync, SendRequest};
+use wukong_core::error::Refusal;
 use wukong_core::ids::channel::compose;
 use wukong_core::ids::{ChannelKey, SlotId};
 use wukong_core::store::{Family, keys};
@@ -208,6 +209,15 @@ fn node_with_filter() -> Node {
     n
 }
 
+/// Applies the command of `request` after its call has ended. The call would activate the channel to send a hint.
+fn apply_after_timeout(n: &mut Node, request: ApiRequest) {
+    n.hold_writes = true;
+    assert_eq!(n.call_on_shard(0, request), None);
+    n.idle_for_secs(80);
+    n.release_writes();
+    assert_eq!((n.responses.pop(), n.channel_count()), (Some(ApiResponse::Refused(Refusal::Timeout)), 0));
+}
+
 #[test]
 fn read_from_the_head_row_sees_edits_and_deletions() {
     let texts = |n: &mut Node| Vec::from_iter(n.history("bob", "alice").into_iter().map(|(_, text)| text));
@@ -216,12 +226,11 @@ fn read_from_the_head_row_sees_edits_and_deletions() {
     let sync =
         MessageSync { channel_id: "bob".into(), channel_type: 1, ..MessageSync::new(Actor::from_login_uid("alice")) };
     let message_id = edited.request(sync).messages[1].message_id;
-    edited.request(edit(message_id, 0, "new"));
+    apply_after_timeout(&mut edited, edit(message_id, 0, "new").into());
     let channel = ChannelKey { id: compose("alice", "bob"), kind: 1 };
-    let mut deletion = Deletion::new(channel, Selection::Range { from: 1, to: 1 });
-    while !deletion.is_done() {
-        deletion = deleted.request(deletion);
-    }
+    // The first step of a deletion only reads.
+    let deletion = deleted.request(Deletion::new(channel, Selection::Range { from: 1, to: 1 }));
+    apply_after_timeout(&mut deleted, deletion.into());
     for (mut n, expected) in [(edited, &["one", "new"][..]), (deleted, &["two"])] {
         assert_eq!(texts(&mut n), expected);
         // After a restart, the scan for the filter finds the log.
