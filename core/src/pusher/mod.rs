@@ -25,7 +25,6 @@ pub(crate) use waiters::{PusherRun, PusherTimer};
 
 pub use confirm::{is_outdated, on_delivery_barrier};
 
-use crate::channel::ChangeFilter;
 use crate::ctx::TimerState;
 use crate::hook::offline;
 use crate::ids::channel::SYSTEM_UID;
@@ -39,6 +38,7 @@ use crate::shard_msg::{
 };
 use crate::slot::Slots;
 use crate::store::hooks::OfflineRecipient;
+use crate::store::record::payload_hash;
 use crate::user::Users;
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
@@ -119,7 +119,7 @@ fn send_push_ack(
 }
 
 fn bucket_of(channel: &ChannelKey) -> usize {
-    usize::from(ChangeFilter::bucket_of(channel)) % limits::PUSHED_CHANNEL_BUCKETS
+    (payload_hash(channel.id.as_bytes()) >> 32) as usize % limits::PUSHED_CHANNEL_BUCKETS
 }
 
 fn slots_of(push: &Push) -> PushSlots {

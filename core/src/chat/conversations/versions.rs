@@ -133,8 +133,8 @@ impl Versions {
             let by_id = Vec::from_iter(stamps.iter().map(|(channel, stamp)| (UserStamps::id_of(channel), *stamp)));
             if user_stamps.set(&by_id) {
                 cover!(env.ctx, "sync stored its stamps in one row");
-                let (row_version, row_position, stamps) = (row.version, row.position, by_id);
-                let command = StoreUserStamps { uid, expected, channel, row_version, row_position, stamps };
+                let Membership { version: row_version, position: row_position, .. } = row;
+                let command = StoreUserStamps { uid, expected, channel, row_version, row_position, stamps: by_id };
                 return Command::UserStamps(command);
             }
         }
