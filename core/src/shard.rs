@@ -274,7 +274,7 @@ impl Shard {
                 self.conns.set_limits(&mut self.ctx, limits);
                 self.bulk_sync.set_rate(&mut self.ctx, limits.sync_rate);
                 if core::mem::replace(&mut self.ctx.config.user_limits, limits.user) != limits.user {
-                    self.users.set_limits(limits.user);
+                    self.users.set_limits(&mut self.ctx, limits.user);
                     self.conns.reset_rate_limits(now.mono);
                 }
             }

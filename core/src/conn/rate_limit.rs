@@ -170,6 +170,13 @@ impl Conns {
         self.pause(ctx, conn_ref.id, until);
     }
 
+    /// Lets the pause of a connection end the next time it is checked.
+    pub fn end_throttle(&mut self, now: Instant, id: ConnId) {
+        if let Some(pause) = self.map.get_mut(&id).and_then(|conn| conn.pause.as_mut()) {
+            pause.until = now;
+        }
+    }
+
     /// Clears all recorded usage after the limits have changed. Each pause ends the next time it is checked.
     pub fn reset_rate_limits(&mut self, now: Instant) {
         for id in &self.sorted_ids {

@@ -11,6 +11,7 @@ use crate::ids::ConnRef;
 use crate::map::{BTreeMap, BTreeSet};
 use crate::rate_limit::{Quota, RateLimiter, throttle};
 use crate::router::Router;
+use crate::shard_msg::Notification;
 use crate::time::Instant;
 use wukong_proto::Text;
 
@@ -66,9 +67,17 @@ impl RateLimiterCache {
 
 impl Users {
     /// Applies new rate limits and resets the usage of all users.
-    pub fn set_limits(&mut self, limits: UserLimits) {
-        self.limiter_cache = RateLimiterCache::new(limits);
-        self.slab.iter_mut().for_each(|(_, user)| user.limiter = RateLimiter::default());
+    pub fn set_limits(&mut self, ctx: &mut Router, limits: UserLimits) {
+        let old_quota = core::mem::replace(&mut self.limiter_cache, RateLimiterCache::new(limits)).quota;
+        for (_, user) in &mut self.slab {
+            let was_throttled = core::mem::take(&mut user.limiter).throttled_until(ctx.now.mono, old_quota).is_some();
+            // An owner that has got the new limits first may since have been told to throttle under the old ones.
+            if was_throttled && ctx.feature_level() >= 2 {
+                for conn in user.conns.iter().map(|entry| entry.conn) {
+                    ctx.notify(conn.shard, Notification::ThrottleEnded { conn });
+                }
+            }
+        }
     }
 
     /// Charges a user for the SENDs that a connection has reported. Messages that the backend sends on behalf of the

@@ -445,6 +445,22 @@ fn changed_rate_limit_applies_immediately_and_resets_usage() {
 }
 
 #[test]
+fn raised_limit_ends_a_throttle_that_the_authority_has_sent_before_its_own_reload() {
+    let mut n = Node::new(ShardConfig { user_limits: UserLimits { bytes: 1, ..UNLIMITED }, ..config(2) });
+    let uid = n.uid_on_shard(1, "u");
+    n.log_in(0, ALICE, &uid);
+    let user = UserLimits { bytes: 1_000, ..UNLIMITED };
+    let limits =
+        ShardLimits { address: <_>::default(), user, output_buffer_max: 1 << 20, sync_rate: n.config.sync_rate };
+    n.feed_and_run(0, Input::Limits(limits));
+    n.send(ALICE, "bob", "long", &"x".repeat(600));
+    assert_eq!((count_acks(&mut n, ALICE), wants_bytes(&n, 0, ALICE)), (1, false));
+    send_many(&mut n, ALICE, &|_| "bob".into(), 0..50, "hello");
+    n.feed_and_run(1, Input::Limits(limits));
+    assert_eq!(acks_per_second(&mut n, ALICE, 2), [50, 0]);
+}
+
+#[test]
 fn lowering_output_buffer_limit_closes_largest_immediately() {
     let mut n = node_with_user_limits(1, UNLIMITED);
     // The shard tracks buffer sizes in units that grow with the limit. Under the initial limit, Bob's buffer is smaller

@@ -14,7 +14,7 @@ impl ShardMsg {
         match self {
             Self::Request(request) => request.min_level(),
             Self::LeaderRequest(leader_request) => leader_request.request.min_level(),
-            Self::Notification(Notification::ConfirmLeader { .. }) => 2,
+            Self::Notification(Notification::ConfirmLeader { .. } | Notification::ThrottleEnded { .. }) => 2,
             _ => FIRST_LEVEL,
         }
     }

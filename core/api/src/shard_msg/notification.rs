@@ -238,6 +238,11 @@ pub enum Notification {
         /// The slots of the request in which the voter has the same epoch.
         slots: Vec<SlotId>,
     },
+    /// Ends the effect of earlier [`Self::Throttle`] notifications, because the user authority has got new limits.
+    ThrottleEnded {
+        /// The throttled connection.
+        conn: ConnRef,
+    },
 }
 
 /// The part of a shard's state on which topology changes depend. A report replaces the shard's previous one.
