@@ -95,12 +95,6 @@ impl CallEnv<'_> {
         self.send_contact_check(recipient, sender, is_ban_check, 0);
     }
 
-    /// Like [`Self::check_contact`], for a `recipient` in a slot whose leadership this call has confirmed.
-    pub(crate) fn check_contact_here(&mut self, recipient: &str, sender: &Text) {
-        let request = self.contact_check(recipient, sender, false, 0);
-        self.ctx.send_request(self.ctx.me(), request);
-    }
-
     /// Returns whether `uid` is known to have no lists and no flags, so that a contact check would find nothing.
     pub(crate) fn has_default_contact_rules(&mut self, uid: &str) -> bool {
         let leader = self.ctx.leader_for_key(uid).shard;
@@ -113,16 +107,12 @@ impl CallEnv<'_> {
     }
 
     fn send_contact_check(&mut self, recipient: &str, sender: &Text, is_ban_check: bool, invitations: u8) {
-        let request = self.contact_check(recipient, sender, is_ban_check, invitations);
-        self.ctx.send_to_leader(self.ctx.leader_for_key(recipient), request);
-    }
-
-    fn contact_check(&self, recipient: &str, sender: &Text, is_ban_check: bool, invitations: u8) -> ShardRequest {
+        let leader = self.ctx.leader_for_key(recipient);
         let reply_to = self.ctx.local_address(CheckRequester::Call(self.call));
         let recipient = recipient.into();
         let sender = sender.clone();
         let request = ContactCheckRequest { reply_to, recipient, sender, cache_version: 0, is_ban_check, invitations };
-        ShardRequest::ContactCheck(Box::new(request))
+        self.ctx.send_to_leader(leader, ShardRequest::ContactCheck(Box::new(request)));
     }
 }
 

@@ -371,6 +371,20 @@ fn block_cancels_a_pending_notification() {
 }
 
 #[test]
+fn blocked_member_neither_notifies_nor_mentions_nor_hides_others() {
+    for (messages, notified, mentioned) in [
+        (&[("cat", MENTION)][..], "", &[][..]),
+        (&[("ann", MENTION), ("cat", MENTION)], "bob/phone:1@", &[1]),
+        (&[("cat", "first"), ("ann", "second"), ("cat", MENTION)], "bob/phone:2", &[]),
+    ] {
+        let mut n = node();
+        n.request(BlockUsers { uid: "bob".into(), uids: vec!["cat".into()] });
+        messages.iter().for_each(|(from, payload)| _ = send(&mut n, text(from, payload)));
+        assert_eq!((notify_after(&mut n, 6).as_str(), &mentions(&mut n, "bob")[..]), (notified, mentioned));
+    }
+}
+
+#[test]
 fn block_keeps_the_notification_of_a_system_message_in_the_chat() {
     for senders in [&["agent", ""][..], &["agent", "", "agent"]] {
         let mut n = node();

@@ -1,5 +1,6 @@
 //! Lists the conversations in which a user has an unread mention.
 
+use super::blocks::{DenyList, blockable_sender};
 use super::limits;
 use super::prepare::{Candidates, newest_mention};
 use crate::api::notifications::ListMentions;
@@ -8,9 +9,11 @@ use crate::chat::conversations::grants_access;
 use crate::chat::conversations::unread::{newest_read, read_position};
 use crate::chat::conversations::user_scan::{ParallelReads, user_scan};
 use crate::ids::ChannelKey;
+use crate::ids::channel::person_key;
 use crate::shard_msg::ReadKind;
 use crate::store::access::Action;
 use crate::store::keys::table;
+use alloc::collections::BTreeSet;
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -33,11 +36,14 @@ fn scan_mentions(env: &mut CallEnv<'_>, uid: Text, after: Option<Bytes>, mut fou
             return continue_scan(env, uid, next, found);
         }
         let rows = Vec::from_iter(states.iter().map(|((_, channel), _)| table::membership::get(slot, &uid, channel)));
-        env.load(rows).while_leading(slot).then(move |env, rows| {
+        let rows = env.load((table::record::get(slot, &person_key(&uid)), rows));
+        rows.while_leading(slot).then(move |env, (record, rows)| {
+            let deny_list = DenyList::of(record.as_ref());
             for (((uid, channel), state), row) in states.into_iter().zip(rows) {
                 let row = row.filter(|row| state.mentioned_seq > row.read_seq.max(row.deleted_to));
                 if let Some(membership) = row.filter(|row| grants_access(&uid, &channel, row)) {
-                    found.push(Candidates { uid, channel, membership, seqs: vec![state.mentioned_seq], done_seq: 0 });
+                    let seqs = vec![state.mentioned_seq];
+                    found.push(Candidates { uid, channel, membership, seqs, done_seq: 0, deny_list });
                 }
             }
             continue_scan(env, uid, next, found)
@@ -54,7 +60,8 @@ fn continue_scan(env: &mut CallEnv<'_>, uid: Text, next: Option<Bytes>, mut foun
     for mention in &mut found {
         mention.done_seq = mention.seqs[0].saturating_sub(share + 1);
     }
-    let mentions = found.into_iter().map(|candidates| Mention { candidates, is_read: false, exists: false });
+    let mentions =
+        found.into_iter().map(|candidates| Mention { candidates, is_read: false, exists: false, sender: None });
     check_mentions(env, mentions.collect(), ParallelReads::default())
 }
 
@@ -66,6 +73,8 @@ struct Mention {
     is_read: bool,
     /// Whether the user may see the message, and it is not recalled.
     exists: bool,
+    /// The sender of the message, if the user can block that sender.
+    sender: Option<Text>,
 }
 
 /// Reads the user's read position (even parts) and the message (odd parts) of all `mentions` concurrently.
@@ -85,7 +94,7 @@ fn check_mentions(env: &mut CallEnv<'_>, mut mentions: Vec<Mention>, mut reads: 
     }
     if reads.is_done(2 * mentions.len()) {
         mentions.retain(|mention| !mention.is_read);
-        return replace_missing(env, mentions, Vec::new());
+        return check_senders(env, mentions);
     }
     wait::ANY_READ.then(move |env, (part, response)| {
         reads.on_completed();
@@ -94,9 +103,27 @@ fn check_mentions(env: &mut CallEnv<'_>, mut mentions: Vec<Mention>, mut reads: 
         let Candidates { uid, membership, seqs, .. } = &mention.candidates;
         match part % 2 {
             0 => mention.is_read = seqs[0] <= read_position(uid, membership, &response),
-            _ => mention.exists = response.records.iter().any(|record| !record.is_recalled()),
+            _ => {
+                let message = response.records.iter().find(|record| !record.is_recalled());
+                mention.exists = message.is_some();
+                mention.sender = message.and_then(|message| blockable_sender(env, message)).cloned();
+            }
         }
         check_mentions(env, mentions, reads)
+    })
+}
+
+/// Treats the mentions from blocked senders like those that are gone.
+fn check_senders(env: &mut CallEnv<'_>, mut mentions: Vec<Mention>) -> StepResult {
+    let Some(Candidates { uid, deny_list, .. }) = mentions.last().map(|mention| mention.candidates.clone()) else {
+        return replace_missing(env, mentions, Vec::new());
+    };
+    let senders = mentions.iter().filter_map(|mention| mention.sender.clone()).collect();
+    deny_list.find(env, &uid, senders, move |env, blocked: BTreeSet<Text>| {
+        for mention in &mut mentions {
+            mention.exists &= mention.sender.as_ref().is_none_or(|sender| !blocked.contains(sender));
+        }
+        replace_missing(env, mentions, Vec::new())
     })
 }
 
@@ -109,7 +136,7 @@ fn replace_missing(env: &mut CallEnv<'_>, mut rest: Vec<Mention>, mut unread: Ve
         let channel = candidates.channel.clone();
         let recorded_seq = candidates.seqs[0];
         if !exists {
-            return candidates.read_unread(env, None, move |env, messages| {
+            return candidates.read_unread(env, move |env, messages| {
                 unread.extend(newest_mention(&uid, recorded_seq, &messages).map(|seq| (channel, seq)));
                 replace_missing(env, rest, unread)
             });

@@ -3,19 +3,21 @@
 //! No logout, mute, read, recall or removal from a group changes a pending notification. Each attempt reads their
 //! current state instead.
 
+use super::blocks::DenyList;
 use super::limits;
 use crate::api::notifications::{DeviceNotification, PrepareNotification, PreparedNotification};
-use crate::api::{ConversationSettingsRow, NotifyLevel};
-use crate::call::authorize::require_lookup_ok;
+use crate::api::{ConversationSettingsRow, NotifyLevel, ReadChannel};
 use crate::call::step::Step;
-use crate::call::{CallEnv, Execute, StepResult, respond, wait};
+use crate::call::{CallEnv, Execute, StepResult, respond};
 use crate::chat::conversations::unread::{newest_read, read_position};
 use crate::error::Refusal;
-use crate::ids::{ChannelKey, kind};
+use crate::ids::ChannelKey;
+use crate::ids::channel::person_key;
 use crate::shard_msg::ReadKind;
 use crate::store::Record;
-use crate::store::access::{Action, Contact};
+use crate::store::access::Action;
 use crate::store::keys::table;
+use crate::store::lists::ListKind;
 use crate::store::rows::Membership;
 use crate::tables::notifications::{DueNotification, NotificationAttempt, NotificationState};
 use crate::tables::users::logouts::hash;
@@ -36,41 +38,52 @@ pub(super) struct Candidates {
     pub seqs: Vec<u64>,
     /// The seq up to which no message can replace a missing one.
     pub done_seq: u64,
+    pub deny_list: DenyList,
 }
 
 impl Candidates {
     /// Passes the messages to `next` that the user may see and has not read, newest first. A message that is recalled,
-    /// gone or from the `blocked` sender is replaced by those before it. Blocks do not apply to the backend.
-    pub fn read_unread(
-        mut self,
-        env: &mut CallEnv<'_>,
-        blocked: Option<Text>,
-        next: impl Step<Vec<Record>>,
-    ) -> StepResult {
-        let is_allowed = move |message: &Record| message.by_backend || blocked.as_ref() != Some(&message.from_uid);
+    /// gone or from a blocked sender is replaced by those before it.
+    pub fn read_unread(mut self, env: &mut CallEnv<'_>, next: impl Step<Vec<Record>>) -> StepResult {
         self.seqs.retain(|seq| *seq > self.membership.read_seq);
         let Some(from) = self.seqs.iter().copied().min() else { return next(env, Vec::new()) };
         let kind = newest_read(&self.membership, from, 1, 0);
         env.read(env.user_job(Action::Receive, 0, self.channel.clone(), &self.uid, kind)).then(move |env, newest| {
-            let Self { uid, channel, membership, mut seqs, done_seq } = self;
-            let read_to = read_position(&uid, &membership, &newest);
+            let read_to = read_position(&self.uid, &self.membership, &newest);
+            let seqs = &mut self.seqs;
             seqs.retain(|seq| *seq > read_to);
+            self.done_seq = self.done_seq.max(read_to);
             // Usually only the newest message is pending, so no second read is needed.
             let newest = newest.records.into_iter().next_back().filter(|record| seqs.contains(&record.seq));
             let older = seqs.iter().copied().filter(|seq| newest.as_ref().is_none_or(|record| record.seq != *seq));
-            find(env, uid.clone(), channel.clone(), older.collect(), move |env, mut messages: Vec<Record>| {
+            let older = older.collect();
+            let uid = self.uid.clone();
+            find(env, uid.clone(), self.channel.clone(), older, move |env, mut messages: Vec<Record>| {
                 messages.extend(newest.filter(|record| !record.is_recalled()));
-                messages.retain(&is_allowed);
-                let missing = seqs.iter().filter(|seq| messages.iter().all(|message| message.seq != **seq));
-                let earlier = missing.flat_map(|&seq| seq.saturating_sub(limits::NOTIFICATION_FALLBACK_SCAN)..seq);
-                let earlier = BTreeSet::from_iter(earlier.filter(|seq| *seq > read_to.max(done_seq)));
-                let earlier = Vec::from_iter(earlier.into_iter().rev().filter(|seq| !seqs.contains(seq)));
-                find(env, uid.clone(), channel, earlier, move |env, others: Vec<Record>| {
-                    let others = others.into_iter().filter(is_allowed);
-                    messages.extend(others.filter(|other| !other.is_silent && other.from_uid != uid));
-                    messages.sort_by_key(|message| Reverse(message.seq));
-                    next(env, messages)
-                })
+                self.deny_list
+                    .filter(env, &uid, messages, move |env, messages| self.add_replacements(env, messages, next))
+            })
+        })
+    }
+
+    /// Adds the messages before each seq that `messages` lacks.
+    fn add_replacements(
+        self,
+        env: &mut CallEnv<'_>,
+        mut messages: Vec<Record>,
+        next: impl Step<Vec<Record>>,
+    ) -> StepResult {
+        let Self { uid, channel, seqs, done_seq, deny_list, .. } = self;
+        let missing = seqs.iter().filter(|seq| messages.iter().all(|message| message.seq != **seq));
+        let earlier = missing.flat_map(|&seq| seq.saturating_sub(limits::NOTIFICATION_FALLBACK_SCAN)..seq);
+        let earlier = BTreeSet::from_iter(earlier.filter(|seq| *seq > done_seq));
+        let earlier = Vec::from_iter(earlier.into_iter().rev().filter(|seq| !seqs.contains(seq)));
+        find(env, uid.clone(), channel, earlier, move |env, mut others: Vec<Record>| {
+            others.retain(|other| !other.is_silent && other.from_uid != uid);
+            deny_list.filter(env, &uid, others, move |env, others| {
+                messages.extend(others);
+                messages.sort_by_key(|message| Reverse(message.seq));
+                next(env, messages)
             })
         })
     }
@@ -120,8 +133,9 @@ impl Execute for PrepareNotification {
             return Err(Refusal::Busy);
         }
         let rows = (table::notification_state::get(slot, &uid, &channel), table::membership::get(slot, &uid, &channel));
-        let rows = env.load((rows, table::conversation_settings::get(slot, &uid, &channel)));
-        rows.while_leading(slot).then(move |env, ((state, membership), settings)| {
+        let rules =
+            (table::conversation_settings::get(slot, &uid, &channel), table::record::get(slot, &person_key(&uid)));
+        env.load((rows, rules)).while_leading(slot).then(move |env, ((state, membership), (settings, record))| {
             let state = state.filter(|state| state.due_ms == due_ms).unwrap_or_default();
             let overdue_ms = env.ctx.steady_ms().saturating_sub(state.last_due_ms);
             // A mention has priority. The first message is the fallback for a recall of the last one.
@@ -137,32 +151,34 @@ impl Execute for PrepareNotification {
             let backoff_ms = overdue_ms;
             let attempt = NotificationAttempt { entry: self.entry, seq: state.last_seq, backoff_ms, ..<_>::default() };
             let membership = membership.unwrap_or_default();
-            let candidates = Candidates { uid, channel, membership, seqs, done_seq: state.done_seq };
-            candidates
-                .clone()
-                .read_unread(env, None, move |env, messages| drop_blocked(env, attempt, state, candidates, messages))
+            let deny_list = DenyList::of(record.as_ref());
+            let candidates = Candidates { uid, channel, membership, seqs, done_seq: state.done_seq, deny_list };
+            candidates.read_unread(env, move |env, messages| check_group_size(env, attempt, state, messages))
         })
     }
 }
 
-/// Drops the direct messages of a sender whom the user has blocked since.
-fn drop_blocked(
+/// Calls [`select_devices`]. If the last message was queued as a mention, the group may be so large that other messages
+/// notify no user. That matters only if no mention is left.
+fn check_group_size(
     env: &mut CallEnv<'_>,
     attempt: NotificationAttempt,
     state: NotificationState,
-    candidates: Candidates,
     messages: Vec<Record>,
 ) -> StepResult {
-    let is_direct = kind::is_two_party(attempt.entry.channel.kind);
-    let blockable = messages.iter().find(|m| is_direct && !m.by_backend && !env.ctx.is_system_uid(&m.from_uid));
-    let Some(message) = blockable else { return select_devices(env, attempt, state, messages) };
-    env.check_contact_here(&attempt.entry.uid, &message.from_uid);
-    wait::CONTACT.then(move |env, (sender, found)| {
-        require_lookup_ok(&found)?;
-        if found.contact() != Contact::Denied {
-            return select_devices(env, attempt, state, messages);
-        }
-        candidates.read_unread(env, Some(sender), move |env, messages| select_devices(env, attempt, state, messages))
+    let DueNotification { uid, channel, .. } = &attempt.entry;
+    let needs_mention = state.mentioned_seq == state.last_seq;
+    let has_others = messages.iter().any(|message| message.seq != state.first_seq);
+    if !needs_mention || !has_others || newest_mention(uid, state.mentioned_seq, &messages).is_some() {
+        return select_devices(env, attempt, state, messages, needs_mention);
+    }
+    // A needless notification is better than a lost one.
+    if env.ctx.feature_level() < 2 {
+        return select_devices(env, attempt, state, messages, false);
+    }
+    env.call_at_leader(env.slot_of(&channel.id), ReadChannel { channel: channel.clone() }).then(move |env, record| {
+        let is_large = record.is_some_and(|record| record.list(ListKind::Members).count > limits::NOTIFIED_MEMBERS_MAX);
+        select_devices(env, attempt, state, messages, is_large)
     })
 }
 
@@ -173,11 +189,10 @@ fn select_devices(
     mut attempt: NotificationAttempt,
     mut state: NotificationState,
     mut messages: Vec<Record>,
+    needs_mention: bool,
 ) -> StepResult {
     let now_ms = env.ctx.steady_ms();
     messages.retain(|message| now_ms.saturating_sub(message.steady_ms()) <= limits::NOTIFICATION_AGE_MAX_MS);
-    // If the last message was queued as a mention, the group may be so large that other messages notify no user.
-    let needs_mention = state.mentioned_seq == state.last_seq;
     state.mentioned_seq = newest_mention(&attempt.entry.uid, state.mentioned_seq, &messages).unwrap_or(0);
     // The user may be reading the chat, so the newer messages get their full delay.
     if now_ms < state.last_due_ms && messages.iter().all(|message| message.seq > state.first_seq) {

@@ -32,6 +32,12 @@ impl Model<'_> {
         !kind::is_two_party(key.kind) && (uids.contains(uid) || mentions_all)
     }
 
+    /// Returns whether `uid` has blocked the sender of `message`. Blocks do not apply to the backend.
+    fn has_blocked(&self, uid: &Text, message: &Message) -> bool {
+        let sender = &message.from_uid;
+        !message.by_backend && self.derive(|m| m.user(uid).denied.contains(sender) && !m.is_system_account(sender))
+    }
+
     /// Returns the unread messages of a user that can cause a notification.
     fn noteworthy(&self, uid: &Text, key: &ChannelKey) -> Vec<Message> {
         let reader = Actor::from_login_uid(uid.clone());
@@ -82,9 +88,7 @@ fn check_device(m: &Model<'_>, entry: &DueNotification, device: &DeviceNotificat
     }
     ensure(!is_mention || m.may_mention(uid, key, message), format_args!("no mention"))?;
     ensure(!m.get::<Settings>((uid, key)).is_muted(m, *is_mention), format_args!("that the chat is muted"))?;
-    let is_blockable = kind::is_two_party(key.kind) && !message.by_backend;
-    let is_blocked = is_blockable && m.user(uid).denied.contains(&message.from_uid);
-    ensure(!is_blocked || m.is_system_account(&message.from_uid), format_args!("that the sender is blocked"))
+    ensure(!m.has_blocked(uid, message), format_args!("that the sender is blocked"))
 }
 
 impl Rule for PrepareNotification {
@@ -113,7 +117,8 @@ impl Rule for ListMentions {
         m.for_each(&Vec::from_iter(channels), |key| {
             let seq = listed.iter().find(|(other, _)| other == key).map(|(_, seq)| *seq);
             let unread = m.noteworthy(uid, key);
-            let is_mention = |seq| unread.iter().any(|message| message.seq == seq && m.may_mention(uid, key, message));
+            let counts = |message: &Message| m.may_mention(uid, key, message) && !m.has_blocked(uid, message);
+            let is_mention = |seq| unread.iter().any(|message| message.seq == seq && counts(message));
             ensure(seq.is_none_or(is_mention), format_args!("no unread mention at seq {seq:?} of {}", key.id))?;
             if !m.call().is_quiet || kind::is_two_party(key.kind) || kind::is_short_lived(key.kind) {
                 return Ok(());
@@ -126,6 +131,7 @@ impl Rule for ListMentions {
                     && message.update.edits.is_empty()
                     && message.seq + 50 >= newest_seq
                     && !m.could_since(message.stored.at, was_outsider)
+                    && !m.could(|m| m.has_blocked(uid, message))
             };
             let newest = unread.iter().rfind(is_certain).map(|message| message.seq);
             ensure(seq >= newest, format_args!("a mention at seq {newest:?} of {}", key.id))
