@@ -9,7 +9,7 @@ use wukong_api::api::retention::{
 };
 use wukong_api::api::{ChangeList, ListChange, QuitDevices, ReadChannel, RequestSpec};
 use wukong_api::error::Refusal;
-use wukong_api::ids::{ChannelKey, SlotId, channel, kind};
+use wukong_api::ids::{ChannelKey, SlotId, channel, channel_type, kind};
 use wukong_api::store::keys::table;
 use wukong_api::store::lists::ListKind;
 use wukong_api::tables::owners::Tally;
@@ -148,13 +148,13 @@ impl Retention {
         let mut count = 0;
         let mut after = None;
         loop {
-            let UserLists { lists, next } =
+            let UserLists { mut lists, next } =
                 self.call_with_permit(FindUserLists { slot, uid: uid.clone(), after }).await?;
+            // A block belongs to the user who has set it. The erased user could log in again with the same uid.
+            lists.retain(|(channel, list)| channel.kind != channel_type::PERSON || *list != ListKind::Denied);
             count += lists.len() as u64;
             if !dry_run {
-                let remove = |(channel, list)| {
-                    self.call_with_permit(ChangeList { channel, list, change: ListChange::Remove(vec![uid.clone()]) })
-                };
+                let remove = |(channel, list)| self.remove_from_list(slot, channel, list, uid);
                 concurrent::try_map(lists, limits::ERASE_LISTS_MAX, remove).await?;
             }
             after = next;
@@ -162,6 +162,26 @@ impl Retention {
                 return Ok(count);
             }
         }
+    }
+
+    /// Removes a user from one list. The profile of a group that only its owner is in is that user's text. It goes
+    /// first, because a repeated erasure would no longer find the group.
+    async fn remove_from_list(
+        &self,
+        slot: SlotId,
+        channel: ChannelKey,
+        list: ListKind,
+        uid: &Text,
+    ) -> Result<(), Refusal> {
+        if list == ListKind::Members && channel.kind == channel_type::GROUP {
+            let record = self.call_with_permit(ReadChannel { channel: channel.clone() }).await?.unwrap_or_default();
+            if record.owner() == Some(uid) && record.list(list).count == 1 {
+                let subject = RowSubject::Channel(channel.clone());
+                self.erase_table(EraseRows { slot, table: table::GROUP_PROFILE, subject, after: None, dry_run: false })
+                    .await?;
+            }
+        }
+        self.call_with_permit(ChangeList { channel, list, change: ListChange::Remove(vec![uid.clone()]) }).await
     }
 }
 
