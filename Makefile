@@ -61,13 +61,8 @@ server:
 
 # Enables the optional features of the chat page, unless that could override the user's own configuration.
 RUN_CONFIG = $(WK_CONFIG)$(wildcard wukongim.yaml)$(findstring --config,$(ARGS))
-RUN_FEATURES = profiles,groups,blocking,online,pins
-RUN_REACTIONS = 👍,❤️,😂,😮,😢,🎉
-RUN_ENV = $(if $(WK_READRECEIPTS)$(RUN_CONFIG),,WK_READRECEIPTS=true) \
-  $(if $(WK_SEARCH_ON)$(RUN_CONFIG),,WK_SEARCH_ON=true) \
-  $(if $(WK_CLIENTAPI_FEATURES)$(RUN_CONFIG),,WK_CLIENTAPI_FEATURES=$(RUN_FEATURES)) \
-  $(if $(WK_NOTIFICATIONS_WEBPUSHCONTACT)$(RUN_CONFIG),,WK_NOTIFICATIONS_WEBPUSHCONTACT=mailto:admin@example.com) \
-  $(if $(WK_CLIENTAPI_REACTIONS)$(RUN_CONFIG),,WK_CLIENTAPI_REACTIONS=$(RUN_REACTIONS))
+RUN_ENV = $(if $(WK_MESSENGER)$(RUN_CONFIG),,WK_MESSENGER=true) \
+  $(if $(WK_NOTIFICATIONS_WEBPUSHCONTACT)$(RUN_CONFIG),,WK_NOTIFICATIONS_WEBPUSHCONTACT=mailto:admin@example.com)
 
 run: server ## build a development server and run it: make run ARGS="--data-dir DIR"
 	@$(RUN_ENV) exec ./wukongim run $(ARGS)

@@ -25,6 +25,10 @@
 # Base directory, as in upstream WuKongIM. It changes the defaults of dataDir and plugin.dir. Default: not set.
 #rootDir: "/var/lib/wukongim"
 
+# Change the defaults of clientApi.addr (to 127.0.0.1:5400), clientApi.features (all), clientApi.reactions, readReceipts
+# and search.on. Default: false.
+#messenger: false
+
 # Number of shards. Each shard is a thread that serves a subset of the users and channels. Default: one per CPU, minus
 # one if there are fewer than 4 CPUs.
 #shards: 4

@@ -30,6 +30,9 @@ managerToken: $token
 # If your backend runs on another host, use an address on the private network.
 httpAddr: 127.0.0.1:5001
 
+# Profiles, groups, blocking, reactions, read receipts and search. Apps on other hosts also need clientApi.addr.
+#messenger: true
+
 # The address at which clients reach this host.
 #external.ip: im.example.com
 END

@@ -31,6 +31,15 @@ const V3_FILES: [&str; 3] = ["wukongim.toml", "conf/wukongim.toml", "/etc/wukong
 /// variables are not reported as unknown.
 const CONTAINER_ENV_PATTERNS: &[&str] = &["_SERVICE_HOST", "_SERVICE_PORT", "_PORT"];
 
+/// The defaults with `messenger: true`: every feature that needs no other service.
+const MESSENGER_DEFAULTS: [(&str, &[&str]); 5] = [
+    ("clientApi.addr", &["127.0.0.1:5400"]),
+    ("clientApi.features", &["profiles", "groups", "blocking", "online", "pins"]),
+    ("clientApi.reactions", &["👍", "❤️", "😂", "😮", "😢", "🎉"]),
+    ("readReceipts", &["true"]),
+    ("search.on", &["true"]),
+];
+
 /// Environment variables by name.
 type Environment = BTreeMap<String, OsString>;
 
@@ -91,7 +100,7 @@ impl clap::FromArgMatches for Flags {
 struct Assignment {
     spec: &'static Spec,
     values: Vec<String>,
-    /// The source, as `wukongim config` prints it: `default`, `file PATH:LINE`, `env NAME` or `flag`.
+    /// The source, as `wukongim config` prints it: `default`, `messenger`, `file PATH:LINE`, `env NAME` or `flag`.
     source: String,
 }
 
@@ -181,6 +190,9 @@ impl SettingsArgs {
         }
         layers.apply_security_keys();
         ensure!(layers.errors.is_empty(), "{}", layers.errors.join("\n"));
+        if layers.figment.extract::<Settings>()?.messenger {
+            layers.apply_messenger_defaults();
+        }
         Ok((layers.figment.extract()?, layers))
     }
 }
@@ -204,6 +216,16 @@ impl Layers {
     /// Returns the source of a setting's effective values.
     pub fn source(&self, spec: &Spec) -> &str {
         self.figment.find_metadata(spec.name).map_or("not set", |metadata| &metadata.name)
+    }
+
+    /// Gives the [`MESSENGER_DEFAULTS`] to the settings that the operator has not set.
+    fn apply_messenger_defaults(&mut self) {
+        for (key, values) in MESSENGER_DEFAULTS {
+            let is_unset = |spec: &&Spec| spec.key == key && ["default", "not set"].contains(&self.source(spec));
+            if let Some(spec) = SPECS.iter().find(is_unset) {
+                self.assign(spec, values, "messenger".to_owned(), "messenger");
+            }
+        }
     }
 
     /// Validates `texts`, and makes them override all earlier values of the setting. An error starts with `location`.
@@ -358,6 +380,17 @@ pub(super) mod tests {
         let node = node_config(file, &[], &vars);
         assert_eq!((node.peers.map(|p| p.nodes.0.len()), node.token_auth), (Some(3), false));
         assert!(node_config(file, &["--token-auth"], &vars).token_auth);
+    }
+
+    #[test]
+    fn messenger_changes_only_the_settings_that_are_not_set() {
+        let (settings, _) =
+            load(Some("search.on: false"), &["--messenger"], &[("WK_CLIENTAPI_REACTIONS", "+1")]).unwrap();
+        assert_eq!(settings.client_api_features, wukong_http::api::client::ClientFeature::ALL);
+        assert!(settings.read_receipts && settings.client_api.is_some_and(|addr| addr.ip().is_loopback()));
+        assert_eq!((settings.search, settings.client_api_reactions), (false, vec!["+1".to_owned()]));
+        let (settings, _) = load(Some("messenger: true"), &[], &[("WK_MESSENGER", "false")]).unwrap();
+        assert!(!settings.read_receipts && !settings.search && settings.client_api.is_none());
     }
 
     #[test]

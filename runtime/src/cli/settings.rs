@@ -48,6 +48,9 @@ settings! {
             example("./wukongim-data"), summary("Directory for all data [default: ./wukongim-data]");
         /// Base directory, as in upstream WuKongIM. It changes the defaults of dataDir and plugin.dir.
         root_dir: Option<PathBuf> = "rootDir", DIR, example("/var/lib/wukongim"), hidden();
+        /// Change the defaults of clientApi.addr (to 127.0.0.1:5400), clientApi.features (all), clientApi.reactions,
+        /// readReceipts and search.on.
+        messenger: bool = "messenger", BOOL, default(false), summary("Enable everything that a chat app needs");
         /// Number of shards. Each shard is a thread that serves a subset of the users and channels.
         shards: Option<u8> = "shards", Format("1..16", |text| in_range(text, 1..=SHARDS_MAX)), example("4"),
             unset("one per CPU, minus one if there are fewer than 4 CPUs");

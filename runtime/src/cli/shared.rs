@@ -101,7 +101,7 @@ mod tests {
     const INDIRECT: &str = "managerToken loginJwt.secret loginJwt.publicKey loginJwt.jwksUrl cluster.removedHooks \
         webhook.httpAddr webhook.grpcAddr webhook.focusEvents webhook.streamEvent \
         agent.webhook.httpAddr beforeSend.httpAddr beforeSend.grpcAddr tokenCheck.httpAddr tokenCheck.grpcAddr \
-        datasource.addr notifications.webPushContact notifications.gorushUrl access.strictByDefault";
+        datasource.addr notifications.webPushContact notifications.gorushUrl access.strictByDefault messenger";
 
     /// The settings that may differ between nodes, grouped by the reason.
     const PER_NODE: [&str; 7] = [
