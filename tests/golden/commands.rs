@@ -78,9 +78,7 @@ fn command(s: &Sampler<'_>) -> Command {
         Settings { 0 },
         Stamps { 0: build!(s, StoreStamps { uid, expected, stamps }) },
         Profile { 0 },
-        Group { 0: Box::new(build!(s, GroupCommand {
-            actor, op, edit: list_edit(s), hooks: build!(s, UpdateHookParams { receivers, now_ms }),
-        })) },
+        Group { 0: Box::new(group_command(s)) },
         Targets { 0: variants!(s, TargetCommand {
             Add { uid, registration, nonce }, Remove { user, device_id, id }, Claim { id, claim, previous, expired },
             Reserve { uid, id, nonce },
@@ -122,10 +120,18 @@ fn channel_command(s: &Sampler<'_>) -> ChannelCommand {
     }}
 }
 
+fn group_command(s: &Sampler<'_>) -> GroupCommand {
+    let command = build! { s, GroupCommand {
+        actor, op, edit: list_edit(s), hooks: build!(s, UpdateHookParams { receivers, now_ms }), is_joined_default,
+        last_seq: 0,
+    }};
+    GroupCommand { last_seq: if command.is_joined_default { 9 } else { 0 }, ..command }
+}
+
 fn list_edit(s: &Sampler<'_>) -> ListEdit {
     build! { s, ListEdit {
         channel, list, generation, members_generation, membership_change, now_ms, uids, floor, count_max, successor,
-        scanned_version,
+        scanned_version, prefers_successor,
         op: variants!(s, ListOp { Add {}, Remove {}, Replaced {}, Set { staged_by, first, last } }),
     }}
 }

@@ -151,6 +151,8 @@ fn add_meta_rows(suite: &mut Suite) {
         "generation": keys::generation_row(SLOT, &channel()) => s.value::<GenerationRow>();
         "channel-meta": keys::channel_meta(SLOT, &channel()) => build!(s, ChannelMeta { directory_ready });
         "record": keys::record(SLOT, &channel()) => s.value::<ChannelRecord>();
+        "record-with-floor-of-later-members": keys::record(SLOT, &channel())
+            => ChannelRecord { floors: ChannelFloors { later_members: 9, ..<_>::default() }, ..<_>::default() };
         "list-entry": keys::list_entry(SLOT, &channel(), s.value(), 6, "u")
             => build!(s, ListEntryRow { since_ms, floor: 0 });
         "member-with-floor": keys::list_entry(SLOT, &channel(), s.value(), 6, "u")

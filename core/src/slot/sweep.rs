@@ -227,6 +227,7 @@ fn membership_edit(ctx: &Ctx, record: &ChannelRecord, obsolete: ObsoleteList, ui
         floor: 0,
         count_max: 0,
         successor: None,
+        prefers_successor: false,
         scanned_version: 0,
         list: obsolete.list,
         op: ListOp::Replaced,

@@ -84,9 +84,13 @@ pub struct ChannelFloors {
     pub all_users: u64,
     /// Whether an entry of the member list may have a floor above 0.
     pub has_member_floors: bool,
+    /// The lowest floor of a new member: the last seq that was sent before a user has changed the history to `all`.
+    /// Only the slot's leader needs it.
+    #[serde(skip)]
+    pub later_members: u64,
 }
 
-message!(ChannelFloors { 1 all_users, 2 has_member_floors });
+message!(ChannelFloors { 1 all_users, 2 has_member_floors, 3 later_members });
 
 /// The metadata of one list in a [`ChannelRecord`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -320,7 +324,7 @@ mod tests {
         let mut record = ChannelRecord { version: 9, created_ms: 1, updated_ms: 2, ..ChannelRecord::default() };
         record.flags = ChannelFlags { ban: true, send_ban: true, ..ChannelFlags::default() };
         record.flags.history = Some(HistoryVisibility::Joined);
-        record.floors = ChannelFloors { all_users: 4, has_member_floors: true };
+        record.floors = ChannelFloors { all_users: 4, has_member_floors: true, later_members: 5 };
         *record.list_mut(ListKind::Allowed) =
             ListHead { generation: 4, count: 3, staged: 8, staged_by: 5, staged_count: 2 };
         assert_eq!(ChannelRecord::decode(&record.to_bytes()), Ok(record));

@@ -19,8 +19,16 @@ pub enum Role {
     Member = 0,
     /// May do what an admin may, and also remove admins, change roles and disband the group.
     Owner = 1,
-    /// May add and remove ordinary members, and change the group's profile and rules.
+    /// May add and remove ordinary members, recall their messages, and change the group's profile and rules.
     Admin = 2,
+}
+
+impl Role {
+    /// Returns whether a member with this role may recall the messages of one with the role `other`.
+    #[must_use]
+    pub fn outranks(self, other: Self) -> bool {
+        matches!((self, other), (Self::Owner, Self::Admin | Self::Member) | (Self::Admin, Self::Member))
+    }
 }
 
 enumeration!(Role { 0 Member, 1 Owner, 2 Admin });

@@ -9,10 +9,12 @@ use wukong_core::api::Role::{Admin, Member, Owner};
 use wukong_core::api::hooks::HookItem;
 use wukong_core::api::retention::RowSubject;
 use wukong_core::api::{
-    ApiRequest, ApiResponse, Authorize, BlockUsers, ChangeGroup, ChangeList, ChannelLocator, ConversationSync,
-    CreateFile, CreateGroup, GroupOp, GroupPatch, ListChange, ProfilePatch, ReadMembers, ReadProfile, SendRequest,
-    SetChannel, SetUserProfile,
+    ApiRequest, ApiResponse, AuthorRule, Authorize, BlockUsers, ChangeGroup, ChangeList, ChannelLocator,
+    ConversationSync, CreateFile, CreateGroup, GroupOp, GroupPatch, ListChange, MessageChange, MessageSync,
+    ProfilePatch, ReadMembers, ReadProfile, ResponseData, SendRequest, SetChannel, SetUserProfile, UpdateMessage,
+    UpdatedMessage,
 };
+use wukong_core::config::HistoryVisibility;
 use wukong_core::error::ErrorCode::{self, ChannelNotAccessible, MemberNotFound, OwnerMustTransfer, RoleRequired};
 use wukong_core::error::Refusal;
 use wukong_core::ids::{ChannelKey, FeedKind};
@@ -98,6 +100,22 @@ impl Team {
         let page = self.n.request(read);
         let entries = page.list.entries.iter().map(|e| format!("{}{}", e.uid, page.record.role_of(&e.uid) as u8));
         Vec::from_iter(entries).join(" ")
+    }
+
+    fn mute(&mut self, uid: &str) {
+        let change = ListChange::Add(uids(uid));
+        self.n.request(ChangeList { channel: self.key.clone(), list: ListKind::Denied, change });
+    }
+
+    fn set_flags(&mut self, uid: &str, flags: ChannelFlags) {
+        self.n.request(SetChannel { channel: key((uid, 1)), flags });
+    }
+
+    /// Changes a message as a user, after the time for a change of an own message has passed.
+    fn update(&mut self, uid: &str, message_id: i64, change: MessageChange) -> ApiResponse {
+        self.n.advance(SECOND);
+        let locator = ChannelLocator::new(Actor::from_login_uid(uid), self.key.id.clone(), 2);
+        self.n.call(UpdateMessage { locator, message_id, change, author_rule: Some(AuthorRule { window_ms: 1 }) })
     }
 
     fn send(&mut self, uid: &str) -> ReasonCode {
@@ -296,6 +314,96 @@ fn blocks_and_bans_prevent_invitations() {
     t.n.request(SetChannel { channel: t.key.clone(), flags: ChannelFlags { ban: true, ..<_>::default() } });
     assert_eq!(t.call("ann", Add, "fay"), ApiResponse::Refused(Refusal::Reason(ReasonCode::BAN)));
     assert_eq!(t.members(), INITIAL);
+}
+
+#[test]
+fn banned_user_cannot_be_added_by_a_user() {
+    let mut t = Team::new();
+    t.set_flags("eve", ChannelFlags { ban: true, ..<_>::default() });
+    assert_eq!(t.call("ann", Add, "eve fay"), refused(ErrorCode::UserNotReachable));
+    assert_eq!(t.members(), INITIAL);
+}
+
+#[test]
+fn block_prevents_a_promotion_but_no_demotion() {
+    let mut t = Team::new();
+    t.n.request(BlockUsers { uid: "bob".into(), uids: uids("ann") });
+    assert_eq!(t.call("ann", SetRole(Owner), "bob"), refused(ErrorCode::UserNotReachable));
+    t.apply("ann", SetRole(Member), "bob");
+    assert_eq!(t.call("ann", SetRole(Admin), "bob"), refused(ErrorCode::UserNotReachable));
+    t.apply("", SetRole(Admin), "bob");
+}
+
+#[test]
+fn ownership_is_not_given_to_a_banned_or_muted_member() {
+    let mut t = Team::new();
+    t.mute("cat");
+    t.set_flags("dan", ChannelFlags { send_ban: true, ..<_>::default() });
+    for (actor, uid) in [("ann", "cat"), ("ann", "dan"), ("", "cat")] {
+        assert_eq!(t.call(actor, SetRole(Owner), uid), refused(ErrorCode::MemberRestricted));
+    }
+    assert_eq!(t.call("eve", SetRole(Owner), "cat"), refused(ChannelNotAccessible), "an outsider learns nothing");
+    t.set_flags("eve", ChannelFlags { ban: true, ..<_>::default() });
+    assert_eq!(t.call("ann", SetRole(Owner), "eve"), refused(MemberNotFound), "the ban of an outsider stays private");
+    assert_eq!(t.members(), INITIAL);
+}
+
+#[test]
+fn successor_is_neither_banned_nor_muted_if_possible() {
+    let ban = ChannelFlags { ban: true, ..<_>::default() };
+    for (banned, muted, removed, expected) in [
+        ("bob", "", &["ann"][..], "bob2 cat1 dan0"),
+        ("cat", "bob", &["ann"], "bob2 cat0 dan1"),
+        // The owner is in the second command.
+        ("bob", "", &["a1", "a2", "ann"], "bob2 cat1 dan0"),
+        ("bob cat", "dan", &["ann"], "bob1 cat0 dan0"),
+    ] {
+        let mut t = Team::new();
+        uids(banned).iter().for_each(|uid| t.set_flags(uid, ban));
+        uids(muted).iter().for_each(|uid| t.mute(uid));
+        assert_eq!(t.edit_list(ListChange::Remove, removed), expected);
+    }
+}
+
+#[test]
+fn higher_role_recalls_a_message_at_any_time() {
+    let mut t = Team::new();
+    t.apply("ann", SetRole(Admin), "dan");
+    let denied = || refused(ErrorCode::EditNotAllowed);
+    let ids = ["ann", "bob", "cat", "cat", ""].map(|uid| t.n.request(message(uid, (&t.key.id, 2))).message_id);
+    let [by_owner, by_admin, by_member, by_leaver, by_system] = ids;
+    for (actor, id) in [("bob", by_owner), ("dan", by_admin), ("cat", by_admin), ("ann", by_system)] {
+        assert_eq!(t.update(actor, id, MessageChange::Recall), denied(), "{actor}");
+    }
+    let (request_id, payload) = ("1".into(), "new".into());
+    let edit = MessageChange::Edit { expected_version: 0, expected_content_epoch: 0, request_id, payload };
+    assert_eq!(t.update("ann", by_member, edit), denied());
+    t.mute("dan");
+    let response = t.update("dan", by_member, MessageChange::Recall);
+    assert_eq!(response, ApiResponse::Refused(Refusal::Reason(ReasonCode::IN_BLACKLIST)));
+    t.apply("cat", Remove, "cat");
+    for (actor, id) in [("ann", by_admin), ("bob", by_member), ("ann", by_leaver)] {
+        let response = t.update(actor, id, MessageChange::Recall);
+        assert!(UpdatedMessage::from_response(response).is_some_and(|message| message.revision.is_recalled));
+    }
+}
+
+#[test]
+fn user_cannot_show_later_members_what_was_sent_under_a_hidden_history() {
+    let show_all = || Update(GroupPatch { history: Some(HistoryVisibility::All), ..<_>::default() });
+    for (actor, expected) in [("bob", &[2, 3][..]), ("", &[1, 2, 3])] {
+        let mut t = Team::new();
+        // The repetition finds the history open, and must not hide the second message.
+        for _ in 0..2 {
+            t.send("ann");
+            t.apply(actor, show_all(), "");
+        }
+        t.send("ann");
+        t.apply("bob", Add, "eve");
+        let sync = MessageSync::new(Actor::from_login_uid("eve"));
+        let page = t.n.request(MessageSync { channel_id: t.key.id.clone(), channel_type: 2, ..sync });
+        assert_eq!(Vec::from_iter(page.messages.iter().map(|message| message.seq)), expected);
+    }
 }
 
 #[test]

@@ -44,7 +44,7 @@ error_codes! {
     ContentEpochConflict = 409, "content_epoch_conflict",
         "expected_content_epoch differs from X-WK-Content-Epoch, which a restore changes; read the message again";
     EditNotAllowed = 403, "edit_not_allowed",
-        "only the sender of a message may change it, and may not edit it if the backend has sent or edited it";
+        "only the sender may edit a message, unless the backend has sent or edited it; a higher role may recall it";
     EditWindowExpired = 403, "edit_window_expired", "the time in which this message could be changed has passed";
     ReceiptsDisabled = 403, "receipts_disabled", "read receipts are disabled; start every node with --read-receipts";
     ChannelNotFound = 404, "channel_not_found", "the channel does not exist; create it with POST /channel";
@@ -61,7 +61,7 @@ error_codes! {
     OwnerMustTransfer = 409, "owner_must_transfer", "the group needs an owner; first give role 1 to another member";
     MemberNotFound = 404, "member_not_found", "a named user is not a member of the group; read its members again";
     UserNotReachable = 403, "user_not_reachable",
-        "a named user accepts no messages from the caller; add the other users separately";
+        "a named user is banned or accepts no messages from the caller; add the other users separately";
     GroupFull = 409, "group_full", "users can extend a group to 500 members; remove a member first";
     TooManyAdmins = 409, "too_many_admins", "a group can have 20 admins besides its owner; demote one first";
     TooManyGroups = 409, "too_many_groups", "a user can create 20 groups per day; try again after midnight UTC";
@@ -69,6 +69,7 @@ error_codes! {
     TooManyInvitations = 429, "too_many_invitations",
         "the user has exceeded limits.newChatsPerUser, which counts each added member; try again in a few seconds";
     TooManyPins = 409, "too_many_pins", "a conversation can have 50 pinned messages; unpin one first";
+    MemberRestricted = 409, "member_restricted", "a banned or muted member cannot own the group; name another member";
 }
 
 impl From<ErrorCode> for super::Refusal {

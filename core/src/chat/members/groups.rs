@@ -2,21 +2,23 @@
 
 use super::finish_list_change;
 use super::list_writer::{ListWriter, edit_command};
+use super::ownership::{find_owner, is_denied};
 use super::reads::read_page;
 use crate::api::{
-    ApiResponse, BlockUsers, ChangeGroup, CreateGroup, GroupOp, MemberPage, ProfileView, ReadList, ReadMembers,
-    ReadProfile, SetUserProfile,
+    ApiResponse, BlockUsers, ChangeGroup, CreateGroup, GroupOp, GroupPatch, MemberPage, ProfileView, ReadList,
+    ReadMembers, ReadProfile, Role, SetUserProfile,
 };
 use crate::call::authorize::require_lookup_ok;
 use crate::call::list_order::{ListHold, deny_list_change, member_change};
 use crate::call::step::Step;
 use crate::call::{CallEnv, Execute, StepResult, respond, wait};
 use crate::channel::{hint_channel, hint_users};
+use crate::config::HistoryVisibility;
 use crate::error::{ErrorCode, IdError, Refusal};
 use crate::ids::{ChannelKey, FeedKind, channel, channel_type, kind};
 use crate::shard_msg::{ContactMetadata, Invalidation, ReadKind};
 use crate::store::access::{Action, Contact};
-use crate::store::lists::ListKind;
+use crate::store::lists::{ChannelRecord, ListKind};
 use crate::tables::members::ListEdit;
 use crate::tables::members::groups::{GroupCommand, group_key};
 use crate::tables::{Command, table};
@@ -76,6 +78,17 @@ impl Execute for ChangeGroup {
                 pending += 1;
             }
         }
+        // A role names the user as responsible for the group, so a block prevents it.
+        if let (Some(actor), GroupOp::SetRole(Role::Owner | Role::Admin), [uid]) =
+            (self.actor.uid(), &self.op, &self.uids[..])
+            && uid != actor
+        {
+            env.check_contact(uid, actor, false);
+            return wait::CONTACT.holding_list(ListHold::UntilDeadline).then(move |env, (_, found)| {
+                require_lookup_ok(&found)?;
+                if found.denied { Err(ErrorCode::UserNotReachable.into()) } else { change_unless_denied(env, self) }
+            });
+        }
         change_after_lookups(env, self, pending)
     }
 }
@@ -89,7 +102,7 @@ fn change_after_lookups(env: &mut CallEnv<'_>, request: ChangeGroup, pending: us
         match found.ban_reason() {
             _ if found.is_rate_limited => Err(ErrorCode::TooManyInvitations.into()),
             Some(reason) if found.is_ban_check => Err(Refusal::Reason(reason)),
-            _ if !found.is_ban_check && !is_reachable => Err(ErrorCode::UserNotReachable.into()),
+            _ if !found.is_ban_check && (found.ban || !is_reachable) => Err(ErrorCode::UserNotReachable.into()),
             _ => change_after_lookups(env, request, pending - 1),
         }
     })
@@ -99,27 +112,60 @@ fn change_after_lookups(env: &mut CallEnv<'_>, request: ChangeGroup, pending: us
 fn change_unless_denied(env: &mut CallEnv<'_>, request: ChangeGroup) -> StepResult {
     let is_leaving = request.op == GroupOp::Remove && request.uids.iter().all(|uid| request.actor.is_user(uid));
     if is_leaving || request.actor.is_backend() || matches!(request.op, GroupOp::Create(_)) {
-        return change_members(env, request);
+        return prepare_change(env, request);
     }
+    env.led_slot_of(&request.channel.id)?;
+    is_denied(env, request.channel.clone(), request.actor.login_uid().clone(), move |env, is_muted: Result<bool, _>| {
+        if is_muted? { Err(Refusal::Reason(ReasonCode::IN_BLACKLIST)) } else { prepare_change(env, request) }
+    })
+}
+
+/// Does the reads that only some operations need.
+fn prepare_change(env: &mut CallEnv<'_>, request: ChangeGroup) -> StepResult {
+    match &request.op {
+        GroupOp::SetRole(Role::Owner) => check_new_owner(env, request),
+        GroupOp::Update(GroupPatch { history: Some(HistoryVisibility::All), .. })
+            if !request.actor.is_backend() && env.ctx.feature_level() >= 2 =>
+        {
+            let end = env.read_end(request.channel.clone()).holding_list(ListHold::UntilDeadline);
+            end.then(move |env, end| change_members(env, request, end.last))
+        }
+        _ => change_members(env, request, 0),
+    }
+}
+
+/// Rejects a transfer to a banned or muted member. Only the owner and the backend may learn of that.
+fn check_new_owner(env: &mut CallEnv<'_>, request: ChangeGroup) -> StepResult {
     let slot = env.led_slot_of(&request.channel.id)?;
     let record = env.load(table::record::get(slot, &request.channel)).while_leading(slot);
     record.holding_list(ListHold::UntilDeadline).then(move |env, record| {
-        let list = *record.unwrap_or_default().list(ListKind::Denied);
-        if list.count == 0 {
-            return change_members(env, request);
+        let owner = record.as_ref().and_then(ChannelRecord::owner);
+        let may_transfer = request.actor.uid().is_none_or(|actor| owner == Some(actor));
+        if !may_transfer || owner == request.uids.first() {
+            return change_members(env, request, 0);
         }
-        let entry = table::denied::get(slot, &request.channel, list.generation, request.actor.login_uid());
-        let rows = env.load((table::record::get(slot, &request.channel), entry)).while_leading(slot);
-        rows.holding_list(ListHold::UntilDeadline).then(move |env, (record, entry)| match entry {
-            // The entries of a replaced list may already be deleted.
-            _ if record.unwrap_or_default().list(ListKind::Denied).generation != list.generation => Err(Refusal::Busy),
-            Some(_) => Err(Refusal::Reason(ReasonCode::IN_BLACKLIST)),
-            None => change_members(env, request),
+        let generation = record.unwrap_or_default().list(ListKind::Members).generation;
+        // A replacement of the list waits for this call, so the generation stays current.
+        let entry = env.load(table::members::get(slot, &request.channel, generation, &request.uids[0]));
+        entry.holding_list(ListHold::UntilDeadline).then(move |env, entry| match entry {
+            Some(_) => transfer_if_unrestricted(env, request),
+            None => change_members(env, request, 0),
         })
     })
 }
 
-fn change_members(env: &mut CallEnv<'_>, request: ChangeGroup) -> StepResult {
+fn transfer_if_unrestricted(env: &mut CallEnv<'_>, request: ChangeGroup) -> StepResult {
+    find_owner(env, request.channel.clone(), request.uids.clone(), move |env, owner: Result<Option<Text>, _>| {
+        match owner? {
+            Some(_) => change_members(env, request, 0),
+            None if env.ctx.feature_level() >= 2 => Err(ErrorCode::MemberRestricted.into()),
+            None => Err(ErrorCode::UserNotReachable.into()),
+        }
+    })
+}
+
+/// `last_seq` is the value for [`GroupCommand::last_seq`].
+fn change_members(env: &mut CallEnv<'_>, request: ChangeGroup, last_seq: u64) -> StepResult {
     let writer = ListWriter::atomic(member_change(&request));
     let ChangeGroup { actor, op, .. } = request;
     let count_max = if actor.is_backend() { 0 } else { MEMBERS_MAX };
@@ -127,7 +173,10 @@ fn change_members(env: &mut CallEnv<'_>, request: ChangeGroup) -> StepResult {
     let build = move |env: &CallEnv<'_>, edit: ListEdit| {
         let hooks = env.ctx.config.hooks.update_params(FeedKind::Members, &edit.channel, env.ctx.steady_ms());
         let edit = ListEdit { count_max, ..edit };
-        Command::Group(Box::new(GroupCommand { actor: actor.clone(), op: command_op.clone(), edit, hooks }))
+        let is_joined_default = last_seq > 0 && env.ctx.config.access.history == HistoryVisibility::Joined;
+        let actor = actor.clone();
+        let op = command_op.clone();
+        Command::Group(Box::new(GroupCommand { actor, op, edit, hooks, last_seq, is_joined_default }))
     };
     writer.run(env, build, move |env, writer| {
         // A repeated creation sends no hint, because its user may no longer be a member.

@@ -8,6 +8,7 @@
 //! other slots.
 
 use super::limits;
+use super::ownership::find_owner;
 use crate::api::{ChangeList, ListChange};
 use crate::call::list_order::ListHold;
 use crate::call::rows::Scan;
@@ -68,10 +69,11 @@ pub(super) struct ListWriter {
     outbox_indexes: Vec<u64>,
 }
 
-/// The values for [`ListEdit::successor`] and [`ListEdit::scanned_version`].
+/// The fields of a [`ListEdit`] that concern the removal of an owner.
 #[derive(Default)]
 struct Succession {
     successor: Option<Text>,
+    prefers_successor: bool,
     scanned_version: u64,
 }
 
@@ -220,7 +222,7 @@ impl ListWriter {
             HistoryVisibility::Joined => self.membership_change.last_seq,
             HistoryVisibility::All if has_ended => self.membership_change.last_seq,
             // With a floor, a user who rejoins also skips the old group's commands.
-            HistoryVisibility::All => record.floors.all_users,
+            HistoryVisibility::All => record.floors.all_users.max(record.floors.later_members),
         }
     }
 
@@ -232,38 +234,55 @@ impl ListWriter {
         build: impl CommandBuilder,
         next: impl Step<Self>,
     ) -> StepResult {
-        let roles = record.roles.as_ref().filter(|_| self.may_remove_owner);
-        if roles.is_some_and(|roles| roles.holders.iter().all(|uid| self.next_batch().contains(uid))) {
-            return self.propose_with_successor(env, record.version, build, next);
+        let holders = record.roles.as_ref().filter(|_| self.may_remove_owner).map_or(&[][..], |roles| &roles.holders);
+        if holders.first().is_some_and(|owner| self.next_batch().contains(owner)) {
+            let admins = holders.iter().filter(|uid| !self.next_batch().contains(uid)).cloned().collect();
+            return self.propose_with_successor(env, (record.version, admins), build, next);
         }
         self.propose(env, Succession::default(), build, next)
     }
 
-    /// Proposes the next batch with the oldest remaining member as the new owner. Considers one page of members.
+    /// Proposes the next batch, which removes the owner. The successor is the oldest of the remaining `admins`, or else
+    /// of one page of members, who is neither banned nor muted. If there is none, these restrictions are ignored.
     fn propose_with_successor(
         self,
         env: &mut CallEnv<'_>,
-        version: u64,
+        (version, admins): (u64, Vec<Text>),
         build: impl CommandBuilder,
         next: impl Step<Self>,
     ) -> StepResult {
         let range = keys::list_range(self.slot(env), &self.request.channel, self.request.list, self.generation, "");
         let scan = env.load(Scan::new(range, limits::LIST_PAGE_MAX)).holding_list(ListHold::UntilDeadline);
-        scan.then(move |env, page| {
+        scan.then_result(move |env, page| {
+            let page = page.map_err(|refusal| self.after_batches(refusal))?;
             let mut members =
                 page.decode::<_, ListEntryRow>(|key| keys::parse_list_entry(key, &self.request.channel))?;
-            members.retain(|(uid, _)| self.next_batch().binary_search(uid).is_err());
-            let oldest = members.iter().min_by_key(|(uid, row)| (self.uids().binary_search(uid).is_ok(), row.since_ms));
-            let succession = Succession {
-                successor: oldest.map(|(uid, _)| uid.detached()),
-                scanned_version: if members.is_empty() && page.next.is_none() { version } else { 0 },
-            };
-            self.propose(env, succession, build, next)
+            members.retain(|(uid, _)| self.next_batch().binary_search(uid).is_err() && !admins.contains(uid));
+            let is_removed_later = |uid: &Text| self.uids().binary_search(uid).is_ok();
+            members.sort_by_key(|(uid, row)| (is_removed_later(uid), row.since_ms));
+            let all = Vec::from_iter(admins.iter().chain(members.iter().map(|(uid, _)| uid)));
+            let oldest = all.first().map(|uid| uid.detached());
+            let scanned_version = if all.is_empty() && page.next.is_none() { version } else { 0 };
+            let staying = all.into_iter().filter(|uid| !is_removed_later(uid)).take(limits::OWNER_CANDIDATES_MAX);
+            let candidates = staying.map(Text::detached).collect();
+            find_owner(env, self.request.channel.clone(), candidates, move |env, found: Result<Option<Text>, _>| {
+                let found = found.map_err(|refusal| self.after_batches(refusal))?;
+                let passes_admin = found.is_some() && !admins.is_empty() && found != oldest;
+                let prefers_successor = passes_admin && env.ctx.feature_level() >= 2;
+                let succession = Succession { successor: found.or(oldest), prefers_successor, scanned_version };
+                self.propose(env, succession, build, next)
+            })
         })
     }
 
+    /// Returns `refusal` before the first batch. After that, only `Timeout` does not claim that nothing has changed.
+    fn after_batches(&self, refusal: Refusal) -> Refusal {
+        if self.uid_offset == 0 { refusal } else { Refusal::Timeout }
+    }
+
     /// Returns the edit for the next batch of uids, and advances past that batch.
-    fn take_edit(&mut self, env: &CallEnv<'_>, Succession { successor, scanned_version }: Succession) -> ListEdit {
+    fn take_edit(&mut self, env: &CallEnv<'_>, succession: Succession) -> ListEdit {
+        let Succession { successor, prefers_successor, scanned_version } = succession;
         let uids: Vec<Text> = self.next_batch().iter().map(Text::detached).collect();
         let first = self.uid_offset == 0;
         let last = self.uid_offset + uids.len() == self.uids().len();
@@ -282,6 +301,7 @@ impl ListWriter {
             floor: self.floor,
             count_max: 0,
             successor,
+            prefers_successor,
             scanned_version,
             membership_change: self.membership_change,
             now_ms: env.ctx.now.wall.0,
@@ -332,18 +352,24 @@ impl ListWriter {
             }
             other => check_outcome(other)?,
         }
-        if self.uid_offset < self.uids().len() {
+        if self.uid_offset == self.uids().len() {
+            return next(env, self);
+        }
+        if !self.may_remove_owner {
             return self.propose(env, Succession::default(), build, next);
         }
-        next(env, self)
+        // The next batch may have the owner.
+        let record = env.load(table::record::get(self.slot(env), &self.request.channel));
+        record.holding_list(ListHold::UntilDeadline).then_result(move |env, record| {
+            self.write(env, &record.map_err(|_| Refusal::Timeout)?.unwrap_or_default(), build, next)
+        })
     }
 
     /// Reloads the record and repeats the previous batch, because the list was replaced or the owner needs a successor.
     fn retry_batch(mut self, env: &mut CallEnv<'_>, build: impl CommandBuilder, next: impl Step<Self>) -> StepResult {
         self.uid_offset = self.uid_offset.saturating_sub(1) / self.batch_size * self.batch_size;
         if self.stale_retries == STALE_RETRIES_MAX {
-            // `Busy` means that nothing changed, which is true only for the first batch.
-            return Err(if self.uid_offset > 0 { Refusal::Timeout } else { Refusal::Busy });
+            return Err(self.after_batches(Refusal::Busy));
         }
         self.stale_retries += 1;
         self.load_record(env, move |env, (writer, record)| {

@@ -7,6 +7,7 @@
 pub mod groups;
 mod limits;
 mod list_writer;
+mod ownership;
 mod reads;
 mod send_ban;
 pub mod temp_channel;

@@ -350,6 +350,7 @@ mod tests {
             floor: 0,
             count_max: 0,
             successor: None,
+            prefers_successor: false,
             scanned_version: 0,
         }))
     }

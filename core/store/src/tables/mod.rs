@@ -188,7 +188,7 @@ tables! {
         /// record and its lists.
         RECORD = 0x22, "channel records", record(channel: Channel) -> ChannelRecord, owner: Channel
             .kept("an erasure must not lift a ban")
-            .seqs(|row, clamp| clamp.seq(&mut row.floors.all_users))
+            .seqs(|row, clamp| clamp.seq(&mut row.floors.all_users).seq(&mut row.floors.later_members))
             .loss("Channels may have lost their lists, and bans may have been lifted. Create and ban them again");
         /// The entries of member lists.
         MEMBERS = 0x23, "members",

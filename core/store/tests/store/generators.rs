@@ -217,6 +217,7 @@ fn list_commands(p: &Parts) -> Vec<Command> {
         floor: 0,
         count_max: staged_by,
         successor: ban.then(|| p.uid.clone()),
+        prefers_successor: send_ban,
         scanned_version: now_ms,
     };
     let edits = [ListOp::Add, ListOp::Remove, ListOp::Replaced, ListOp::Set { staged_by, first, last }].map(edit);
@@ -248,6 +249,8 @@ fn group_commands(p: &Parts, edit: &ListEdit) -> Vec<Command> {
             op,
             edit: edit.clone(),
             hooks,
+            last_seq: p.numbers[0],
+            is_joined_default: p.flags[0],
         }))
     });
     let own = Command::Profile(Box::new(SetUserProfile { uid: p.uid.clone(), patch: profile, by_backend: false }));

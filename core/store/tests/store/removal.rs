@@ -34,6 +34,7 @@ fn list_edits(list: ListKind) -> [Command; 2] {
             floor: 0,
             count_max: 0,
             successor: None,
+            prefers_successor: false,
             scanned_version: 0,
         }))
     })

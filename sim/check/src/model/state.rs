@@ -26,6 +26,8 @@ pub(super) struct Channel {
     pub is_announcement: bool,
     /// The last seq of an earlier, disbanded group with the same ID.
     pub floor: u64,
+    /// The last seq that stays hidden from new members, although a user has changed the history to `all`.
+    pub later_floor: u64,
     pub send_ban_version: u64,
     pub profile: Profile,
 }

@@ -19,6 +19,7 @@ use crate::shard_msg::{Access, Invalidation, ReadKind, ReadResponse};
 use crate::store::Record;
 use crate::store::access::Action;
 use crate::store::keys::table;
+use crate::store::lists::ChannelRecord;
 use crate::store::updates::{EditId, Revision, UpdateRow};
 use crate::tables::files::{FileLink, FoundLinks};
 use crate::tables::messages::updates::UpdateCommand;
@@ -66,21 +67,34 @@ impl Execute for UpdateMessage {
             env.read(job).then(move |env, mut read| {
                 check_access(&read)?;
                 let record = read.records.pop().ok_or(ErrorCode::MessageNotFound)?;
-                let edit = check_message(&self, &channel, &record)?;
                 let row = table::message_update::get(slot, generation, record.seq);
-                let update = UpdateCall {
-                    author_rule: self.author_rule,
-                    requester: self.locator.actor,
-                    channel,
-                    slot,
-                    generation,
-                    record,
-                    edit,
-                };
-                env.load(row).while_leading(slot).then(move |env, row| update.check(env, row))
+                let is_moderation = self.author_rule.is_some() && !self.locator.actor.is_user(&record.from_uid);
+                let group = Vec::from_iter(is_moderation.then(|| table::record::get(slot, &channel)));
+                env.load((row, group)).while_leading(slot).then(move |env, (row, mut group)| {
+                    if is_moderation && !may_moderate(env, &self, group.pop().flatten(), &record) {
+                        return Err(ErrorCode::EditNotAllowed.into());
+                    }
+                    let edit = check_message(&self, &channel, &record)?;
+                    let Self { author_rule, locator, .. } = self;
+                    let requester = locator.actor;
+                    UpdateCall { author_rule, requester, is_moderation, channel, slot, generation, record, edit }
+                        .check(env, row)
+                })
             })
         })
     }
+}
+
+/// Returns whether `request` recalls `message` in the name of a user whose role in `group` is above that of its sender.
+fn may_moderate(env: &CallEnv<'_>, request: &UpdateMessage, group: Option<ChannelRecord>, message: &Record) -> bool {
+    let sender = &message.from_uid;
+    let outranks =
+        |group: ChannelRecord| group.role_of(request.locator.actor.login_uid()).outranks(group.role_of(sender));
+    let is_enabled = request.author_rule.is_some_and(|rule| rule.window_ms > 0);
+    is_enabled
+        && request.change == MessageChange::Recall
+        && !env.ctx.is_system_uid(sender)
+        && group.is_some_and(outranks)
 }
 
 /// Fails if `request` cannot change `record`. Returns the value for [`UpdateCall::edit`].
@@ -89,10 +103,6 @@ fn check_message(
     channel: &ChannelKey,
     record: &Record,
 ) -> Result<Option<(EditId, Bytes)>, Refusal> {
-    let is_foreign = !request.locator.actor.is_user(&record.from_uid);
-    if is_foreign && request.author_rule.is_some() {
-        return Err(ErrorCode::EditNotAllowed.into());
-    }
     let edit = match &request.change {
         MessageChange::Edit { expected_version, request_id, payload, .. } => {
             Some((EditId::new(request_id, *expected_version, payload), payload.clone()))
@@ -109,10 +119,12 @@ fn check_message(
 /// The state of the call after its message is found.
 #[derive(Clone, Debug)]
 struct UpdateCall {
-    /// The rule for a change by the author, or `None` for a change by the backend.
+    /// The rule for a change by a user, or `None` for a change by the backend.
     author_rule: Option<AuthorRule>,
-    /// The actor of the request. With an `author_rule`, this is the sender of the message.
+    /// The actor of the request.
     requester: Actor,
+    /// Whether an owner or an admin recalls the message of another user.
+    is_moderation: bool,
     channel: ChannelKey,
     slot: SlotId,
     /// The generation of the log.
@@ -139,7 +151,7 @@ impl UpdateCall {
         if let Some(revision) = row.check(self.edit.as_ref().map(|(edit, _)| edit))? {
             return self.finish(env, revision);
         }
-        let Some(rule) = self.author_rule else { return self.authorize(env, false) };
+        let Some(rule) = self.author_rule.filter(|_| !self.is_moderation) else { return self.authorize(env, false) };
         // A concurrent edit by the backend makes the command fail with a version conflict.
         if self.edit.is_some() && (self.record.by_backend || row.is_moderated) {
             return Err(ErrorCode::EditNotAllowed.into());
@@ -156,7 +168,8 @@ impl UpdateCall {
 
     /// Checks the permission for the change. `is_intercepted` is `true` if the interceptors have allowed the payload.
     fn authorize(self, env: &mut CallEnv<'_>, is_intercepted: bool) -> StepResult {
-        let action = if self.edit.is_some() { Action::Edit } else { Action::Recall };
+        // A moderator who is muted or has a send ban may not use the role.
+        let action = if self.edit.is_some() || self.is_moderation { Action::Edit } else { Action::Recall };
         let actor = self.actor(env);
         let job = env.job_for(action, 0, self.channel.clone(), &actor, ReadKind::END);
         if job.access == Access::Granted {

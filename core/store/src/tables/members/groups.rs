@@ -98,9 +98,14 @@ pub struct GroupCommand {
     pub edit: ListEdit,
     /// The receivers of `group.members`.
     pub hooks: UpdateHookParams,
+    /// The group's last seq if a user sets the history to `all`, and otherwise 0. If the history was `joined`, the
+    /// messages up to this seq stay hidden from later members.
+    pub last_seq: u64,
+    /// Whether a group without a setting has the history `joined`. `false` if `last_seq` is 0.
+    pub is_joined_default: bool,
 }
 
-message!(GroupCommand { 1 actor, 2 op, 3 edit, 4 hooks });
+message!(GroupCommand { 1 actor, 2 op, 3 edit, 4 hooks, 5 last_seq, 6 is_joined_default });
 
 fn require(condition: bool, code: ErrorCode) -> Result<(), Outcome> {
     if condition { Ok(()) } else { Err(Outcome::Rejected(code)) }
@@ -194,6 +199,10 @@ impl GroupCommand {
 impl SlotCommand for Box<GroupCommand> {
     command_type!(141);
 
+    fn min_level(&self) -> u16 {
+        if self.last_seq > 0 || self.is_joined_default { 2 } else { self.edit.min_level() }
+    }
+
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         let actor_key = match self.op {
             GroupOp::Create(_) => keys::group_quota(slot, self.actor.login_uid()),
@@ -224,6 +233,9 @@ impl SlotCommand for Box<GroupCommand> {
         };
         if let GroupOp::Create(patch) | GroupOp::Update(patch) = &self.op {
             record.is_announcement = patch.is_announcement.unwrap_or(record.is_announcement);
+            if record.flags.history.map_or(self.is_joined_default, |history| history == HistoryVisibility::Joined) {
+                record.floors.later_members = record.floors.later_members.max(self.last_seq);
+            }
             record.flags.history = patch.history.or(record.flags.history);
             let profile = patch.profile.applied_to(decode(profile_row)?.unwrap_or_default());
             written.push(table::group_profile::put(slot, &self.edit.channel, &profile));

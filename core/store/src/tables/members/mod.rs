@@ -24,6 +24,7 @@ use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand}
 use super::users::revocations;
 use super::users::revocations::Revocation;
 use crate::keys::{self, table};
+use crate::levels::FIRST_LEVEL;
 use crate::lists::{
     ChannelFlags, ChannelRecord, ListEntryRow, ListKind, MemberDelta, MembershipChange, ObsoleteList, OutboxEntry,
 };
@@ -125,9 +126,11 @@ pub struct ListEdit {
     pub floor: u64,
     /// The length beyond which [`ListOp::Add`] must not extend the list, or 0 for no limit.
     pub count_max: u64,
-    /// The member who becomes the owner if [`ListOp::Remove`] removes the owner and all admins. If members remain and
-    /// this user is not among them, the outcome is [`Outcome::Stale`].
+    /// The member who becomes the owner if [`ListOp::Remove`] removes the owner and no admin takes over. If members
+    /// remain and this user is not among them, the outcome is [`Outcome::Stale`].
     pub successor: Option<Text>,
+    /// Whether the `successor` follows the owner even if admins remain.
+    pub prefers_successor: bool,
     /// The version of the record at which the proposer found no members besides `uids`, or 0. At that version, the edit
     /// empties the list even if the count is too high because a salvage has lost entries.
     pub scanned_version: u64,
@@ -135,7 +138,7 @@ pub struct ListEdit {
 
 message!(ListEdit {
     1 channel, 2 list, 3 op, 4 generation, 5 members_generation, 6 membership_change, 7 now_ms, 8 uids, 9 floor,
-    10 count_max, 11 successor, 12 scanned_version,
+    10 count_max, 11 successor, 12 scanned_version, 13 prefers_successor,
 });
 
 /// The operation of a [`ListEdit`].
@@ -163,6 +166,10 @@ oneof!(ListOp { 1 Add, 2 Remove, 3 Set { 1 staged_by, 2 first, 3 last }, 4 Repla
 
 impl SlotCommand for ListCommand {
     command_type!();
+
+    fn min_level(&self) -> u16 {
+        if let Self::Edit(edit) = self { edit.min_level() } else { FIRST_LEVEL }
+    }
 
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         match self {
@@ -263,6 +270,10 @@ struct UserEntries<'a> {
 }
 
 impl ListEdit {
+    pub(super) const fn min_level(&self) -> u16 {
+        if self.prefers_successor { 2 } else { FIRST_LEVEL }
+    }
+
     /// Returns `true` if the edit must look up which of its uids are members.
     fn needs_member_rows(&self) -> bool {
         self.list == ListKind::Members
@@ -310,15 +321,21 @@ impl ListEdit {
     /// another [`Self::successor`].
     fn update_roles(&self, record: &mut ChannelRecord, rows: &ReadRows) -> bool {
         let Some(mut roles) = record.roles.take_if(|_| self.list == ListKind::Members) else { return true };
+        let removes_owner =
+            self.op == ListOp::Remove && roles.holders.first().is_some_and(|uid| self.uids.contains(uid));
         match self.op {
             ListOp::Add | ListOp::Replaced => {}
             ListOp::Set { first, last, .. } => roles.stage(&self.uids, first, last),
             ListOp::Remove => roles.holders.retain(|holder| !self.uids.contains(holder)),
         }
-        if self.op == ListOp::Remove && roles.holders.is_empty() && record.list(ListKind::Members).count > 0 {
+        if removes_owner
+            && (roles.holders.is_empty() || self.prefers_successor)
+            && record.list(ListKind::Members).count > 0
+        {
             let successor = self.successor.clone().filter(|uid| rows[1].is_some() && !self.uids.contains(uid));
             let Some(successor) = successor else { return false };
-            roles.holders.push(successor);
+            roles.holders.retain(|holder| *holder != successor);
+            roles.holders.insert(0, successor);
         }
         record.roles = (!roles.holders.is_empty()).then_some(roles);
         true
@@ -463,6 +480,7 @@ mod tests {
             uids,
             count_max: 0,
             successor: None,
+            prefers_successor: false,
             scanned_version: 0,
         }
     }

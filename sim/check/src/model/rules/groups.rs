@@ -2,7 +2,7 @@
 
 use super::{Reply, Result, Rule, expect, limit, require};
 use crate::model::execution::Model;
-use crate::model::state::{Channel, Usage};
+use crate::model::state::{Channel, Log, Usage};
 use std::collections::BTreeSet;
 use wukong_api::api::{
     ChangeGroup, CreateGroup, GroupOp, GroupPatch, Profile, ProfilePatch, ReadMembers, ReadProfile, Role,
@@ -36,7 +36,9 @@ fn patch_group(group: &mut Channel, patch: &GroupPatch) -> Result {
 fn check_invitations(m: &Model<'_>, actor: &Text, uids: &[Text]) -> Result {
     require(!kind::is_visitor(actor), ReasonCode::NOT_ALLOW_SEND)?;
     let ban = if m.is_system_account(actor) { Ok(()) } else { m.check_bans(actor) };
-    let is_rejected = |m: &Model<'_>, uid: &Text| m.reach(actor, uid, false).is_err();
+    let is_rejected = |m: &Model<'_>, uid: &Text| {
+        m.reach(actor, uid, false).is_err() || (m.user(uid).flags.ban && !m.is_system_account(uid))
+    };
     let others = || uids.iter().filter(|uid| *uid != actor);
     let must_fail = others().any(|uid| !m.could(|m| !is_rejected(m, uid)));
     let is_unreachable = must_fail || (others().any(|uid| m.could(|m| is_rejected(m, uid))) && m.either());
@@ -74,6 +76,11 @@ impl Model<'_> {
     /// Returns whether the daily quotas have started a new period. After a clock jump, both results are possible.
     pub(super) fn may_be_another_day(&self) -> bool {
         self.h.has_clock_jump(self.context.window.1) && self.either()
+    }
+
+    /// Returns whether the active feature level is 2. In a run with an upgrade, both results are possible.
+    fn is_at_level_2(&self) -> bool {
+        !self.h.requests.has_upgrade || self.either()
     }
 
     fn require_member(&self, viewer: &Actor, key: &ChannelKey) -> Result {
@@ -118,6 +125,16 @@ fn set_role(group: &mut Channel, uid: &Text, role: Role) -> Result {
     Ok(require(group.holders.len() <= 21, ErrorCode::TooManyAdmins)?)
 }
 
+/// Rejects a transfer of the ownership to a member who cannot use it.
+fn check_new_owner(m: &Model<'_>, ChangeGroup { actor, channel: key, .. }: &ChangeGroup, uid: &Text) -> Result {
+    let owner = m.derive(|m| m.get::<Channel>(key).holders.first().cloned());
+    let is_transfer = actor.uid().is_none_or(|actor| owner.as_ref() == Some(actor)) && owner.as_ref() != Some(uid);
+    if !is_transfer || !m.derive(|m| m.get::<Channel>(key).members.contains_key(uid)) || m.can_own(uid, key) {
+        return Ok(());
+    }
+    Err(if m.is_at_level_2() { ErrorCode::MemberRestricted } else { ErrorCode::UserNotReachable }.into())
+}
+
 impl Rule for ChangeGroup {
     fn apply(&self, m: &Model<'_>, _: Reply<'_, Self>) -> Result {
         let Self { actor, channel: key, op, .. } = self;
@@ -127,12 +144,20 @@ impl Rule for ChangeGroup {
             if matches!(op, GroupOp::Add | GroupOp::Update(_)) {
                 check_invitations(m, actor, &self.uids)?;
             }
+            let is_promotion = matches!(op, GroupOp::SetRole(Role::Owner | Role::Admin)) && uids != [actor];
+            require(!is_promotion || !m.user(uids[0]).denied.contains(actor), ErrorCode::UserNotReachable)?;
             let is_leaving = *op == GroupOp::Remove && uids == [actor];
             require(
                 is_leaving || !m.derive(|m| m.get::<Channel>(key).denied.contains(actor)),
                 ReasonCode::IN_BLACKLIST,
             )?;
         }
+        if *op == GroupOp::SetRole(Role::Owner) {
+            check_new_owner(m, self, uids[0])?;
+        }
+        let shows_history = matches!(op, GroupOp::Update(GroupPatch { history: Some(HistoryVisibility::All), .. }));
+        let keeps_hidden = shows_history && !actor.is_backend() && m.is_at_level_2();
+        let hidden_to = if keeps_hidden { m.get::<Log>(key).len() as u64 } else { 0 };
         let admission = (*op == GroupOp::Add).then(|| m.admission(key));
         m.modify(key, |group: &mut Channel| {
             actor.uid().map_or(Ok(()), |actor| check_role(self, group, actor, &uids))?;
@@ -149,7 +174,12 @@ impl Rule for ChangeGroup {
                     m.remove_members(key, group, &uids);
                 }
                 (GroupOp::SetRole(role), _) => set_role(group, uids[0], *role)?,
-                (GroupOp::Update(patch), _) => patch_group(group, patch)?,
+                (GroupOp::Update(patch), _) => {
+                    if group.flags.history.unwrap_or(m.default_history()) == HistoryVisibility::Joined {
+                        group.later_floor = group.later_floor.max(hidden_to);
+                    }
+                    patch_group(group, patch)?;
+                }
                 _ => group.flags.disband = true,
             }
             Ok(require(actor.is_backend() || group.members.len() <= count.max(500), ErrorCode::GroupFull)?)

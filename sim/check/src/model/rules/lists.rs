@@ -59,7 +59,7 @@ impl Model<'_> {
             let channel = m.get::<Channel>(key);
             let has_ended = m.h.strict && channel.flags.disband && channel.has_had_members;
             let hides_history = channel.flags.history.unwrap_or(m.default_history()) == HistoryVisibility::Joined;
-            if hides_history || has_ended { last_seq } else { channel.floor }
+            if hides_history || has_ended { last_seq } else { channel.floor.max(channel.later_floor) }
         });
         Admission { last_seq, member: Member { floor, added_by: self.h.requests.calls.element_offset(self.call()) } }
     }
@@ -75,17 +75,37 @@ impl Model<'_> {
         }
     }
 
-    /// Removes members with their roles. If the owner and all admins leave, the oldest member becomes the owner.
+    /// Returns whether `uid` is neither banned nor muted, and could therefore manage the group `key`.
+    pub(super) fn can_own(&self, uid: &Text, key: &ChannelKey) -> bool {
+        self.derive(|m| m.check_bans(uid).is_ok() && !m.get::<Channel>(key).denied.contains(uid))
+    }
+
+    /// Returns the oldest admin, or else the oldest member, for whom `is_eligible` holds.
+    fn oldest(&self, channel: &Channel, is_eligible: impl Fn(&Text) -> bool) -> Option<Text> {
+        channel.holders.iter().find(|uid| is_eligible(uid)).cloned().or_else(|| {
+            // The servers' clocks decide which call was the earliest. Within one call, the uids decide.
+            let members = channel.members.iter().filter(|(uid, _)| !channel.holders.contains(uid) && is_eligible(uid));
+            let firsts = BTreeMap::from_iter(members.rev().map(|(uid, member)| (member.added_by, uid.clone())));
+            let index = self.choose(firsts.len().max(1));
+            firsts.into_values().nth(index)
+        })
+    }
+
+    /// Removes members with their roles. The owner's successor is one who can use the role, if there is any.
     pub(super) fn remove_members(&self, key: &ChannelKey, channel: &mut Channel, uids: &[&Text]) {
-        let had_owner = !channel.holders.is_empty();
+        let removes_owner = |channel: &Channel| channel.holders.first().is_some_and(|owner| uids.contains(&owner));
+        let needs_owner = removes_owner(channel);
         channel.members.retain(|uid, _| !uids.contains(&uid));
         channel.holders.retain(|uid| !uids.contains(&uid));
-        if had_owner && channel.holders.is_empty() && !channel.members.is_empty() {
-            // The servers' clocks decide which call was the earliest. Within one call, the uids decide.
-            let firsts =
-                BTreeMap::from_iter(channel.members.iter().rev().map(|(uid, member)| (member.added_by, uid.clone())));
-            let index = self.choose(firsts.len());
-            channel.holders.extend(firsts.into_values().nth(index));
+        if needs_owner {
+            // An admin takes over unchecked at feature level 1, and if the roles change during the call.
+            let may_skip_check = self.h.requests.has_upgrade || self.could(|m| !removes_owner(&m.get(key)));
+            let is_checked = channel.holders.is_empty() || !may_skip_check || self.either();
+            let successor = self.oldest(channel, |uid| !is_checked || self.can_own(uid, key));
+            if let Some(successor) = successor.or_else(|| self.oldest(channel, |_| true)) {
+                channel.holders.retain(|uid| *uid != successor);
+                channel.holders.insert(0, successor);
+            }
         }
         uids.iter().for_each(|uid| self.leave(uid, key));
     }

@@ -5,9 +5,9 @@ use crate::clock::MS;
 use crate::history::Event;
 use crate::history::requests::{RequestCall, SPAM_REASON, StoredMessage, is_spam};
 use crate::model::execution::Model;
-use crate::model::state::{Deleted, Update, Updates};
+use crate::model::state::{Channel, Deleted, Update, Updates};
 use std::rc::Rc;
-use wukong_api::api::{ApiResponse, MessageChange, ReadUpdates, UpdateMessage, UpdatePage};
+use wukong_api::api::{ApiResponse, MessageChange, ReadUpdates, Role, UpdateMessage, UpdatePage};
 use wukong_api::error::ErrorCode;
 use wukong_api::ids::ChannelKey;
 use wukong_api::limits::ID_BLOCK_MS;
@@ -54,7 +54,14 @@ impl Rule for UpdateMessage {
             m.authorize(&locator.actor, &key, if author_rule.is_some() { Action::Read } else { Action::Moderate });
         let view = m.view(&locator.actor, &key, access, 0).require_access()?;
         let message = view.by_id(self.message_id).ok_or(ErrorCode::MessageNotFound)?;
-        require(author_rule.is_none() || locator.actor.is_user(&message.from_uid), ErrorCode::EditNotAllowed)?;
+        let is_moderation = author_rule.is_some() && !locator.actor.is_user(&message.from_uid);
+        let outranks_sender = |m: &Model<'_>| {
+            let group = m.get::<Channel>(&key);
+            let roles = [locator.actor.login_uid(), &message.from_uid].map(|uid| group.role_of(uid));
+            matches!(roles, [Role::Owner, _] | [Role::Admin, Role::Member]) && !m.is_system_account(&message.from_uid)
+        };
+        let is_enabled = edit.is_none() && author_rule.is_some_and(|rule| rule.window_ms > 0);
+        require(!is_moderation || (is_enabled && m.derive(outranks_sender)), ErrorCode::EditNotAllowed)?;
         let is_stream = message.setting.stream() && !message.update.is_recalled;
         require(!message.flags.sync_once() && (edit.is_none() || !is_stream), ErrorCode::MessageNotUpdatable)?;
         let expect_version = |version| {
@@ -65,7 +72,7 @@ impl Rule for UpdateMessage {
         if let Some(version) = earlier_result(&message.update, change)? {
             return expect_version(version);
         }
-        if let Some(rule) = author_rule {
+        if let Some(rule) = author_rule.filter(|_| !is_moderation) {
             let is_backends = message.by_backend || message.update.is_moderated;
             require(edit.is_none() || !is_backends, ErrorCode::EditNotAllowed)?;
             let (earliest, latest) = steady_time_ms(m, &message.stored);
@@ -73,7 +80,7 @@ impl Rule for UpdateMessage {
             require(rule.window_ms > 0 && !m.has_passed(window_end), ErrorCode::EditWindowExpired)?;
         }
         let actor = if author_rule.is_some() { &locator.actor } else { &Actor::Backend };
-        m.authorize_author(actor, &key, if edit.is_some() { Action::Edit } else { Action::Recall })?;
+        m.authorize_author(actor, &key, if edit.is_some() || is_moderation { Action::Edit } else { Action::Recall })?;
         let is_intercepted = m.h.requests.intercepted_types.contains(&key.kind) && author_rule.is_some();
         let is_rejected = is_intercepted && edit.as_ref().is_some_and(|(_, payload)| is_spam(payload));
         require(!is_rejected || m.is_system_account(actor.login_uid()), SPAM_REASON)?;

@@ -24,7 +24,7 @@ pub fn parse_decimal(name: &str, value: &str) -> Result<u64, HttpError> {
     value.parse().map_err(error)
 }
 
-/// Changes a message as `actor`. If the caller is a user, the message must be a recent one of that user.
+/// Changes a message as `actor`. If the caller is a user, the [`AuthorRule`] applies.
 async fn change_message(
     api: &Api,
     caller: &Actor,
