@@ -5,8 +5,8 @@ use crate::model::execution::Model;
 use crate::model::state::{Channel, Conversation, Log, Member};
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_api::api::{
-    BlockUsers, ChangeList, Disband, ListChange, ListPage, ReadChannel, ReadList, SendBanVersion, SetChannel,
-    SetSendBan,
+    ApiRequest, BlockUsers, ChangeList, Disband, ListChange, ListPage, ReadChannel, ReadList, SendBanVersion,
+    SetChannel, SetSendBan,
 };
 use wukong_api::error::ErrorCode;
 use wukong_api::ids::access_rules::HistoryVisibility;
@@ -91,18 +91,34 @@ impl Model<'_> {
         })
     }
 
-    /// Removes members with their roles. The owner's successor is one who can use the role, if there is any.
+    /// Returns the member of `channel` who follows the owner: if possible, one who can use the role and who stays.
+    fn successor(&self, key: &ChannelKey, channel: &Channel) -> Option<Text> {
+        let removed = match &self.call().request {
+            ApiRequest::ChangeList(ChangeList { change: ListChange::Remove(uids), .. }) => &uids[..],
+            _ => &[],
+        };
+        let eligible = self.oldest(channel, |uid| !removed.contains(uid) && self.can_own(uid, key));
+        eligible.or_else(|| self.oldest(channel, |_| true))
+    }
+
+    /// Removes members with their roles, and replaces the owner if necessary.
     pub(super) fn remove_members(&self, key: &ChannelKey, channel: &mut Channel, uids: &[&Text]) {
-        let removes_owner = |channel: &Channel| channel.holders.first().is_some_and(|owner| uids.contains(&owner));
-        let needs_owner = removes_owner(channel);
-        channel.members.retain(|uid, _| !uids.contains(&uid));
-        channel.holders.retain(|uid| !uids.contains(&uid));
-        if needs_owner {
-            // An admin takes over unchecked at feature level 1, and if the roles change during the call.
-            let may_skip_check = self.h.requests.has_upgrade || self.could(|m| !removes_owner(&m.get(key)));
-            let is_checked = channel.holders.is_empty() || !may_skip_check || self.either();
-            let successor = self.oldest(channel, |uid| !is_checked || self.can_own(uid, key));
-            if let Some(successor) = successor.or_else(|| self.oldest(channel, |_| true)) {
+        let remove = |channel: &mut Channel| {
+            channel.members.retain(|uid, _| !uids.contains(&uid));
+            channel.holders.retain(|uid| !uids.contains(&uid));
+        };
+        let holders = channel.holders.clone();
+        remove(channel);
+        // An admin takes over unchecked at feature level 1, and if the roles change during the call.
+        let may_skip_check = || self.h.requests.has_upgrade || self.could(|m| m.get::<Channel>(key).holders != holders);
+        if holders.first().is_some_and(|owner| uids.contains(&owner))
+            && (channel.holders.is_empty() || !may_skip_check() || self.either())
+        {
+            // The choice precedes the removal, so it can miss a concurrent change.
+            let mut earlier = Channel::clone(&self.get(key));
+            remove(&mut earlier);
+            let chosen = self.successor(key, &earlier).filter(|uid| channel.members.contains_key(uid));
+            if let Some(successor) = chosen.or_else(|| self.successor(key, channel)) {
                 channel.holders.retain(|uid| *uid != successor);
                 channel.holders.insert(0, successor);
             }
