@@ -128,7 +128,7 @@ fn check_server(args: &Args) -> Result<()> {
         bail!("--states restarted restarts the server: add --self-host");
     }
     if matches!(args.workload, Workload::Aged | Workload::Messenger) && !args.self_host {
-        bail!("this workload restarts the server: add --self-host");
+        bail!("this workload starts and restarts its own server: add --self-host");
     }
     if args.workload == Workload::Search && !args.self_host {
         bail!("the search workload rebuilds the server's index: add --self-host");
