@@ -283,7 +283,7 @@ fn erased_user_leaves_no_message_text_on_disk() {
     wait_until("all messages to be indexed", || api.get("/search/status").json()["messages"] == 3);
     assert!(is_on_disk(&server, &secret));
     let all =
-        json!({"messages": 3, "list_entries": 2, "conversations": 1, "devices": 1, "streams": 0, "read_state": 0});
+        json!({"messages": 3, "list_entries": 1, "conversations": 1, "devices": 1, "streams": 0, "read_state": 0});
     let none =
         json!({"messages": 0, "list_entries": 0, "conversations": 0, "devices": 0, "streams": 0, "read_state": 0});
     let left = |stored, entries: u64| with_fields(stored, json!({"search_entries": entries, "unchecked_nodes": 0}));
@@ -299,6 +299,20 @@ fn erased_user_leaves_no_message_text_on_disk() {
     wait_until("the old files to be removed", || !is_on_disk(&server, &secret));
     assert!(is_on_disk(&server, &public));
     stop_and_check_data(&mut server);
+}
+
+#[test]
+fn erasure_keeps_blocks_and_removes_the_profile_of_a_private_group() {
+    let server = Server::start(options());
+    let api = server.api();
+    post_ok(&api, "/user/block", json!({"login_uid": "bob", "uids": ["eve"]}));
+    let groups = [("日记", json!([])), ("Team", json!(["ann"]))].map(|(name, uids)| {
+        post_ok(&api, "/group/create", json!({"login_uid": "eve", "request_id": name, "name": name, "uids": uids}))
+    });
+    post_ok(&api, "/user/erase", json!({"uid": "eve"}));
+    assert_eq!(post_ok(&api, "/user/blocked", json!({"login_uid": "bob"}))["uids"], json!(["eve"]));
+    let profiles = &post_ok(&api, "/profile/get", json!({"channels": groups}))["profiles"];
+    assert_eq!(json!([profiles[0]["name"], profiles[1]["name"]]), json!(["", "Team"]));
 }
 
 #[test]
