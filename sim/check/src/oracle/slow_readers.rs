@@ -29,29 +29,59 @@ const WRITE_DELAY_MAX: u64 = MS;
 /// connection catches up by only one page per round trip between shards.
 const SLOW_SHARD_MSG_LATENCY: u64 = 10 * MS;
 
-/// Returns whether slow shard messages explain why `conn` did not catch up.
-///
-/// This requires a cluster with a high shard message latency. Also, the connection must have received at least four
-/// catch-up pages in the last second before it was closed.
-fn is_catch_up_too_slow(h: &History, conn: ConnIx, closed_at: u64) -> bool {
+/// Number of catch-up pages that show that a connection is making progress.
+const PROGRESS_PAGES: u64 = 4;
+
+/// Returns the number of messages in each catch-up page that `conn` received in the `window` before `closed_at`.
+fn catch_up_pages(h: &History, conn: ConnIx, closed_at: u64, window: u64) -> Vec<u64> {
     // `turn` is the time of the connection's latest RECV, and `written` counts its RECVs at that time. RECVs with the
     // same time belong to one turn (one iteration of the shard's event loop).
     let mut turn = 0;
     let mut written = 0;
-    let mut caught_up = 0;
-    for (at, event) in h.events.iter().filter(|(at, _)| *at <= closed_at && closed_at <= at + SEC) {
+    let mut pages = Vec::new();
+    for (at, event) in h.events.iter().filter(|(at, _)| *at <= closed_at && closed_at <= at + window) {
         match *event {
             Event::RecvOut { conn: to, .. } if to == conn => {
                 written = if turn == *at { written + 1 } else { 1 };
                 turn = *at;
             }
             Event::CaughtUp { shard, messages } if shard == h.conns[conn as usize].shard && turn == *at => {
-                caught_up += messages.min(std::mem::take(&mut written));
+                pages.push(messages.min(std::mem::take(&mut written)));
             }
             _ => {}
         }
     }
-    h.is_cluster() && h.shard_msg_latency_max >= SLOW_SHARD_MSG_LATENCY && caught_up >= 4 * CATCH_UP_PAGE as u64
+    pages.retain(|messages| *messages > 0);
+    pages
+}
+
+/// Returns whether slow shard messages explain why `conn` did not catch up.
+///
+/// This requires a cluster with a high shard message latency. Also, the connection must have received full catch-up
+/// pages in the last second before it was closed.
+fn is_catch_up_too_slow(h: &History, conn: ConnIx, closed_at: u64) -> bool {
+    let caught_up: u64 = catch_up_pages(h, conn, closed_at, SEC).iter().sum();
+    h.is_cluster()
+        && h.shard_msg_latency_max >= SLOW_SHARD_MSG_LATENCY
+        && caught_up >= PROGRESS_PAGES * CATCH_UP_PAGE as u64
+}
+
+/// Returns whether overloaded shards explain why `conn` did not catch up.
+///
+/// A catch-up read waits in the same queues as a SEND. The connection must therefore have received one page per round
+/// trip of the slowest SEND, during the [`CATCH_UP_TIMEOUT`] before it was closed.
+fn is_server_overloaded(h: &History, conn: ConnIx, closed_at: u64) -> bool {
+    let mut sent_at = BTreeMap::new();
+    let mut round_trip = 0;
+    for (at, event) in h.events.iter().filter(|(at, _)| *at <= closed_at && closed_at <= at + CATCH_UP_TIMEOUT) {
+        match *event {
+            Event::SendIn { intent, .. } => drop(sent_at.insert(intent, *at)),
+            Event::AckOut { intent, .. } => round_trip = round_trip.max(sent_at.get(&intent).map_or(0, |t| at - t)),
+            _ => {}
+        }
+    }
+    let pages = catch_up_pages(h, conn, closed_at, CATCH_UP_TIMEOUT).len() as u64;
+    pages >= PROGRESS_PAGES && pages * round_trip >= CATCH_UP_TIMEOUT
 }
 
 pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
@@ -103,7 +133,9 @@ pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
         let filled_by_responses = small_limits && threshold == h.output_buffer_limits.1 && is_burst;
         // If the scenario reduces pages to a few messages, even a client that reads may never catch up.
         let catch_up_too_slow = threshold == h.output_buffer_limits.0
-            && (h.page_sizes != PageSizes::default() || is_catch_up_too_slow(h, conn, *at));
+            && (h.page_sizes != PageSizes::default()
+                || is_catch_up_too_slow(h, conn, *at)
+                || (small_limits && is_server_overloaded(h, conn, *at)));
         let is_reading = excused_until.get(&conn).is_none_or(|until| *until < *at);
         let is_exempt = filled_by_responses || catch_up_too_slow;
         cases.count(is_reading && is_exempt);
@@ -154,6 +186,25 @@ mod tests {
         assert_passes(check, &history_with(81, &[frozen(1, true), frozen(2, false), slow]), &log(0));
         let late = close(9, CloseReason::SlowReader);
         assert_violates(check, &history_with(81, &[frozen(1, true), frozen(2, false), late]), &log(0), "INV-14");
+    }
+
+    #[test]
+    fn overload_excuses_closing_a_reader_that_gets_one_page_per_round_trip() {
+        let is_excused = |pages: u64, round_trip: u64| {
+            let sendack =
+                Event::AckOut { conn: 0, intent: 0, id: 1, seq: 1, reason: 1, violations: Default::default() };
+            let mut events = vec![(3, Event::SendIn { conn: 0, intent: 0 }), (3 + round_trip, sendack)];
+            for at in 7 - pages..7 {
+                events.extend([(at, recv(0, 1)), (at, Event::CaughtUp { shard: 0, messages: 1 })]);
+            }
+            events.push((7, Event::CloseOut { conn: 1, reason: CloseReason::Lagging }));
+            events.sort_by_key(|(at, _)| *at);
+            let mut h = history(&events);
+            (h.output_buffer_limits, h.conns[1].peak_buffered) = ((10, 80), 11);
+            check(&h, &log(0)).is_ok()
+        };
+        assert!(is_excused(4, 2) && is_excused(5, 1));
+        assert!(!is_excused(4, 1) && !is_excused(3, 3) && !is_excused(5, 0));
     }
 
     #[test]
