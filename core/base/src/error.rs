@@ -111,6 +111,8 @@ pub enum Refusal {
     },
     /// A precondition of the request does not hold.
     Coded(ErrorCode),
+    /// A precondition does not hold for this one of the request's users. Needs feature level 2.
+    CodedForUser(ErrorCode, Text),
 }
 
 impl Refusal {

@@ -4,6 +4,7 @@
 //! The items of a page are ordinary calls that start in the same turn. They therefore share their loads, and their
 //! reads share batches (`read_batches.rs`). They also rely on the parent's confirmation of the slot's leadership.
 
+use super::list_order::ListHold;
 use super::step::{Pending, Step};
 use super::{CallEnv, CallInput, StepResult, limits};
 use crate::api::{ApiRequest, ApiResponse, RequestSpec, ResponseData};
@@ -98,6 +99,21 @@ impl CallEnv<'_> {
         Pending::new(|input| Some(subcall_result(input)?.1))
     }
 
+    /// Executes each request at the leader of its slot, concurrently, and passes the responses to `next` in request
+    /// order. The first failure ends the call. Needs feature level 2.
+    pub(crate) fn call_at_leaders<R: RequestSpec<Response: Clone>>(
+        &mut self,
+        requests: Vec<(SlotId, R)>,
+        next: impl Step<Vec<R::Response>>,
+    ) -> StepResult {
+        let count = requests.len();
+        for (part, (slot, request)) in (0..).zip(requests) {
+            let request = self.subcall(part, request.into(), false);
+            self.ctx.send_to_leader(self.ctx.slot_leader(slot), request);
+        }
+        collect_all(self, count, alloc::vec![None; count], next)
+    }
+
     /// Runs a page, and passes the responses to `next` in request order. A response is `None` if its request is `None`,
     /// has failed, or has exceeded `limits::PAGE_ITEM_TIMEOUT`.
     ///
@@ -117,6 +133,24 @@ impl CallEnv<'_> {
         }
         collect_page(self, pending, responses, next)
     }
+}
+
+fn collect_all<T: ResponseData + Clone>(
+    env: &mut CallEnv<'_>,
+    pending: usize,
+    mut responses: Vec<Option<T>>,
+    next: impl Step<Vec<T>>,
+) -> StepResult {
+    if pending == 0 {
+        let responses = responses.into_iter().collect::<Option<_>>().ok_or_else(|| env.unexpected_result())?;
+        return next(env, responses);
+    }
+    // A list change that waits here must keep its place among the changes of its list.
+    let response = Pending::new(|input| subcall_result::<T>(input).map(Ok)).holding_list(ListHold::UntilDeadline);
+    response.then(move |env, (part, result)| {
+        *responses.get_mut(part as usize).ok_or_else(|| env.unexpected_result())? = Some(result?);
+        collect_all(env, pending - 1, responses, next)
+    })
 }
 
 fn collect_page<T: ResponseData + Clone>(

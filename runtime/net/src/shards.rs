@@ -179,6 +179,7 @@ pub fn refusal_text(refusal: Refusal) -> String {
         Refusal::Busy => "the server is busy or still starting; try again in a moment".to_owned(),
         Refusal::Store(fault) => fault.to_string(),
         Refusal::Coded(code) => code.to_string(),
+        Refusal::CodedForUser(code, uid) => format!("\"{uid}\": {code}"),
         Refusal::StreamClosed => "stream closed: this event_key has ended and accepts no more events".to_owned(),
         Refusal::MessageNotFound => {
             "message not found: the channel has no stored message with this client_msg_no and from_uid (or \

@@ -70,6 +70,7 @@ error_codes! {
         "the user has exceeded limits.newChatsPerUser, which counts each added member; try again in a few seconds";
     TooManyPins = 409, "too_many_pins", "a conversation can have 50 pinned messages; unpin one first";
     MemberRestricted = 409, "member_restricted", "a banned or muted member cannot own the group; name another member";
+    UserNotFound = 404, "user_not_found", "no such user exists; look the user up with /directory/search";
 }
 
 impl From<ErrorCode> for super::Refusal {

@@ -5,6 +5,7 @@
 //! a connection means to send it a DISCONNECT and then close it.
 
 mod auth;
+pub(crate) mod contacts;
 
 use crate::api::{CloseConn, OnlineDevice, OnlineStatus, QuitDevices, SetToken};
 use crate::call::{CallEnv, Execute, StepResult, respond, wait};

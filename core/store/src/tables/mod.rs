@@ -431,6 +431,11 @@ tables! {
         BATCH_CURSOR = 0x87, "cursors of hook batches", batch_cursor(channel: Channel) -> HookCursor, owner: Channel
             .kept("without it, events would be enqueued again")
             .seqs(|row, clamp| clamp.seq(&mut row.seq));
+        /// The privacy settings of each user.
+        PRIVACY = 0x89, "privacy settings", privacy(uid: UidTail) -> users::privacy::Privacy, owner: User
+            .loss("Users may be visible again in the directory, and with their online status and receipts");
+        /// The consent that each user has given to other users. `other` is the hash of a uid.
+        CONTACT = 0x8a, "contacts", contact(uid: Uid, other: Md5) -> users::contacts::ContactRow, owner: User;
     }
     Index in Slot {
         /// Maps a channel, a `client_msg_no` and a sender to a message.

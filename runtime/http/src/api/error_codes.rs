@@ -12,7 +12,9 @@ use wukong_proto::ReasonCode;
 /// Returns the HTTP status and the `code` of `refusal`. After status 503, the outcome of the request is unknown.
 pub(super) fn classify(refusal: &Refusal) -> (StatusCode, &'static str) {
     match refusal {
-        Refusal::Coded(code) => (StatusCode::from_u16(code.status()).unwrap_or(StatusCode::BAD_REQUEST), code.name()),
+        Refusal::Coded(code) | Refusal::CodedForUser(code, _) => {
+            (StatusCode::from_u16(code.status()).unwrap_or(StatusCode::BAD_REQUEST), code.name())
+        }
         Refusal::FeatureLevelTooLow { .. } => (StatusCode::BAD_REQUEST, "feature_level_too_low"),
         Refusal::Timeout
         | Refusal::Busy

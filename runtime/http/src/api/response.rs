@@ -87,7 +87,7 @@ impl From<Refusal> for HttpError {
     fn from(refusal: Refusal) -> Self {
         let (status, name) = super::error_codes::classify(&refusal);
         match refusal {
-            Refusal::FeatureLevelTooLow { .. } | Refusal::Coded(_) => {
+            Refusal::FeatureLevelTooLow { .. } | Refusal::Coded(_) | Refusal::CodedForUser(..) => {
                 Self::with_code(status, refusal_text(refusal)).with_error_code(name)
             }
             _ => Self { cause: Some((status, name)), ..Self::new(refusal_text(refusal)) },

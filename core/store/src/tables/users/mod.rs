@@ -8,7 +8,9 @@
 //! the user, and it is unrelated to slot commands. A [`CmdMsgCursor`] is the seq up to which the user has acknowledged
 //! the command messages of a channel.
 
+pub mod contacts;
 pub mod logouts;
+pub mod privacy;
 pub mod revocations;
 
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand, WrittenRow};
