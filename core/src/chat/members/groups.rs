@@ -1,12 +1,11 @@
-//! API calls for profiles, groups with roles, and blocking (http-api 6.12). The slot command checks the roles.
+//! API calls for groups with roles, and for blocking (http-api 6.12). The slot command checks the roles.
 
 use super::finish_list_change;
 use super::list_writer::{ListWriter, edit_command};
 use super::ownership::{find_owner, is_denied};
 use super::reads::read_page;
 use crate::api::{
-    ApiResponse, BlockUsers, ChangeGroup, CreateGroup, GroupOp, GroupPatch, MemberPage, ProfileView, ReadList,
-    ReadMembers, ReadProfile, Role, SetUserProfile,
+    ApiResponse, BlockUsers, ChangeGroup, CreateGroup, GroupOp, GroupPatch, MemberPage, ReadList, ReadMembers, Role,
 };
 use crate::call::authorize::require_lookup_ok;
 use crate::call::list_order::{ListHold, deny_list_change, member_change};
@@ -15,7 +14,7 @@ use crate::call::{CallEnv, Execute, StepResult, respond, wait};
 use crate::channel::{hint_channel, hint_users};
 use crate::config::HistoryVisibility;
 use crate::error::{ErrorCode, IdError, Refusal};
-use crate::ids::{ChannelKey, FeedKind, channel, channel_type, kind};
+use crate::ids::{ChannelKey, FeedKind, channel, kind};
 use crate::shard_msg::{ContactMetadata, Invalidation, ReadKind};
 use crate::store::access::{Action, Contact};
 use crate::store::lists::{ChannelRecord, ListKind};
@@ -208,7 +207,7 @@ pub(crate) fn require_no_send_ban(env: &mut CallEnv<'_>, uid: &Text, next: impl 
 }
 
 /// Returns whether the recipient of a contact check accepts direct messages from its sender.
-fn accepts_messages(env: &CallEnv<'_>, found: ContactMetadata) -> Result<bool, Refusal> {
+pub(super) fn accepts_messages(env: &CallEnv<'_>, found: ContactMetadata) -> Result<bool, Refusal> {
     require_lookup_ok(&found)?;
     match found.contact() {
         Contact::SystemAccount | Contact::Allowed => Ok(true),
@@ -218,7 +217,12 @@ fn accepts_messages(env: &CallEnv<'_>, found: ContactMetadata) -> Result<bool, R
 }
 
 /// Runs `next` if `viewer` is a member of the group, or the backend.
-fn require_member(env: &mut CallEnv<'_>, viewer: Actor, channel: ChannelKey, next: impl Step<()>) -> StepResult {
+pub(super) fn require_member(
+    env: &mut CallEnv<'_>,
+    viewer: Actor,
+    channel: ChannelKey,
+    next: impl Step<()>,
+) -> StepResult {
     if viewer.is_backend() {
         return next(env, ());
     }
@@ -238,60 +242,4 @@ impl Execute for ReadMembers {
             read_page(env, request, |record, list| respond(MemberPage { record, list }))
         })
     }
-}
-
-impl Execute for SetUserProfile {
-    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
-        let slot = env.led_slot_of(&self.uid)?;
-        let uid = self.uid.clone();
-        env.load(table::user_profile::get(slot, &uid)).while_leading(slot).then(move |env, old| {
-            // Despite a ban, a moderator must be able to clear a field, and an app to repeat the profile at login.
-            let old = old.unwrap_or_default();
-            let new = &self.patch;
-            let fields = [(&new.name, old.name), (&new.avatar, old.avatar), (&new.extra, old.extra)];
-            let adds_text = fields.iter().any(|(new, old)| new.iter().any(|new| !new.is_empty() && new != old));
-            let checks_ban = adds_text && !self.by_backend;
-            let command = Command::Profile(Box::new(self));
-            let store = move |env: &mut CallEnv<'_>, ()| env.propose(slot, command)?.then_respond(());
-            if checks_ban { require_no_send_ban(env, &uid, store) } else { store(env, ()) }
-        })
-    }
-}
-
-impl Execute for ReadProfile {
-    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
-        let Self { viewer, channel } = self;
-        if channel.kind != channel_type::PERSON {
-            return require_member(env, viewer, channel.clone(), move |env, ()| read_group_profile(env, &channel));
-        }
-        let Some(viewer) = viewer.uid() else { return read_user_profile(env, &channel.id, true) };
-        if *viewer == channel.id || env.ctx.is_system_uid(&channel.id) {
-            return read_user_profile(env, &channel.id, true);
-        }
-        if kind::is_visitor(viewer) {
-            return read_user_profile(env, &channel.id, false);
-        }
-        env.check_contact(&channel.id, viewer, false);
-        wait::CONTACT.then(move |env, (_, found)| {
-            let shows_status = accepts_messages(env, found)?;
-            read_user_profile(env, &channel.id, shows_status)
-        })
-    }
-}
-
-fn read_user_profile(env: &mut CallEnv<'_>, uid: &str, is_reachable: bool) -> StepResult {
-    let slot = env.led_slot_of(uid)?;
-    env.load(table::user_profile::get(slot, uid))
-        .while_leading(slot)
-        .then(move |_, row| respond(ProfileView { profile: row.unwrap_or_default(), record: None, is_reachable }))
-}
-
-fn read_group_profile(env: &mut CallEnv<'_>, channel: &ChannelKey) -> StepResult {
-    let slot = env.led_slot_of(&channel.id)?;
-    let rows = env.load((table::group_profile::get(slot, channel), table::record::get(slot, channel)));
-    rows.while_leading(slot).then(|env, (profile, record)| {
-        let mut record = record.ok_or(ErrorCode::ChannelNotFound)?;
-        record.flags.history = record.flags.history.or(Some(env.ctx.config.access.history));
-        respond(ProfileView { profile: profile.unwrap_or_default(), record: Some(record), is_reachable: true })
-    })
 }

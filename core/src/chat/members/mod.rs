@@ -8,6 +8,7 @@ pub mod groups;
 mod limits;
 mod list_writer;
 mod ownership;
+mod profiles;
 mod reads;
 mod send_ban;
 pub mod temp_channel;
