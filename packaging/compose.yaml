@@ -15,7 +15,7 @@ services:
       WK_ACCESS_STRICTBYDEFAULT: "true"
       # The secret that your backend must send to the HTTP API, as `Authorization: Bearer SECRET`.
       WK_MANAGERTOKEN: ${MANAGER_TOKEN:?set MANAGER_TOKEN, for example to the output of openssl rand -hex 32}
-      # Profiles, groups, blocking, reactions, read receipts and search.
+      # Enable every chat feature that needs no other service.
       WK_MESSENGER: "true"
       # Attachments (docs/guide/files.md). Behind a TLS proxy, change the two public URLs before the first upload.
       WK_CLIENTAPI_ADDR: 0.0.0.0:5400

@@ -30,8 +30,9 @@ managerToken: $token
 # If your backend runs on another host, use an address on the private network.
 httpAddr: 127.0.0.1:5001
 
-# Profiles, groups, blocking, reactions, read receipts and search. Apps on other hosts also need clientApi.addr.
+# Enable every chat feature that needs no other service. The second line opens the client API to other hosts.
 #messenger: true
+#clientApi.addr: 0.0.0.0:5400
 
 # The address at which clients reach this host.
 #external.ip: im.example.com

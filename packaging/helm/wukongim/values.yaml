@@ -43,7 +43,7 @@ config:
   # Treat users as untrusted (docs/reference/permissions.md), unless the cluster was created with other rules. To
   # choose, set access.strict.
   access.strictByDefault: true
-  # Profiles, groups, blocking, reactions, read receipts and search. Also set clientService.clientApi.
+  # Enable every chat feature that needs no other service. This implies clientService.clientApi.
   messenger: false
   # Keep this equal to the CPU request. Without it, the server would start a shard for each CPU of the host.
   shards: 2

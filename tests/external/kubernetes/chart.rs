@@ -57,6 +57,19 @@ fn chart_makes_strict_rules_the_default_without_setting_them() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
+fn messenger_switch_publishes_the_client_api() {
+    for is_enabled in [false, true] {
+        let mut helm = program("helm");
+        helm.args(["template", "wukongim", &chart_dir(), "-f", &test_file("values.yaml")]);
+        let objects = run(helm.arg(format!("--set=config.messenger={is_enabled}")));
+        for text in ["messenger: true", "WK_CLIENTAPI_ADDR", "containerPort: 5400", "targetPort: client-api"] {
+            assert_eq!(objects.contains(text), is_enabled, "{text}: {objects}");
+        }
+    }
+}
+
+#[test]
 #[ignore = "needs Helm and a Kubernetes API server"]
 fn api_server_accepts_install_and_upgrade_with_all_options() {
     let plane = ControlPlane::start();

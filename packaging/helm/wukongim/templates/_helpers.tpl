@@ -43,6 +43,11 @@ bootstrap a second cluster after it has lost its volume.
 {{- join " " $entries -}}
 {{- end }}
 
+{{/* Not empty if the pods serve the client API. Without it, no app could reach the features of the messenger. */}}
+{{- define "wukongim.clientApi" -}}
+{{ if or .Values.clientService.clientApi (get (.Values.config | default dict) "messenger") }}true{{ end }}
+{{- end }}
+
 {{/* The name of the Secret that the pods use. */}}
 {{- define "wukongim.secretName" -}}
 {{ .Values.existingSecret | default (include "wukongim.name" .) }}

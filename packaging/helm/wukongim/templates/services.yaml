@@ -53,7 +53,7 @@ spec:
   ports:
     - {name: tcp, port: 5100, targetPort: tcp}
     - {name: ws, port: 5200, targetPort: ws}
-    {{- if $.Values.clientService.clientApi }}
+    {{- if include "wukongim.clientApi" $ }}
     - {name: client-api, port: 5400, targetPort: client-api}
     {{- end }}
 {{- end }}

@@ -95,7 +95,7 @@ spec:
             - {name: WK_ADDR, value: "{{ $listen }}:5100"}
             - {name: WK_WSADDR, value: "{{ $listen }}:5200"}
             - {name: WK_HTTPADDR, value: "{{ $listen }}:5001"}
-            {{- if .Values.clientService.clientApi }}
+            {{- if include "wukongim.clientApi" . }}
             - {name: WK_CLIENTAPI_ADDR, value: "{{ $listen }}:5400"}
             {{- end }}
             - {name: WK_CLUSTER_ADDR, value: "{{ $listen }}:11110"}
@@ -122,7 +122,7 @@ spec:
             - {name: ws, containerPort: 5200}
             - {name: api, containerPort: 5001}
             - {name: peer, containerPort: 11110}
-            {{- if .Values.clientService.clientApi }}
+            {{- if include "wukongim.clientApi" . }}
             - {name: client-api, containerPort: 5400}
             {{- end }}
           readinessProbe:
