@@ -99,6 +99,23 @@ async function blocking(alice, bob) {
   await waitForText(alice, "Hikers");
 }
 
+async function onlyTheSystemSendsNotices(alice) {
+  const extra = [
+    { uid: "bob", name: "bob" },
+    { uid: "", name: "{0}" },
+  ];
+  const send = (from, content) => sendViaApi(from, "hall", { type: 1005, content, extra }, { channel_type: 2 });
+  await api("/channel", { channel_id: "hall", channel_type: 2, subscribers: ["alice", "mallory"] });
+  await send("mallory", "{0} is a forgery");
+  await send("", "{0} renamed the group to {1}");
+  await waitForText(alice.getByRole("navigation"), "Bob Ito renamed the group to {0}");
+  await openConversation(alice, "hall");
+  await bubble(alice, "{0} is a forgery").waitFor();
+  await waitForText(alice.getByRole("log"), "Bob Ito renamed the group to {0}");
+  assert.equal(await alice.getByRole("article").count(), 1);
+  await assertAccessible(alice);
+}
+
 async function nestedPayloadIsHarmless(alice) {
   await sendViaApi("mallory", "alice", {}, { payload: btoa("[".repeat(15_000) + "]".repeat(15_000)) });
   await openConversation(alice, "mallory");
@@ -147,6 +164,7 @@ await withBrowser(async (open) => {
 
   for (const step of [repliesMentionsAndLinks, searchReachesOldMessages, roles, blocking, nestedPayloadIsHarmless])
     await step(alice, bob);
+  await onlyTheSystemSendsNotices(alice);
   await equalNamesShowTheUid(alice);
   await logoutEndsAllTabs(alice);
 }, disablePolling);

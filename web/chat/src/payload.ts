@@ -1,6 +1,6 @@
 // Message payloads. They are opaque to the server; the type numbers follow the convention of the WuKongIM SDKs.
 
-import type { Message } from "../../client/src";
+import { type Message, SYSTEM } from "../../client/src";
 import { t } from "./i18n";
 import { AVATAR_SIDE, IMAGE_SIDE_MAX, IMAGE_URL_MAX } from "./limits";
 
@@ -10,6 +10,9 @@ export const FILE = 8;
 export const COMMAND = 99;
 /** The server replaces the payload of a recalled message with this type. */
 export const RECALLED = 1006;
+/** The range of the system content types. */
+const NOTICE_MIN = 1000;
+const NOTICE_MAX = 2000;
 
 export type Payload =
   | { type: typeof TEXT; content: string; mention?: object; reply?: object }
@@ -30,6 +33,21 @@ export interface Draft {
 
 export const text = (content: string): Payload => ({ type: TEXT, content });
 
+/**
+ * Returns the text of a notice, such as "Ann added Bob", or undefined for any other message. Only the system's messages
+ * count, because a user could send the same payload.
+ */
+export function noticeText({ from, payload }: Message, userName = (uid: string) => uid) {
+  const { type, content, extra } = Object(payload);
+  const isNotice = from === SYSTEM && type >= NOTICE_MIN && type <= NOTICE_MAX && type !== RECALLED;
+  if (!isNotice || typeof content !== "string") return undefined;
+  return content.replace(/\{(\d+)\}/g, (placeholder, n) => {
+    const { uid, name } = Object(extra?.[n]);
+    if (uid && typeof uid === "string") return userName(uid);
+    return typeof name === "string" ? name : placeholder;
+  });
+}
+
 /** Validates an untrusted payload. A payload in an unknown format is returned as plain text. */
 export function payloadOf({ payload, streamText }: Message): Payload {
   const { type, content, url, name, size } = Object(payload);
@@ -49,7 +67,9 @@ export function payloadOf({ payload, streamText }: Message): Payload {
 }
 
 /** Returns a text that stands for a message in a list or a quote. */
-export function summarize(message: Message) {
+export function summarize(message: Message, userName?: (uid: string) => string) {
+  const notice = noticeText(message, userName);
+  if (notice !== undefined) return notice;
   const payload = payloadOf(message);
   if (payload.type === RECALLED) return t("Message recalled");
   if (payload.type === IMAGE) return t("Image");

@@ -5,7 +5,7 @@ import { type Message, mentions } from "../../../client/src";
 import { person } from "../channels";
 import { describeReason } from "../errors";
 import { t } from "../i18n";
-import { RECALLED, TEXT, payloadOf, summarize } from "../payload";
+import { RECALLED, TEXT, noticeText, payloadOf, summarize } from "../payload";
 import { Avatar, DATE_TIME_FORMAT, type Props } from "./components";
 import { Content, Quote } from "./Content";
 import { Menu, type MenuItem } from "./Menu";
@@ -20,7 +20,19 @@ interface BubbleProps extends Props {
   onShowReaders: () => void;
 }
 
-export function Bubble(props: BubbleProps) {
+/** A notice is a centered line. Any other message is a bubble. */
+export function LogEntry(props: BubbleProps) {
+  const notice = noticeText(props.message, (uid) => props.chat.userName(uid));
+  return notice === undefined ? (
+    <Bubble {...props} />
+  ) : (
+    <p class="group-notice" dir="auto">
+      {notice}
+    </p>
+  );
+}
+
+function Bubble(props: BubbleProps) {
   const { chat, conversation, message } = props;
   const { from, seq, timestamp, stream, version } = message;
   const isOwn = from === chat.uid;

@@ -4,7 +4,7 @@ import { useRef, useState } from "preact/hooks";
 import { GROUP, type Message, Role } from "../../../client/src";
 import { isRoom, nameOf } from "../channels";
 import { t } from "../i18n";
-import { Bubble, isEditable } from "./Bubble";
+import { LogEntry, isEditable } from "./Bubble";
 import { Avatar, IconButton, type Props } from "./components";
 import { Composer, Editor } from "./Composer";
 import { GroupDetails } from "./Groups";
@@ -56,7 +56,7 @@ export function Room(props: Props) {
             <p class="empty">{t("No messages yet. Say hello!")}</p>
           )}
           {messages.map((message, n) => (
-            <Bubble
+            <LogEntry
               // A load of the history replaces the message objects. It must not close an open menu.
               // Imported messages can share a `clientMsgNo`, so it only identifies those that have no seq yet.
               key={message.seq || message.clientMsgNo}

@@ -1,6 +1,7 @@
 // The sidebar: the current user, the connection status and the list of conversations.
 
 import { useState } from "preact/hooks";
+import type { Message } from "../../../client/src";
 import { person } from "../channels";
 import type { Chat } from "../chat";
 import { t } from "../i18n";
@@ -18,6 +19,7 @@ function Entry({ chat, conversation }: Props) {
   const { messages, unread, isMentioned } = conversation;
   const settings = chat.settings.of(conversation);
   const quiet = describeQuiet(settings);
+  const preview = (message: Message) => summarize(message, (uid) => chat.userName(uid)).slice(0, 80);
   return (
     <button
       class="row"
@@ -27,7 +29,7 @@ function Entry({ chat, conversation }: Props) {
       <Avatar chat={chat} channel={conversation} />
       <span class="summary">
         <strong>{chat.title(conversation)}</strong>
-        <small>{messages.length > 0 ? summarize(messages.at(-1)!).slice(0, 80) : t("No messages yet")}</small>
+        <small>{messages.length > 0 ? preview(messages.at(-1)!) : t("No messages yet")}</small>
       </span>
       {settings.pinned && <StatusIcon icon="pin" label={t("Pinned")} />}
       {quiet && <StatusIcon icon="quiet" label={quiet} />}
