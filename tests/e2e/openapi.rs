@@ -13,7 +13,7 @@ use wukong_tests::support::openapi::contradictions;
 use wukong_tests::support::{Api, HttpResponse, Options, Server};
 
 /// The routes whose example is rejected, because it names something that a standalone server does not have.
-const REJECTED_EXAMPLES: [&str; 14] = [
+const REJECTED_EXAMPLES: [&str; 15] = [
     "/backup/read",
     "/cluster/move",
     "/cluster/pause",
@@ -27,6 +27,7 @@ const REJECTED_EXAMPLES: [&str; 14] = [
     "/plugin/uninstall",
     "/pluginconfig/{plugin}",
     "/plugins/{path}",
+    "/report",
     "/tag",
 ];
 
@@ -103,10 +104,10 @@ fn post_example(api: &Api, path: &str, operation: &Value) -> HttpResponse {
         body["example"]["message_id"] = api.post("/message/send", &message).json()["data"]["message_idstr"].take();
         body["example"]["channel_id"] = message["channel_id"].clone();
     }
-    if path == "/message/react" {
-        let group = json!({"channel_id": "reactions", "channel_type": 2, "subscribers": ["ann"]});
+    if ["/message/react", "/message/report"].contains(&path) {
+        let group = json!({"channel_id": "reactions", "channel_type": 2, "subscribers": ["ann", "bob"]});
         assert_eq!(api.post("/channel", &group).status, 200);
-        let message = json!({"channel_id": "reactions", "channel_type": 2, "payload": "aGVsbG8="});
+        let message = json!({"channel_id": "reactions", "channel_type": 2, "from_uid": "ann", "payload": "aGVsbG8="});
         body["example"]["message_id"] = api.post("/message/send", &message).json()["data"]["message_idstr"].take();
         body["example"]["channel_id"] = message["channel_id"].clone();
     }

@@ -29,6 +29,7 @@ use wukong_api::tables::notifications::{BatchCommand, QueueCommand, TargetComman
 use wukong_api::tables::pins::{MessagePin, SetPin};
 use wukong_api::tables::reactions::SetReaction;
 use wukong_api::tables::receipts::{AdvanceReceipt, ReceiptRow};
+use wukong_api::tables::reports::{AddReport, RemoveReport};
 use wukong_api::tables::retention::{RetentionCommand, SweepRows};
 use wukong_api::tables::singletons::UpdatePresenceWatermarks;
 use wukong_api::tables::users::UserCommand;
@@ -97,6 +98,10 @@ fn command(s: &Sampler<'_>) -> Command {
             now_ms, ranges: vec![build!(s, NewRange { range: message_range(s), last, may_be_duplicate })],
         }) },
         UserStamps { 0: build!(s, StoreUserStamps { uid, expected, channel, stamps, row_version, row_position }) },
+        AddReport { 0: Box::new(build!(s, AddReport {
+            report, target, released, hooks: build!(s, UpdateHookParams { receivers, now_ms }),
+        })) },
+        RemoveReport { 0: build!(s, RemoveReport { created_ms, index }) },
     }}
 }
 

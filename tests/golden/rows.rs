@@ -15,6 +15,7 @@ use wukong_api::store::lists::*;
 use wukong_api::store::presence::PresenceWatermarks;
 use wukong_api::store::redaction::{RedactionCursor, Replacements};
 use wukong_api::store::replica::{ConfigRow, ReplicaRow, ReplicaState};
+use wukong_api::store::reports::{Report, ReportQuota};
 use wukong_api::store::retention::{Deletions, RetentionRule, SeqSet};
 use wukong_api::store::rows::*;
 use wukong_api::store::tables::changes::{FeedEntry, FeedHead};
@@ -197,6 +198,8 @@ fn add_meta_rows(suite: &mut Suite) {
         "reaction-counts": keys::reaction_counts(SLOT, 6, 7) => s.value::<ReactionCounts>();
         "pins": keys::pins(SLOT, &channel())
             => PinList { pins: vec![build!(s, MessagePin { message_id, pinned_at_ms })] };
+        "report": keys::report(SLOT, 6, 7) => s.value::<Report>();
+        "report-quota": keys::report_quota(SLOT, "u") => build!(s, ReportQuota { reports });
         "file": keys::file(SLOT, "f") => s.value::<FileRow>();
         "file-scan": keys::file_scan(SLOT, 6) => seqs();
         "upload-quota": keys::upload_quota(SLOT, "u") => s.value::<UploadQuota>();

@@ -3,7 +3,7 @@
 use super::{Options, Server};
 
 /// The flag that enables all optional features of the client API.
-pub const CHAT_FEATURES: &str = "--client-api-features=profiles,groups,blocking,online";
+pub const CHAT_FEATURES: &str = "--client-api-features=profiles,groups,blocking,online,reports";
 
 /// Returns options that enable the chat page on a free port.
 pub fn with_demo() -> Options {

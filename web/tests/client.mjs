@@ -492,5 +492,21 @@ await test(
   () => ({ features: ["profiles", "groups", "blocking", "online"] }),
 );
 
+await test("reports reach the queue", async (client, chat) => {
+  await sendViaApi("bob", client.uid, text("Cheap watches"));
+  await client.sync.load(chat);
+  await client.reports.message(chat, chat.stored[0].id, "spam");
+  await client.reports.user("bob");
+  await assert.rejects(client.reports.user(client.uid), { code: "not_reportable" });
+  const { items } = await (await realFetch(`http://${testParams.api}/reports`)).json();
+  assert.deepEqual(
+    items.map(({ reported_uid, reason, payload }) => [reported_uid, reason, atob(payload)]),
+    [
+      ["bob", "spam", JSON.stringify(text("Cheap watches"))],
+      ["bob", "", ""],
+    ],
+  );
+});
+
 // The SDK's timers never stop.
 process.exit();

@@ -7,6 +7,7 @@ mod calls;
 mod decode;
 mod files;
 mod groups;
+mod reports;
 mod types;
 mod user;
 mod user_types;

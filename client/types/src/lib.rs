@@ -30,6 +30,7 @@ pub mod pins;
 pub mod probes;
 pub mod reactions;
 pub mod receipts;
+pub mod reports;
 pub mod response;
 pub mod restore;
 pub mod retention;

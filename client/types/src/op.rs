@@ -54,6 +54,7 @@ features! {
     probes,
     reactions,
     receipts,
+    reports,
     restore,
     retention,
     stats,

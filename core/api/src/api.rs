@@ -33,6 +33,7 @@ pub mod notifications;
 mod pins;
 mod reactions;
 mod receipts;
+mod reports;
 mod requests;
 pub mod retention;
 mod settings;
@@ -47,6 +48,7 @@ pub use messages::*;
 pub use pins::*;
 pub use reactions::*;
 pub use receipts::*;
+pub use reports::*;
 pub use requests::ApiRequest;
 pub use settings::*;
 pub use spec::{CheckResult, Properties, RequestSpec, ResponseData, RetryPolicy, Target, Validate};
@@ -62,6 +64,7 @@ use wukong_base::ids::{ChannelKey, DeadLetterId};
 use wukong_proto::{ReasonCode, Text};
 use wukong_store::hooks::DeadLetter;
 use wukong_store::lists::ChannelRecord;
+use wukong_store::reports::{Report, ReportId};
 use wukong_store::retention::RetentionRule;
 
 /// Defines [`ApiResponse`] with one variant per type of response data. A type that contains messages is followed by a
@@ -177,6 +180,7 @@ define_responses! {
     ReceiptSeq(Option<u64>),
     PreparedNotifications(Vec<Option<notifications::PreparedNotification>>),
     Badges(Vec<Option<UnreadTotal>>),
+    Reports(Vec<(ReportId, Report)>),
 }
 
 fn page_size(page: &MessagePage) -> usize {

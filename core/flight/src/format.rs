@@ -22,7 +22,7 @@ use wukong_proto::Text;
 
 const MAGIC: &[u8; 8] = b"WKFLIGHT";
 /// The format version. Increment it when the encoding of an input or the hash of an output changes.
-const FORMAT: u8 = 40;
+const FORMAT: u8 = 41;
 
 /// A [`Header`] as stored in the file, with its secrets encrypted.
 #[derive(Serialize, Deserialize)]

@@ -11,6 +11,7 @@ pub mod notifications;
 mod pins;
 pub mod reactions;
 pub mod receipts;
+mod reports;
 mod users;
 
 pub use receipts::ReceiptCounters;

@@ -123,7 +123,7 @@ impl Ctx {
                     self.record_step(|| with_message(record, TimelineStep::new(kind)));
                 }
                 // Online status changes and stream events have no timeline steps.
-                HookItem::Status { .. } | HookItem::Members(_) | HookItem::Stream(_) => {}
+                HookItem::Status { .. } | HookItem::Members(_) | HookItem::Report(_) | HookItem::Stream(_) => {}
             }
         }
     }

@@ -39,7 +39,7 @@ pub(super) struct FailingSenders {
 pub(super) const fn sender_of(item: &HookItem) -> Option<&Text> {
     match item {
         HookItem::Stored { record, .. } | HookItem::Offline { record, .. } => Some(&record.from_uid),
-        HookItem::Status { .. } | HookItem::Members(_) | HookItem::Stream(_) => None,
+        HookItem::Status { .. } | HookItem::Members(_) | HookItem::Report(_) | HookItem::Stream(_) => None,
     }
 }
 

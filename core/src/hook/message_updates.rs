@@ -49,6 +49,6 @@ fn may_refer_to(task: &HookTask, seq: u64) -> bool {
     match &task.subject {
         TaskSubject::Log { .. } => task.delivered_to < seq && seq <= task.pending_to,
         TaskSubject::Stream(stream) => stream.seq == seq,
-        TaskSubject::Status { .. } | TaskSubject::Members(_) => false,
+        TaskSubject::Status { .. } | TaskSubject::Members(_) | TaskSubject::Report(_) => false,
     }
 }

@@ -35,7 +35,7 @@ impl ItemMonitor {
         let seqs = state.items.iter().take(count).map(|(_, item)| match item {
             HookItem::Stored { record, .. } | HookItem::Offline { record, .. } => Some(record.seq),
             HookItem::Stream(stream) => Some(stream.seq),
-            HookItem::Status { .. } | HookItem::Members(_) => None,
+            HookItem::Status { .. } | HookItem::Members(_) | HookItem::Report(_) => None,
         });
         let changed = seqs.chain([None]).filter_map(|seq| self.last_change.get(&(channel.clone(), seq))).max();
         assert!(changed <= self.read_after.get(&task_id), "a hook call has items from before a change of {channel:?}");

@@ -33,7 +33,7 @@ pub fn task_read(task: &HookTask, from: u64, to: u64, reply_to: Address<Reader>)
             let kind = ReadKind::Message(Box::new(query));
             Some(ReadJob { events: true, ..ReadJob::new(reply_to, stream.channel.clone(), kind) })
         }
-        TaskSubject::Status { .. } | TaskSubject::Members(_) => None,
+        TaskSubject::Status { .. } | TaskSubject::Members(_) | TaskSubject::Report(_) => None,
     }
 }
 
@@ -73,6 +73,7 @@ pub fn task_items(
             }));
         }
         TaskSubject::Members(change) => items.push_back((task.pending_to, HookItem::Members(change.clone()))),
+        TaskSubject::Report(event) => items.push_back((task.pending_to, HookItem::Report(event.clone()))),
         TaskSubject::Status { uid, lines } => {
             let to_item = |line| HookItem::Status { uid: uid.clone(), line };
             items.extend((task.delivered_to + 1..).zip(lines.iter().copied().map(to_item)));

@@ -49,6 +49,7 @@ pub(super) fn item_bytes(item: &HookItem) -> usize {
             HookItem::Status { .. } => 0,
             HookItem::Stream(stream) => stream.bytes(),
             HookItem::Members(change) => change.bytes(),
+            HookItem::Report(event) => event.bytes(),
         }
 }
 

@@ -7,6 +7,7 @@
 //! The rows belong to the replicated slot tables, so a new slot leader continues the deliveries of the previous one.
 
 use super::events::LaneStatus;
+use crate::reports::ReportEvent;
 use crate::rows::codec::{enumeration, message, oneof, row};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -57,10 +58,13 @@ pub enum TaskSubject {
     Stream(Box<EndedStream>),
     /// A change of a group's members. The task has exactly one position.
     Members(Box<MemberChange>),
+    /// A new report. The task has exactly one position.
+    Report(Box<ReportEvent>),
 }
 
 oneof!(TaskSubject {
     1 Log { 1 channel, 2 generation, 3 offline }, 2 Status { 1 uid, 2 lines }, 3 Stream(1 stream), 4 Members(1 change),
+    5 Report(1 event),
 });
 
 /// A change of a group's members or their roles, as reported to `Members` feeds.
@@ -239,10 +243,10 @@ impl HookTask {
             && self.pending_to < 1 << 63
             && match (self.feed.kind, &self.subject) {
                 (FeedKind::Status, TaskSubject::Status { lines, .. }) => lines.len() as u64 == self.remaining(),
-                (FeedKind::Stream, TaskSubject::Stream(_)) | (FeedKind::Members, TaskSubject::Members(_)) => {
-                    self.remaining() == 1
-                }
-                (FeedKind::Status | FeedKind::Stream | FeedKind::Members, _) => false,
+                (FeedKind::Stream, TaskSubject::Stream(_))
+                | (FeedKind::Members, TaskSubject::Members(_))
+                | (FeedKind::Reports, TaskSubject::Report(_)) => self.remaining() == 1,
+                (FeedKind::Status | FeedKind::Stream | FeedKind::Members | FeedKind::Reports, _) => false,
                 (_, subject) => matches!(subject, TaskSubject::Log { .. }),
             }
     }
@@ -264,6 +268,7 @@ impl HookTask {
             TaskSubject::Status { uid, lines } => uid.len() + size_of::<StatusLine>() * lines.len(),
             TaskSubject::Stream(stream) => stream.bytes(),
             TaskSubject::Members(change) => change.bytes(),
+            TaskSubject::Report(event) => event.bytes(),
         }
     }
 
@@ -273,7 +278,7 @@ impl HookTask {
         match &self.subject {
             TaskSubject::Log { channel, .. } => Some(channel),
             TaskSubject::Stream(stream) => Some(&stream.channel),
-            TaskSubject::Status { .. } | TaskSubject::Members(_) => None,
+            TaskSubject::Status { .. } | TaskSubject::Members(_) | TaskSubject::Report(_) => None,
         }
     }
 

@@ -27,6 +27,7 @@ pub mod query;
 pub mod record;
 pub mod redaction;
 pub mod replica;
+pub mod reports;
 pub mod retention;
 pub mod roles;
 pub mod rows;

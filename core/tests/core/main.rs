@@ -41,6 +41,7 @@ mod pins;
 mod pools;
 mod push_credit;
 mod receipts;
+mod reports;
 mod resend_hashes;
 mod restart_redelivery;
 mod shard_link;

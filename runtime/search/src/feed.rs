@@ -85,7 +85,9 @@ impl Search {
                 HookItem::Stream(ended) => {
                     (ended.channel.clone(), ended.generation, self.stream_message(&ended).await?)
                 }
-                HookItem::Offline { .. } | HookItem::Status { .. } | HookItem::Members(_) => continue,
+                HookItem::Offline { .. } | HookItem::Status { .. } | HookItem::Members(_) | HookItem::Report(_) => {
+                    continue;
+                }
             };
             for record in records {
                 // Always read the lanes from the store instead of taking them from the hook item, for two reasons. An

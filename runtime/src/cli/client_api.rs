@@ -7,7 +7,7 @@ use wukong_http::api::client::{ChangeWindows, ClientApiOptions, ClientFeature};
 
 pub(super) const CLIENT_FEATURE: Format<ClientFeature> = Format("FEATURE", |text| {
     let known = ClientFeature::ALL.into_iter().find(|feature| feature.name() == text);
-    known.context("expected profiles, groups, blocking, online or pins")
+    known.context("expected profiles, groups, blocking, online, pins or reports")
 });
 
 impl Settings {

@@ -130,6 +130,7 @@ fn list(api: &Api, limit: u16, after: Option<DeadLetterId>) -> Result<String, Ap
             | DeadLetterSubject::Stream { channel_id, .. }
             | DeadLetterSubject::Members { channel_id, .. } => channel_id,
             DeadLetterSubject::Status { uid } => uid,
+            DeadLetterSubject::Report { report_id } => report_id,
         };
         json!([item.id, item.at, item.receiver, item.event, item.count, item.cause, subject, item.error])
     });

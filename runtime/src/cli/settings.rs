@@ -170,7 +170,7 @@ settings! {
         /// Reactions that users may set through the client API. Interceptors do not see reactions.
         client_api_reactions: Vec<String> = "clientApi.reactions", text("EMOJI"), example("+1,heart"),
             unset("users cannot react");
-        /// Optional client API features: profiles, groups, blocking, online and pins (docs/guide/groups.md).
+        /// Optional client API features: profiles, groups, blocking, online, pins and reports (docs/guide/groups.md).
         client_api_features: Vec<ClientFeature> = "clientApi.features", CLIENT_FEATURE, example("profiles,groups"),
             unset("none");
         /// Take a user's name and avatar from the JWT claims name and picture, so that users cannot choose them.

@@ -97,7 +97,7 @@ impl Settings {
         match kind {
             _ if focus.contains(&kind) => true,
             FeedKind::Stream => self.webhook_stream_event,
-            FeedKind::Updated | FeedKind::Members => false,
+            FeedKind::Updated | FeedKind::Members | FeedKind::Reports => false,
             FeedKind::Stored | FeedKind::Offline | FeedKind::Status => focus.is_empty(),
         }
     }
@@ -127,7 +127,7 @@ impl Settings {
             }
             FeedKind::Offline | FeedKind::Stream => feed.concurrency = concurrency.unwrap_or(feed.concurrency),
             // These events keep the default of one call at a time.
-            FeedKind::Status | FeedKind::Updated | FeedKind::Members => {}
+            FeedKind::Status | FeedKind::Updated | FeedKind::Members | FeedKind::Reports => {}
         }
         feed
     }

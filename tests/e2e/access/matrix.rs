@@ -159,7 +159,10 @@ impl Channel {
             Effect::ListsChannels => is_listed.to_string(),
             Effect::ListsCommands => words(&[("command", self.has_row(uid) && self.kind != 9)]),
             Effect::Updates if route.path.contains("/channel/") => words(&[("channel_not_accessible", !may_read)]),
-            Effect::Updates if ["POST /message/react", "POST /message/pin"].contains(&route.path) && may_read => {
+            Effect::Updates
+                if ["POST /message/react", "POST /message/pin", "POST /message/report"].contains(&route.path)
+                    && may_read =>
+            {
                 "message_not_found".to_owned()
             }
             Effect::Updates => if has_access { "message_not_found" } else { "channel_not_accessible" }.to_owned(),

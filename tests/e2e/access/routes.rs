@@ -6,7 +6,7 @@ use wukong_tests::support::{Api, HttpResponse};
 
 /// The routes that take a uid, but that read and delete no messages on that user's behalf. They manage the user or the
 /// user's connections, or they are tools for operators.
-pub const UNRELATED_ROUTES: [&str; 24] = [
+pub const UNRELATED_ROUTES: [&str; 25] = [
     "POST /conversations/mentions",
     "POST /notifications/register",
     "POST /notifications/unregister",
@@ -14,6 +14,7 @@ pub const UNRELATED_ROUTES: [&str; 24] = [
     "POST /conversation/unread",
     "POST /message/syncack",
     "POST /file/upload",
+    "POST /user/report",
     "POST /conversations/settings/sync",
     "POST /user/erase",
     "GET /user/devices",
@@ -110,7 +111,7 @@ const fn route(path: &'static str, user_field: &'static str, effect: Effect, fie
 
 /// The requests in the order in which they run. The cursor changes come first, so that the later requests show whether
 /// they gave access to anyone. `/conversations/delete` hides messages, so it comes last.
-pub const ROUTES: [Route; 40] = [
+pub const ROUTES: [Route; 41] = [
     route("POST /conversations/clearUnread", "uid", Effect::MovesCursor, "{}"),
     route("POST /conversations/read", "uid", Effect::MovesCursor, r#"{"message_seq":1}"#),
     route("POST /conversations/activate", "uid", Effect::MovesCursor, "{}"),
@@ -141,6 +142,7 @@ pub const ROUTES: [Route; 40] = [
     route("POST /message/react", "login_uid", Effect::Updates, r#"{"message_id":1,"emoji":"a"}"#),
     route("POST /channel/pins", "login_uid", Effect::Updates, "{}"),
     route("POST /message/pin", "login_uid", Effect::Updates, r#"{"message_id":1}"#),
+    route("POST /message/report", "login_uid", Effect::Updates, r#"{"message_id":1}"#),
     route("POST /message/recall", "login_uid", Effect::Updates, r#"{"message_id":1}"#),
     route(
         "POST /message/update",
@@ -177,6 +179,7 @@ impl Route {
             || (channel_type == 1
                 && ["POST /messages", "POST /message", "GET /channel/last_message"].contains(&self.path));
         match uid {
+            "" | "____system" if self.path == "POST /message/report" => false,
             "" => self.user_field == "login_uid" && !requires_field,
             "____system" => self.user_field == "login_uid",
             _ => true,

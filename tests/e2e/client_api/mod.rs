@@ -10,6 +10,7 @@ mod matrix;
 mod mobile;
 mod notifications;
 mod pins;
+mod reports;
 mod rust_client;
 mod sessions;
 

@@ -491,6 +491,13 @@ pub const OTHER_ROUTES: &[CompatEntry] = &[
     entry("4.15", "`POST /channel/reactions`", Better(""), "updates::reactions_appear_in_history_and_their_feed"),
     entry("4.16", "`POST /file/upload`", Better(""), "tests/e2e/client_api/files.rs"),
     entry("4.17", "`POST /message/pin`, `POST /channel/pins`", Better(""), "tests/e2e/client_api/pins.rs"),
+    entry("4.18", "`POST /message/report`, `POST /user/report`", Better(""), "tests/e2e/client_api/reports.rs"),
+    entry(
+        "4.18",
+        "`GET /reports`, `GET /report`, `POST /report/resolve`",
+        Better(""),
+        "tests/e2e/client_api/reports.rs",
+    ),
     entry(
         "2.7",
         "`peer_channel_id` selects the `channel_id` of v3 for person messages",

@@ -28,13 +28,14 @@ fn every_api_route_is_denied_unless_its_resource_is_granted() {
     assert_eq!(allowed_for("none"), [""; 0]);
     let cluster = ["cluster/slots", "cluster/status", "metrics", "readyz", "stats", "stats/history", "varz/setting"];
     assert_eq!(allowed_for("cluster"), cluster.map(|path| format!("GET /{path}")));
-    let messages = ["GET /message/locate", "GET /timeline", "POST /channel/messagesync", "POST /messages"];
+    let messages =
+        ["GET /message/locate", "GET /reports", "GET /timeline", "POST /channel/messagesync", "POST /messages"];
     assert_eq!(allowed_for("messages"), messages);
     let posts: Vec<String> = allowed_for("reader").into_iter().filter(|route| route.starts_with("POST")).collect();
     assert_eq!(posts, ["POST /channel/messagesync", "POST /messages", "POST /user/onlinestatus"]);
     let reads = allowed_for("reader");
     let writes: Vec<String> = allowed_for("moderator").into_iter().filter(|route| !reads.contains(route)).collect();
-    assert_eq!(writes, ["POST /message/delete", "POST /message/recall", "POST /user/send_ban"]);
+    assert_eq!(writes, ["POST /message/delete", "POST /message/recall", "POST /report/resolve", "POST /user/send_ban"]);
     server.wait_for_log("unknown resource in auth.users grants nothing");
 }
 

@@ -299,3 +299,15 @@ fn member_changes_are_reported() {
     });
     assert_eq!(event, expected);
 }
+
+#[test]
+fn report_reaches_the_webhook_without_its_text() {
+    let w = World::new(&format!("{HTTP} --webhook-focus-events=report.created"));
+    w.post("/user/report", json!({"login_uid": "ann", "reported_uid": "bob", "reason": "walnut"}));
+    let event = w.wait_for_items("report.created", 1).remove(0);
+    let report = w.server.api().get(&format!("/report?id={}", event["id"].as_str().unwrap())).json();
+    let expected = json!({
+        "id": report["id"], "created_at_ms": report["created_at_ms"], "reporter_uid": "ann", "reported_uid": "bob",
+    });
+    assert_eq!((&event, &report["reason"]), (&expected, &json!("walnut")));
+}

@@ -23,7 +23,8 @@ const UNLOGGED_ROUTES: &str = "/backup/begin /backup/end /backup/read /channel /
     /messages /notifications/config /notifications/register /notifications/unregister /plugin/bind /plugin/unbind \
     /plugins/wk.plugin.search/usersearch /profile/get /profile/set /route/batch /tag/remove /tmpchannel/subscriber_set \
     /trace /user/block /user/blocked /user/online /user/onlinestatus /user/systemuids_add_to_cache \
-    /user/systemuids_remove_from_cache /user/token /user/unblock /user/update_plugin_no";
+    /user/systemuids_remove_from_cache /user/token /user/unblock /user/update_plugin_no \
+    /message/report /user/report";
 
 /// Returns the lines of the audit log without their constant part. A line is written before its response is sent.
 fn audit_lines(server: &Server) -> Vec<String> {

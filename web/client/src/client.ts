@@ -12,13 +12,14 @@ import { Notifications } from "./notifications.js";
 import { Profiles } from "./profiles.js";
 import { registerProviders } from "./providers.js";
 import { TaskQueue } from "./queue.js";
+import { Reports } from "./reports.js";
 import { SettingsSync } from "./settings.js";
 import { Sync } from "./sync.js";
 import { Token, requestToken } from "./token.js";
 
 const HINT_TOPICS = ["message_updates", "read_receipts", "reactions", "conversation_settings"];
 
-export type Feature = "profiles" | "groups" | "blocking" | "online" | "pins";
+export type Feature = "profiles" | "groups" | "blocking" | "online" | "pins" | "reports";
 
 export interface Options {
   /** The WebSocket address, such as `wss://im.example.com:5210`. */
@@ -59,6 +60,7 @@ export class ChatClient {
   readonly groups: Groups;
   readonly files: Files;
   readonly notifications: Notifications;
+  readonly reports: Reports;
 
   private readonly connection: Connection;
   private readonly list: ConversationList;
@@ -88,6 +90,7 @@ export class ChatClient {
     );
     this.files = new Files(this.api);
     this.notifications = new Notifications(this.api);
+    this.reports = new Reports(this.api);
     this.list = new ConversationList(this.api, this.sync, uid);
     this.connection = new Connection(sdk, wsUrl, uid, {
       token: () => this.loginToken(),

@@ -65,6 +65,8 @@ pub enum DeadLetterSubject {
     Stream { channel_id: String, channel_type: u8, client_msg_no: String },
     /// A change of a group's members.
     Members { channel_id: String, channel_type: u8, version: u64 },
+    /// A new report.
+    Report { report_id: String },
 }
 
 #[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]

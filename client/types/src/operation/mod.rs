@@ -225,11 +225,13 @@ pub enum ClientFeature {
     Online,
     /// Pinning messages, and reading the pins.
     Pins,
+    /// Reporting messages and users.
+    Reports,
 }
 
 impl ClientFeature {
     /// All features.
-    pub const ALL: [Self; 5] = [Self::Profiles, Self::Groups, Self::Blocking, Self::Online, Self::Pins];
+    pub const ALL: [Self; 6] = [Self::Profiles, Self::Groups, Self::Blocking, Self::Online, Self::Pins, Self::Reports];
 
     /// Returns the name in the setting `clientApi.features`.
     #[must_use]
@@ -240,6 +242,7 @@ impl ClientFeature {
             Self::Blocking => "blocking",
             Self::Online => "online",
             Self::Pins => "pins",
+            Self::Reports => "reports",
         }
     }
 }

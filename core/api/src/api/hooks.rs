@@ -21,6 +21,7 @@ use wukong_base::ids::{ChannelKey, ConnRef, DeadLetterId, Feed, Receiver, ShardI
 use wukong_proto::{Flags, ReasonCode, Setting, Text};
 use wukong_store::Record;
 use wukong_store::hooks::{DeadLetter, EndedStream, MemberChange, OfflineRecipient, StatusLine};
+use wukong_store::reports::ReportEvent;
 
 /// One call to a receiver. The runtime completes it with one [`HookResult`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -82,6 +83,8 @@ pub enum HookItem {
     Stream(Box<EndedStream>),
     /// The members of a group or their roles changed.
     Members(Box<MemberChange>),
+    /// A user reported a message or another user.
+    Report(Box<ReportEvent>),
 }
 
 /// A message for an interceptor to check. It has passed the server's own checks but is not stored yet.

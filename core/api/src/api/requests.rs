@@ -16,6 +16,7 @@ use super::{auth::*, hooks::*, notifications::*, retention::*, *};
 use crate::limits::{CALL_READS_BYTES, PAYLOAD_MAX, SYNC_BYTES_MAX};
 use wukong_base::error::LoginError;
 use wukong_base::ids::{SlotId, channel};
+use wukong_store::reports::{Report, ReportId};
 
 /// Defines [`ApiRequest`] and `with_api_requests!`, and implements [`RequestSpec`] for each entry. The table begins
 /// with `self`, because an entry can use that name only if the caller of the macro has written it.
@@ -193,6 +194,10 @@ requests! { self:
     CountBadges -> Vec<Option<UnreadTotal>> = read_slot(first_user(&self.uids, |uid| uid), CALL_READS_BYTES), level 2;
     FinishNotifications -> () = removal(first_user(&self.attempts, |attempt| &attempt.entry.uid)), level 2;
     MarkReadAsUser(Box<MarkReadAsUser>) -> () = write(Key(&self.read.uid)), level 2;
+    CreateReport(Box<CreateReport>) -> () =
+        Properties { bytes_max: 2 * PAYLOAD_MAX, ..write(Key(&self.uid)).reading_slot() }, level 2;
+    ListReports(Box<ListReports>) -> Vec<(ReportId, Report)> = read_slot(Slot(self.slot), NO_MESSAGES), level 2;
+    ResolveReport(Box<ResolveReport>) -> () = removal(Slot(self.id.slot)), level 2;
 }
 
 /// Returns the slot of the user of the first item.

@@ -116,7 +116,9 @@ impl FeedConfig {
     #[must_use]
     pub fn new(to: Receiver, kind: FeedKind) -> Self {
         let (batch_size, concurrency) = match kind {
-            FeedKind::Stored | FeedKind::Status | FeedKind::Updated | FeedKind::Members => (limits::HOOK_BATCH, 1),
+            FeedKind::Stored | FeedKind::Status | FeedKind::Updated | FeedKind::Members | FeedKind::Reports => {
+                (limits::HOOK_BATCH, 1)
+            }
             FeedKind::Offline | FeedKind::Stream => (1, limits::HOOK_CONCURRENCY),
         };
         let excluded = (kind == FeedKind::Offline).then_some(channel_type::AGENT);

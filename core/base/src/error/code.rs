@@ -71,6 +71,9 @@ error_codes! {
     TooManyPins = 409, "too_many_pins", "a conversation can have 50 pinned messages; unpin one first";
     MemberRestricted = 409, "member_restricted", "a banned or muted member cannot own the group; name another member";
     UserNotFound = 404, "user_not_found", "no such user exists; look the user up with /directory/search";
+    TooManyReports = 429, "too_many_reports",
+        "a user can have 20 reports that are open or less than a day old; try again when some are resolved";
+    NotReportable = 422, "not_reportable", "users cannot report themselves or the system; report another user";
 }
 
 impl From<ErrorCode> for super::Refusal {

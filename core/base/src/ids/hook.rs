@@ -60,11 +60,14 @@ pub enum FeedKind {
     Updated,
     /// The members of a group or their roles changed. Used by `group.members`.
     Members,
+    /// A user reported a message or another user. Used by `report.created`.
+    Reports,
 }
 
 impl FeedKind {
     /// All feed kinds, in declaration order.
-    pub const ALL: [Self; 6] = [Self::Stored, Self::Offline, Self::Status, Self::Stream, Self::Updated, Self::Members];
+    pub const ALL: [Self; 7] =
+        [Self::Stored, Self::Offline, Self::Status, Self::Stream, Self::Updated, Self::Members, Self::Reports];
 
     /// Returns the name of the webhook event, which is also the name shown to operators.
     #[must_use]
@@ -76,6 +79,7 @@ impl FeedKind {
             Self::Stream => "msg.stream",
             Self::Updated => "msg.update",
             Self::Members => "group.members",
+            Self::Reports => "report.created",
         }
     }
 }

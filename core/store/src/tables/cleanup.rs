@@ -46,6 +46,8 @@ impl RowSubject {
             (Self::User(uid), Owner::User) => only(uid),
             (Self::User(_), _) if may_name_user || table.has_names => 0..slots,
             (Self::User(_), _) | (_, Owner::User) => 0..0,
+            (Self::Channel(key), Owner::Report) if !key.id.ends_with(channel::CMD_SUFFIX) => 0..slots,
+            (_, Owner::Report) => 0..0,
             // These rows are removed with their messages. A scan could undo the recall of a newer message.
             (_, Owner::Message) if table.parts.first() == Some(&Kind::Generation) => 0..0,
             (Self::Addressed(..), _) if !table.has_names || table.owner == Owner::File => 0..0,
@@ -77,6 +79,7 @@ impl RowSubject {
             Self::User(uid) => {
                 [user, peer].contains(&Some(uid.clone())) || channel.is_some_and(|key| kind::names(&key, uid))
             }
+            Self::Channel(erased) if table.owner == Owner::Report => channel.as_ref() == Some(erased),
             Self::Channel(erased) => table.owner != Owner::File || channel.as_ref() == Some(erased),
             Self::Addressed(sender, _) => user.as_ref() == Some(sender),
         };

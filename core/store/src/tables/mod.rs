@@ -27,6 +27,7 @@ pub mod pins;
 pub mod reactions;
 pub mod receipts;
 mod registry;
+pub mod reports;
 pub mod retention;
 pub mod settings;
 pub mod singletons;
@@ -45,6 +46,7 @@ use crate::lists::{ChannelRecord, CmdMsgCursor, ListEntryRow, ObsoleteList, Outb
 use crate::presence::PresenceWatermarks;
 use crate::redaction::{RedactionCursor, Replacements};
 use crate::replica::{ConfigRow, ReplicaRow};
+use crate::reports::{Report, ReportQuota};
 use crate::retention::{Deletions, RetentionRule, SeqSet};
 use crate::rows::{
     AppliedIndex, ChannelHead, ChannelMeta, ClockRow, CommitHint, CorruptRow, Counter, DedupRow, Device,
@@ -135,6 +137,10 @@ commands! {
     HookBatches(hook_batches::AddHookBatches),
     /// Stores the versions of a user's conversations in one row.
     UserStamps(conversations::versions::StoreUserStamps),
+    /// Stores a report about a message or a user.
+    AddReport(Box<reports::AddReport>),
+    /// Removes a resolved report.
+    RemoveReport(reports::RemoveReport),
 }
 
 const CREATED_ONCE: &str = "a fixed participant gets the row only with the channel's first message";
@@ -149,7 +155,7 @@ fn clamp_task<'a, 'b>(task: &mut HookTask, clamp: &'a mut SeqClamp<'b>) -> &'a m
     let clamp = match &task.subject {
         TaskSubject::Log { channel, .. } => clamp.of(channel).seq(&mut pending_to),
         TaskSubject::Stream(stream) => clamp.of(&stream.channel).require(stream.seq),
-        TaskSubject::Status { .. } | TaskSubject::Members(_) => clamp,
+        TaskSubject::Status { .. } | TaskSubject::Members(_) | TaskSubject::Report(_) => clamp,
     };
     match task.clone().slice(0, pending_to) {
         Some(rest) => *task = rest,
@@ -436,6 +442,13 @@ tables! {
             .loss("Users may be visible again in the directory, and with their online status and receipts");
         /// The consent that each user has given to other users. `other` is the hash of a uid.
         CONTACT = 0x8a, "contacts", contact(uid: Uid, other: Md5) -> users::contacts::ContactRow, owner: User;
+        /// The open reports, each in the slot of its reporter. `index` is that of the command that has stored it.
+        REPORT = 0x9c, "reports", report(created_ms: U64, index: U64) -> Report, owner: Report
+            .names(reports::add_names)
+            .counted(|_, _| &[Tally::ReadState])
+            .loss("Open reports may be lost");
+        /// The reports that count toward the quota of each user.
+        REPORT_QUOTA = 0x9d, "report quotas", report_quota(uid: UidTail) -> ReportQuota, owner: User;
     }
     Index in Slot {
         /// Maps a channel, a `client_msg_no` and a sender to a message.

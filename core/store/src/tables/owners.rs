@@ -27,6 +27,9 @@ pub enum Owner {
     /// An attachment. Its link must not reveal names, so only the value names the user and the channel. The row is
     /// erased with either of the two.
     File,
+    /// A report. The rows are in the reporter's slot, and only the value names the two users and the channel. The row
+    /// is erased with any of the three.
+    Report,
     /// This store's replica of a channel log, which removes the rows when it prunes the log.
     Replica,
     /// No part of the chat state.
@@ -38,7 +41,7 @@ pub enum Owner {
 pub struct Names {
     /// The user.
     pub user: Option<Text>,
-    /// The other participant, if the row identifies a person or agent channel by its two users.
+    /// A second user, such as the other participant of a person or agent channel that the row identifies by its users.
     pub peer: Option<Text>,
     /// The channel.
     pub channel: Option<ChannelKey>,

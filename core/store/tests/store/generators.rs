@@ -14,6 +14,7 @@ use wukong_store::keys;
 use wukong_store::levels::NodeLevels;
 use wukong_store::lists::{ChannelFlags, ListKind, MembershipChange, ObsoleteList};
 use wukong_store::presence::LoginSeq;
+use wukong_store::reports::{Report, ReportHeader, ReportId, ReportedMessage};
 use wukong_store::retention::{Deletions, RetentionRule};
 use wukong_store::roles::Role;
 use wukong_store::rows::Device;
@@ -42,6 +43,7 @@ use wukong_store::tables::notifications::{
 use wukong_store::tables::pins::{MessagePin, SetPin};
 use wukong_store::tables::reactions::SetReaction;
 use wukong_store::tables::receipts::{AdvanceReceipt, ReceiptRow};
+use wukong_store::tables::reports::{AddReport, RemoveReport};
 use wukong_store::tables::retention::{RetentionCommand, SweepRows};
 use wukong_store::tables::settings::ChangeSettings;
 use wukong_store::tables::singletons::UpdatePresenceWatermarks;
@@ -107,6 +109,7 @@ pub fn command() -> impl Strategy<Value = Command> {
             user_commands,
             read_state_commands,
             file_commands,
+            report_commands,
             event_commands,
             hook_commands,
             notification_commands,
@@ -130,6 +133,19 @@ fn channel_commands(p: &Parts) -> Vec<Command> {
         ChannelCommand::SetDirectoryReady { channel: channel() },
     ];
     commands.map(Command::Channel).into()
+}
+
+fn report_commands(p: &Parts) -> Vec<Command> {
+    let [now_ms, index, seq, target] = p.numbers;
+    let message = p.flags[0].then(|| ReportedMessage { channel: p.channel.clone(), message_id: seq as i64, seq });
+    let header = ReportHeader { reporter: p.uid.clone(), reported: p.text.clone(), message };
+    let add = AddReport {
+        report: Report { header, reason: p.text.clone(), evidence: "e".into(), payload_bytes: seq },
+        target: [target as u8; 16],
+        released: vec![ReportId { created_ms: now_ms, slot: SlotId(3), index }],
+        hooks: UpdateHookParams { receivers: vec![p.feed.to], now_ms },
+    };
+    vec![Command::AddReport(Box::new(add)), Command::RemoveReport(RemoveReport { created_ms: now_ms, index })]
 }
 
 fn read_state_commands(p: &Parts) -> Vec<Command> {

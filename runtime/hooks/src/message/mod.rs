@@ -6,6 +6,7 @@
 
 pub mod placeholder;
 pub mod reactions;
+pub mod report;
 pub mod stream;
 pub mod update;
 

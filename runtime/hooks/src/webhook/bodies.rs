@@ -1,5 +1,6 @@
 //! Encodes the JSON bodies of webhook notifications (backend-integration 1.3).
 
+use crate::message::report::report_summary;
 use crate::message::{message_json, write_unclosed};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -16,6 +17,7 @@ use wukong_net::shards::connection_id;
 use wukong_proto::Text;
 use wukong_proto::events::parse_text;
 use wukong_types::messages::Message;
+use wukong_types::reports::ReportSummary;
 
 /// Estimated size in bytes of the JSON field names and numbers of one item. Used to preallocate the body.
 const ITEM_OVERHEAD_BYTES: usize = 256;
@@ -41,6 +43,7 @@ enum Body<'a> {
     Message(Box<OfflineMessage<'a>>),
     Status(String),
     Stream(StreamEnd<'a>),
+    Report(ReportSummary),
 }
 
 #[derive(Serialize)]
@@ -121,7 +124,9 @@ impl BodyOptions {
                 // Base64 makes the payload one third larger.
                 ITEM_OVERHEAD_BYTES + record.size() * 4 / 3
             }
-            HookItem::Status { .. } | HookItem::Members(_) | HookItem::Stream(_) => ITEM_OVERHEAD_BYTES,
+            HookItem::Status { .. } | HookItem::Members(_) | HookItem::Report(_) | HookItem::Stream(_) => {
+                ITEM_OVERHEAD_BYTES
+            }
         };
         let mut out = Vec::with_capacity(items.iter().map(size).sum());
         if let [item @ (HookItem::Offline { .. } | HookItem::Stream(_))] = items {
@@ -161,6 +166,7 @@ impl BodyOptions {
             }
             HookItem::Stream(ended) => Body::Stream(stream_end(ended)),
             HookItem::Members(change) => return write_member_change(out, change),
+            HookItem::Report(event) => Body::Report(report_summary(event.id, &event.header)),
         };
         Ok(serde_json::to_writer(out, &body)?)
     }

@@ -69,7 +69,9 @@ impl Backend {
             // Connection ids are reused after a restart, so a new login can have the same body as an old one. The salt
             // keeps the new login from looking like a retry.
             FeedKind::Status => hash = hash.chain_update(self.salt).chain_update(&body),
-            FeedKind::Offline | FeedKind::Stream | FeedKind::Updated | FeedKind::Members => hash.update(&body),
+            FeedKind::Offline | FeedKind::Stream | FeedKind::Updated | FeedKind::Members | FeedKind::Reports => {
+                hash.update(&body)
+            }
         }
         let call = Call { event: Some(kind.event()), id: call_id(hash), body, needs_response_body: false };
         self.endpoint.call(call).await.map(|_| HookResult::Accepted)

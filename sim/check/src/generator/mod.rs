@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use wukong_api::api::retention::{Deletion, Selection};
 use wukong_api::api::{ApiRequest, ChangeSettings, SendRequest, Validate};
 use wukong_api::ids::channel::compose;
-use wukong_api::ids::{ChannelKey, SlotId, channel_type, kind};
+use wukong_api::ids::{ChannelKey, SlotId, channel_type, kind, slot_of};
 use wukong_api::tables::members::groups::group_key;
 use wukong_proto::{Actor, Text};
 
@@ -55,6 +55,8 @@ const WEIGHTS: &[(&str, u32)] = &[
     ("ReadUpdates", 12),
     ("PinMessage", 10),
     ("CheckFile", 10),
+    ("CreateReport", 10),
+    ("ListReports", 4),
     ("SetChannel", 8),
     ("Delete", 8),
     ("CreateFile", 8),
@@ -275,6 +277,7 @@ impl Pools {
             ApiRequest::FinishNotification(r) => r.attempt.entry.uid = unused_name,
             ApiRequest::FinishNotifications(r) => r.attempts.iter_mut().for_each(|a| a.entry.uid = unused_name.clone()),
             ApiRequest::RecordReceipt(r) => r.channel = subject.channel.clone(),
+            ApiRequest::ListReports(r) if rng.chance(800) => r.slot = slot_of(&subject.user, self.slots),
             ApiRequest::ChangeCluster(r) => r.dry_run = true,
             ApiRequest::EraseRows(r) => r.dry_run = true,
             ApiRequest::TransferSlot(r) => r.slot = SlotId(u16::MAX),

@@ -60,7 +60,7 @@ impl Source<'_> {
     pub fn variant(&mut self, variants: &[&'static str]) -> &'static str {
         let weight = |variant: &&str| match *variant {
             "Create" | "Disband" => 1,
-            "Set" | "Allowed" | "Sender" | "User" | "Delete" | "Nothing" => 4,
+            "Set" | "Account" | "Allowed" | "Sender" | "User" | "Delete" | "Nothing" => 4,
             "Members" => 40,
             "Add" | "Edit" | "All" | "Explicit" | "Range" => 20,
             _ => 10,
@@ -153,6 +153,7 @@ impl Source<'_> {
                 self.mostly(user, 200, &[any_user, any_user, "", SYSTEM_UID]).into()
             }
             (_, "uid" | "owner" | "Sender" | "User") => self.mostly(user, 150, &[any_user]).into(),
+            (_, "reported_uid") => any_user.into(),
             // The change then races the other requests of its burst.
             ("ChangeList", "Add" | "Remove") => self.pick(&[user, any_user]).into(),
             (_, "uids" | "Add" | "Remove" | "Set" | "subscribers" | "mentioned" | "announcers") => any_user.into(),

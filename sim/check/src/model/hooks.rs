@@ -1,10 +1,11 @@
 //! Checks the calls to the hook receiver of the request workload.
 //!
 //! No call has recalled content, or reports a non-recipient as offline. By the end of the run, the receiver has
-//! accepted every message and its last version.
+//! accepted every report, and every message and its last version.
 
 use super::Oracle;
 use super::calls::abbreviate;
+use super::rules::reports;
 use super::state::{Deleted, Log, Updates};
 use crate::history::Violation;
 use crate::history::requests::ReportedItem;
@@ -41,6 +42,7 @@ fn is_justified(oracle: &Oracle<'_>, ReportedItem { at, item, .. }: &ReportedIte
             }
             _ => false,
         }),
+        HookItem::Report(event) => oracle.could((*at, *at), |m| reports::is_reported(m, &event.header)),
         HookItem::Status { .. } => false,
     }
 }
@@ -69,6 +71,19 @@ fn find_unreported(oracle: &Oracle<'_>) -> Option<String> {
     })
 }
 
+/// Describes a user with a report that the receiver has not accepted.
+fn find_undelivered_report(oracle: &Oracle<'_>) -> Option<String> {
+    let accepted = oracle.h.requests.hook_items.iter().filter(|reported| reported.is_accepted);
+    let delivered = Vec::from_iter(accepted.filter_map(|reported| match &reported.item {
+        HookItem::Report(event) => Some(&event.header),
+        _ => None,
+    }));
+    let end = (u64::MAX - 1, u64::MAX);
+    let mut users = reports::reporters(oracle.h).into_iter();
+    let uid = users.find(|uid| oracle.always(end, |m| reports::has_undelivered(m, uid, &delivered)))?;
+    Some(format!("no hook call has delivered one of the reports of {uid}"))
+}
+
 /// Checks all items, and returns their number.
 pub(super) fn check(oracle: &Oracle<'_>) -> Result<u64, Violation> {
     let history = &oracle.h.requests;
@@ -76,7 +91,7 @@ pub(super) fn check(oracle: &Oracle<'_>) -> Result<u64, Violation> {
         let message = format!("a hook call has the wrong item {}", abbreviate(&format!("{:?}", reported.item)));
         return Err(Violation::new("MODEL", reported.at, message));
     }
-    match history.is_complete.then(|| find_unreported(oracle)).flatten() {
+    match history.is_complete.then(|| find_unreported(oracle).or_else(|| find_undelivered_report(oracle))).flatten() {
         Some(message) => Err(Violation::new("MODEL", u64::MAX, message)),
         None => Ok(history.hook_items.len() as u64),
     }

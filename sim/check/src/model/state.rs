@@ -9,6 +9,7 @@ use wukong_api::api::notifications::NotificationTarget;
 use wukong_api::api::{NotifyLevel, Profile, Role};
 use wukong_api::ids::ChannelKey;
 use wukong_api::store::lists::{ChannelFlags, ListKind};
+use wukong_api::store::reports::Report;
 use wukong_proto::Text;
 
 /// The settings and lists of a channel, by base channel. The row under a user's person key has those of the user.
@@ -90,6 +91,10 @@ pub(super) type Reactions = BTreeMap<(u64, Text), Text>;
 
 /// The IDs of the pinned messages, oldest pin first, by channel.
 pub(super) type Pins = Vec<i64>;
+
+/// The reports that a user has made, by uid. The key of a report is the channel and the ID of its message, or the
+/// reported user's person key and 0. `None` is a resolved report.
+pub(super) type Reports = BTreeMap<(ChannelKey, i64), Option<Report>>;
 
 /// The highest seq that each user has marked as read, by channel.
 pub(super) type Receipts = BTreeMap<Text, u64>;

@@ -49,7 +49,8 @@ words! {
         "status" = FeedKind::Status,
         "stream" = FeedKind::Stream,
         "updated" = FeedKind::Updated,
-        "members" = FeedKind::Members;
+        "members" = FeedKind::Members,
+        "reports" = FeedKind::Reports;
 }
 
 lines! {

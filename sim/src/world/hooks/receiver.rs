@@ -179,6 +179,7 @@ impl<M: SimStateMachine> World<M> {
                 }
                 HookItem::Status { line, .. } => ("poison", line.conn.id.0 << 1 | u64::from(line.online)),
                 HookItem::Members(change) => ("poison", change.version),
+                HookItem::Report(event) => ("poison", event.id.index),
                 HookItem::Stream(ended) => (ended.client_msg_no.as_str(), ended.event_key.len() as u64),
             };
             Rng::fork(self.scenario.seed, label, number).chance(share)

@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 use wukong_check::generator::{KnownMessage, kind_of};
 use wukong_check::history::requests::{RequestCall, RequestHistory};
 use wukong_check::rng::Rng;
+use wukong_check::scenario::fault::FaultKind;
 use wukong_core::api::{
     ApiRequest, ApiResponse, ChangeCursor, CheckFile, ConversationState, ConversationSync, FileState, FileTimeouts,
-    ListConversations, ReadUpdates, RemoveFile, RetryPolicy,
+    ListConversations, ReadUpdates, RemoveFile, ResolveReport, RetryPolicy,
 };
 use wukong_core::ids::channel::{person_key, stored_key_for_send};
 use wukong_core::ids::{ChannelKey, channel_type};
@@ -91,6 +92,10 @@ pub(super) fn continuation(history: &RequestHistory, call: &RequestCall) -> Opti
             query.after = Some(page.last()?.clone());
             true
         }
+        (ApiRequest::ListReports(query), ApiResponse::Reports(page)) => {
+            query.after = Some(page.last()?.0);
+            true
+        }
         (ApiRequest::Delete(deletion), ApiResponse::Deletion(next)) => {
             deletion.clone_from(next);
             !next.is_done()
@@ -148,6 +153,13 @@ impl<M: SimStateMachine> World<M> {
                 let uploader = create.locator.actor.login_uid().clone();
                 let channel = create.locator.resolve().unwrap_or_else(|_| person_key(&uploader));
                 pools.files.push((file.0.clone(), channel, uploader));
+            }
+            // After a clock jump, the model would not know when a resolved report stops counting.
+            (ApiRequest::ListReports(_), Some(ApiResponse::Reports(page)))
+                if self.scenario.faults.iter().all(|fault| fault.kind != FaultKind::ClockJump) =>
+            {
+                let resolved = page.first().filter(|(id, _)| id.index % 2 == 0);
+                workload.queued.extend(resolved.map(|&(id, _)| Job::retried(ResolveReport { id }, None)));
             }
             (ApiRequest::ScanFiles(_), Some(ApiResponse::FileCandidates(page))) => {
                 let sweep = Some(FileTimeouts { upload_ms: 100, unused_ms: 1_000 });

@@ -46,7 +46,7 @@ impl<M: SimStateMachine> World<M> {
             return;
         }
         let max_backoff = Duration::from_millis(500);
-        for kind in [FeedKind::Stored, FeedKind::Offline, FeedKind::Stream, FeedKind::Updated, FeedKind::Members] {
+        for kind in FeedKind::ALL.into_iter().filter(|kind| *kind != FeedKind::Status) {
             let channel_types = ChannelTypes::Except(vec![registers::CHANNEL_TYPE]);
             config.feeds.push(FeedConfig { channel_types, max_backoff, ..FeedConfig::new(RECEIVER, kind) });
         }
@@ -97,6 +97,7 @@ impl<M: SimStateMachine> World<M> {
             HookItem::Stored { channel, .. } | HookItem::Offline { channel, .. } => self.requests.owns(channel),
             HookItem::Stream(ended) => self.requests.owns(&ended.channel),
             HookItem::Members(change) => self.requests.owns(&change.channel),
+            HookItem::Report(_) => true,
             HookItem::Status { .. } => false,
         };
         items.iter().filter(is_own).cloned().collect()

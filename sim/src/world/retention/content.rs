@@ -129,7 +129,7 @@ impl ChannelModel {
                     let is_kept = |seq: &u64| message(seq).expire == 0 && !self.deleted.contains(*seq);
                     self.content.ended_lanes.iter().filter(|(seq, _)| is_kept(seq)).cloned().collect()
                 }
-                FeedKind::Status | FeedKind::Updated | FeedKind::Members => Vec::new(),
+                FeedKind::Status | FeedKind::Updated | FeedKind::Members | FeedKind::Reports => Vec::new(),
             };
             let is_completed =
                 |(seq, key): &(u64, Text)| self.content.completed.contains(&(feed.id(), *seq, key.clone()));
@@ -149,7 +149,7 @@ impl<M: SimStateMachine> World<M> {
                     (channel, record.seq, record.message_id, Text::EMPTY)
                 }
                 HookItem::Stream(ended) => (&ended.channel, ended.seq, ended.message_id, ended.event_key.clone()),
-                HookItem::Status { .. } | HookItem::Members(_) => continue,
+                HookItem::Status { .. } | HookItem::Members(_) | HookItem::Report(_) => continue,
             };
             let Some(model) = self.retention.models.iter_mut().find(|model| model.key == *channel) else { continue };
             let is_other_message = id == 0 || model.acks.get(&seq).is_some_and(|ack| ack.id != id);

@@ -10,7 +10,8 @@ use bytes::Bytes;
 use prost::encoding::{WireType, encode_varint};
 use wukong_base::ids::access_rules::HistoryVisibility;
 use wukong_base::ids::{
-    ChannelKey, ConnId, ConnRef, Epoch, Feed, FeedKind, Incarnation, NodeId, Position, Receiver, ShardAddr, StoreId,
+    ChannelKey, ConnId, ConnRef, Epoch, Feed, FeedKind, Incarnation, NodeId, Position, Receiver, ShardAddr, SlotId,
+    StoreId,
 };
 use wukong_proto::{Actor, Text};
 
@@ -110,8 +111,9 @@ encode_as!(Incarnation: u64, |incarnation| incarnation.0, |n| Some(Self(n)));
 encode_as!(NodeId: u16, |id| id.0, |n| Some(Self(n)));
 encode_as!(Receiver: u16, |receiver| receiver.0, |n| Some(Self(n)));
 encode_as!(ShardAddr: u64, |addr| addr.0, |n| Some(Self(n)));
+encode_as!(SlotId: u16, |id| id.0, |n| Some(Self(n)));
 encode_as!(StoreId: u128, |id| id.0, |n| Some(Self(n)));
-enumeration!(FeedKind { 0 Stored, 1 Offline, 2 Status, 3 Stream, 4 Updated, 5 Members });
+enumeration!(FeedKind { 0 Stored, 1 Offline, 2 Status, 3 Stream, 4 Updated, 5 Members, 6 Reports });
 enumeration!(HistoryVisibility { 0 All, 1 Joined });
 message!(ChannelKey { 1 id, 2 kind });
 message!(ConnRef { 1 shard, 2 id });

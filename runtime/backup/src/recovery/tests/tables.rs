@@ -93,7 +93,7 @@ fn erase(subject: &RowSubject, generation: u64, key: &Bytes, row: &Bytes) -> Opt
 
 fn check_erasure(table: &Table, key: &Bytes, row: &Bytes) {
     let (names, name) = (table.rules.unwrap().names(key, row).expect("the key must have its parts"), table.name);
-    let channel = names.channel.unwrap_or(ChannelKey { id: "g".into(), kind: 2 });
+    let channel = names.channel.clone().unwrap_or(ChannelKey { id: "g".into(), kind: 2 });
     let home = if table.owner == Owner::User { names.user.as_ref().expect(name) } else { &channel.id };
     let (slot, generation) = (slot_of(home, SLOTS), names.generation.unwrap_or(0));
     let key = in_slot(slot, key);
@@ -102,6 +102,10 @@ fn check_erasure(table: &Table, key: &Bytes, row: &Bytes) {
         (Owner::User, [Kind::Uid | Kind::UidTail | Kind::UidHash, ..]) => {}
         (Owner::Channel | Owner::Member, [Kind::Channel | Kind::Generation, ..]) | (Owner::File, _) => {
             subjects.push(RowSubject::Channel(channel));
+        }
+        (Owner::Report, _) => {
+            subjects.push(RowSubject::User(names.peer.expect(name)));
+            subjects.extend(names.channel.map(RowSubject::Channel));
         }
         (Owner::Message, [Kind::Channel | Kind::Generation, Kind::Seq | Kind::MarkedSeq, ..]) => {
             let is_deleted = |seq| {

@@ -20,6 +20,7 @@ mod pins;
 pub(super) mod probes;
 mod reactions;
 mod receipts;
+mod reports;
 mod restore;
 mod retention;
 mod rpc;
@@ -113,6 +114,7 @@ fn select(with_search: bool, with_bench: bool) -> Vec<Route> {
         receipts::routes(),
         reactions::routes(),
         pins::routes(),
+        reports::routes(),
         users::routes(),
         users::sessions::routes(),
         users::connections::routes(),

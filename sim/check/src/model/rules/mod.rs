@@ -14,6 +14,7 @@ mod lists;
 pub(super) mod messages;
 mod notifications;
 mod reactions;
+pub(super) mod reports;
 pub(super) mod send;
 mod updates;
 mod users;

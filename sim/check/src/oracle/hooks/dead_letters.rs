@@ -180,7 +180,7 @@ fn has_waited_for_repair(h: &History, feed: &Feed, record: &DeadLetterRecord) ->
     let channel = match &record.dead_letter.task.subject {
         TaskSubject::Log { channel, .. } => channel,
         TaskSubject::Stream(stream) => &stream.channel,
-        TaskSubject::Status { .. } | TaskSubject::Members(_) => return false,
+        TaskSubject::Status { .. } | TaskSubject::Members(_) | TaskSubject::Report(_) => return false,
     };
     let corrupted_at = h.hooks.corrupted_at.get(channel);
     // Allow 1% for clock drift.

@@ -62,7 +62,7 @@ fn item_facts<'a>(h: &History, item: &'a HookItem) -> Vec<Fact<'a>> {
         HookItem::Stored { record, .. } => vec![Fact::Stored(record.message_id)],
         HookItem::Offline { record, to, .. } => offline_facts(h, record.message_id, to.iter()),
         HookItem::Status { line, .. } => vec![Fact::Status(line.conn.id.0 as ConnIx, line.online)],
-        HookItem::Members(_) => Vec::new(),
+        HookItem::Members(_) | HookItem::Report(_) => Vec::new(),
         HookItem::Stream(ended) => vec![Fact::StreamEnded(ended.message_id, &ended.event_key)],
     }
 }
@@ -73,6 +73,7 @@ fn key_of(item: &HookItem) -> &Text {
         HookItem::Stored { channel, .. } | HookItem::Offline { channel, .. } => &channel.id,
         HookItem::Status { uid, .. } => uid,
         HookItem::Members(change) => &change.channel.id,
+        HookItem::Report(event) => &event.header.reporter,
         HookItem::Stream(ended) => &ended.channel.id,
     }
 }
@@ -101,7 +102,7 @@ fn task_facts<'a>(h: &History, logs: &Logs, task: &'a HookTask) -> Vec<Fact<'a>>
         TaskSubject::Status { lines, .. } => {
             lines.iter().map(|line| Fact::Status(line.conn.id.0 as ConnIx, line.online)).collect()
         }
-        TaskSubject::Members(_) => Vec::new(),
+        TaskSubject::Members(_) | TaskSubject::Report(_) => Vec::new(),
         TaskSubject::Stream(ended) => vec![Fact::StreamEnded(ended.message_id, &ended.event_key)],
     }
 }

@@ -119,6 +119,7 @@ fn summarize(api: &Api, id: DeadLetterId, dead_letter: &DeadLetter) -> DeadLette
                 channel_type: change.channel.kind,
                 version: change.version,
             },
+            TaskSubject::Report(event) => DeadLetterSubject::Report { report_id: event.id.to_string() },
             TaskSubject::Stream(stream) => DeadLetterSubject::Stream {
                 channel_id: stream.channel.id.to_string(),
                 channel_type: stream.channel.kind,
