@@ -230,6 +230,40 @@ async function moderation(page, { alice }) {
   }
 }
 
+/** Runs after `moderation`, whose listener accepts the dialogs. */
+async function reports(page, { alice }) {
+  const report = (message_idstr, reason) =>
+    api("/message/report", { ...TEAM, login_uid: "bob", message_idstr, reason });
+  await report((await alice("team", MARKUP)).messageId, `<b>${MARKUP}</b>`);
+  // The copy ends within a character.
+  await report((await alice("team", `a${"辱".repeat(6000)}`)).messageId, "long");
+  await api("/user/report", { login_uid: "bob", reported_uid: "mallory" });
+  await clickLink(page, "Reports");
+  const [first, long, user] = [0, 1, 2].map((n) => page.getByRole("article").nth(n));
+  await waitForText(first, `<b>${MARKUP}</b>`);
+  await waitForText(long, "a辱辱辱");
+  await waitForText(long, "The report keeps the first 16.4 kB of 18 kB.");
+  await checkAppearance(page);
+  assert.equal(await page.locator("main img, main dd b").count(), 0);
+
+  await clickButton(first, "Recall");
+  await waitForText(first, /^recalled$/);
+  await clickButton(first, "Delete");
+  await waitForText(first, /^deleted$/);
+  await clickButton(user, "Ban from sending");
+  await waitForText(user, "sending banned");
+  await long.getByRole("link", { name: /^\d+$/ }).click();
+  await waitForText(card(page, "Message"), "a辱辱辱");
+  await page.goBack();
+  assert.equal(await first.locator("pre").first().innerText(), MARKUP, "the copy must outlive the message");
+  for (const last of [user, long, first]) {
+    await clickButton(first, "Resolve");
+    await last.waitFor({ state: "detached" });
+  }
+  await waitForText(page, "No open reports.");
+  assert.deepEqual((await api("/reports")).items, []);
+}
+
 /** A real transfer is too short to observe, so the page gets a modified response. */
 async function slotDuringTransfer(page) {
   const slots = await api("/cluster/slots");
@@ -269,7 +303,7 @@ await withBrowser(async (open) => {
     );
   });
   const pages = [overview, delivery, channels, users, messages, hooks, dropAndRetryAll, plugins];
-  for (const visit of [...pages, deliveryWithoutTimeline, moderation, slotDuringTransfer, cluster])
+  for (const visit of [...pages, deliveryWithoutTimeline, moderation, reports, slotDuringTransfer, cluster])
     await visit(page, fixture);
 
   const { paths } = await api("/openapi.json");

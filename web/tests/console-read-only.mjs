@@ -2,7 +2,7 @@
 // theme on a phone-sized screen.
 
 import assert from "node:assert/strict";
-import { createFixture, url, waitForText, waitUntilLoaded } from "./console-fixture.mjs";
+import { TEAM, api, createFixture, url, waitForText, waitUntilLoaded } from "./console-fixture.mjs";
 import { assertAccessible, screenshot, withBrowser } from "./harness.mjs";
 
 async function tabTo(page, target) {
@@ -35,6 +35,7 @@ async function navigateByKeyboard(page, lunch) {
 
 await withBrowser(async (open) => {
   const { lunch } = await createFixture();
+  await api("/message/report", { ...TEAM, login_uid: "bob", message_idstr: lunch, reason: "Too early" });
   const page = await open(url);
   await navigateByKeyboard(page, lunch);
   assert.deepEqual(await page.locator("html").evaluate((html) => [html.lang, getComputedStyle(html).colorScheme]), [
@@ -53,6 +54,7 @@ await withBrowser(async (open) => {
     ["users", "App (主设备)"],
     ["user?uid=bob", "已设置（已隐藏）"],
     ["messages?uid=bob&channel_id=bob@alice&channel_type=1", "不客气"],
+    ["reports", "对 alice 的消息的举报"],
     ["hooks", "msg.offline"],
     ["plugins", "运行中"],
   ]) {

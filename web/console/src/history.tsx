@@ -23,9 +23,8 @@ export function decodePayload(base64: string): string {
   }
 }
 
-/** Returns the text that an SDK would display for a message, or the raw payload if its format is unknown. */
-function content(message: Message): string {
-  const text = decodePayload(message.stream_data ?? message.payload);
+/** Returns the text that an SDK would display for a decoded payload, or the payload if its format is unknown. */
+export function displayText(text: string): string {
   try {
     const { type, content, text: streamed, url } = JSON.parse(text);
     if (type === IMAGE && typeof url === "string") return t("[Image] {0}", url.startsWith("data:") ? "" : url);
@@ -36,7 +35,7 @@ function content(message: Message): string {
 }
 
 export function Bubble({ message, right }: { message: Message; right?: boolean }) {
-  const text = content(message);
+  const text = displayText(decodePayload(message.stream_data ?? message.payload));
   return (
     <div class={right ? "bubble right" : "bubble"}>
       <small>

@@ -15,6 +15,7 @@ import { Login } from "./pages/login";
 import { MessagePage } from "./pages/message";
 import { UserPage, Users } from "./pages/users";
 import { Plugins } from "./pages/plugins";
+import { Reports } from "./pages/reports";
 import { Search } from "./pages/search";
 import { Overview } from "./pages/overview";
 import { type PageProps, go, href, useRoute } from "./route";
@@ -52,6 +53,7 @@ const MENU: { title: string; permission: string; icon: string; pages: Record<str
       pages: { users: Users, user: UserPage },
     },
     { title: t("Messages"), permission: "messages:r", icon: "M4 5h16v11H9l-5 4z", pages: { messages: Messages } },
+    { title: t("Reports"), permission: "messages:r", icon: "M5 21V4h13l-3 4 3 4H5", pages: { reports: Reports } },
     { title: t("Hooks"), permission: "hooks:r", icon: "M4 8h15l-4-4m5 12H5l4 4", pages: { hooks: Hooks } },
     {
       title: t("Plugins"),

@@ -371,4 +371,16 @@ export const zh = {
   "Push service": "推送服务",
   failing: "故障",
   "Expired devices": "失效设备",
+
+  Reports: "举报",
+  "No open reports.": "没有待处理的举报。",
+  "Report about {0}": "对 {0} 的举报",
+  "Report about a message of {0}": "对 {0} 的消息的举报",
+  "Reported by": "举报人",
+  "The report keeps the first {0} of {1}.": "举报只保留了前 {0}（共 {1}）。",
+  deleted: "已删除",
+  recalled: "已撤回",
+  Resolve: "完成处理",
+  "Resolve this report? The report and its copy of the message are deleted.":
+    "要完成处理这条举报吗？举报及其消息副本将被删除。",
 };

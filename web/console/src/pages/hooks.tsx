@@ -169,6 +169,8 @@ function DeadLetters({ deadLetters, reload }: { deadLetters: DeadLetterSummary[]
             ({ subject }) =>
               "uid" in subject ? (
                 <UserLink uid={subject.uid} />
+              ) : "report_id" in subject ? (
+                subject.report_id
               ) : (
                 <>
                   <ChannelLink channel={subject} /> {"first_seq" in subject && `#${subject.first_seq}`}
