@@ -76,6 +76,9 @@ const CORE_ALLOWLIST: &[&str] = &[
     "foldhash",
     "hashbrown",
     "hashlink",
+    "icu_casemap",
+    "icu_normalizer",
+    "icu_properties",
     "md-5",
     "postcard",
     "prost",
@@ -85,6 +88,7 @@ const CORE_ALLOWLIST: &[&str] = &[
     "smallvec",
     "subtle",
     "thiserror",
+    "unicode-segmentation",
     "x25519-dalek",
 ];
 

@@ -13,6 +13,7 @@ extern crate alloc;
 pub mod api;
 pub mod clock;
 pub mod config;
+pub mod folding;
 pub mod impairment;
 pub mod input;
 pub mod limits;
