@@ -61,7 +61,9 @@ server:
 
 # Enables the optional features of the chat page, unless that could override the user's own configuration.
 RUN_CONFIG = $(WK_CONFIG)$(wildcard wukongim.yaml)$(findstring --config,$(ARGS))
+DEMO_USERS := alice=Alice,bob=Bob
 RUN_ENV = $(if $(WK_MESSENGER)$(RUN_CONFIG),,WK_MESSENGER=true) \
+  $(if $(WK_DEMO_USERS)$(RUN_CONFIG),,WK_DEMO_USERS=$(DEMO_USERS)) \
   $(if $(WK_NOTIFICATIONS_WEBPUSHCONTACT)$(RUN_CONFIG),,WK_NOTIFICATIONS_WEBPUSHCONTACT=mailto:admin@example.com)
 
 run: server ## build a development server and run it: make run ARGS="--data-dir DIR"

@@ -75,7 +75,7 @@ pub use wukong_proto::{Flags, ReasonCode, Recv, SendAck, Text};
 #[cfg(feature = "net")]
 pub use {
     api::{Api, ApiError, ChannelFlags, Conversation, HistoryRange, OnlineDevice, Page, SendOptions, Token},
-    api::{Changes, ConversationPage, Edit, Reader, Readers, SettingsChange, UserApi},
+    api::{Changes, ConversationPage, Edit, Reader, Readers, SettingsChange, UserApi, name_labels},
     client::{Client, EndReason, Inbox, Notification, SendError},
     connection::{ConnectError, Connection, RecvError},
     message::{Channel, Draft, Message, Receipt, text_payload},

@@ -505,6 +505,7 @@ impl Shard {
             dirty::query_voters(&mut self.ctx, &self.slots, slot, |_| true);
             self.feeds.on_leadership_won(&mut self.ctx, &self.slots, &self.users, slot);
             ListSweeper::on_leadership_won(&mut self.ctx, slot);
+            self.chat.index_pass.on_leadership_won(&mut self.ctx, slot);
             self.bulk_sync.on_leadership_won(&mut self.ctx, &self.slots, slot);
         }
         while let Some((waiter, outcome)) = self.slots.outcomes.pop_front() {

@@ -27,7 +27,7 @@ pub enum HintTopic {
     ConversationSettings,
     /// Changes of reactions.
     Reactions,
-    /// Changes of the members, the profile or the rules of a group.
+    /// Changes of the members, the profile or the rules of a group, and of a user's name or avatar.
     Groups,
     /// Changes of the pinned messages.
     Pins,
@@ -139,7 +139,7 @@ pub enum Hint {
     },
     /// The recipient has deleted the whole conversation. Sent only as a command.
     ConversationDeleted,
-    /// The profile or the rules of a group have changed, or it was disbanded.
+    /// The profile or the rules of a group have changed, or it was disbanded. For a user, the name or the avatar.
     ChannelUpdated,
     /// The members of a group or their roles have changed.
     MembersChanged,

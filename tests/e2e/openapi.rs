@@ -157,7 +157,7 @@ impl OperationVisitor for ResponseTypes {
 #[test]
 fn server_matches_openapi_spec() {
     let options = Options::default().with_fake_bucket().arg("--search").arg("--read-receipts");
-    let options = options.arg("--gorush-url=http://127.0.0.1:1/api/push");
+    let options = options.arg("--gorush-url=http://127.0.0.1:1/api/push").arg("--directory");
     let server = Server::start(options.env("WK_BENCH_APIENABLE", "true"));
     let api = server.api();
     let spec = dereferenced_spec(&api);

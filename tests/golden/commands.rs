@@ -33,6 +33,7 @@ use wukong_api::tables::reports::{AddReport, RemoveReport};
 use wukong_api::tables::retention::{RetentionCommand, SweepRows};
 use wukong_api::tables::singletons::UpdatePresenceWatermarks;
 use wukong_api::tables::users::UserCommand;
+use wukong_api::tables::users::directory::{DirectoryCommand, IndexProgress, NameTerms};
 use wukong_api::tables::users::logouts::{Logout, RecordLogout};
 
 /// The offset of the type number in a slot log entry.
@@ -102,6 +103,13 @@ fn command(s: &Sampler<'_>) -> Command {
             report, target, released, hooks: build!(s, UpdateHookParams { receivers, now_ms }),
         })) },
         RemoveReport { 0: build!(s, RemoveReport { created_ms, index }) },
+        Directory { 0: variants!(s, DirectoryCommand {
+            SetProfile { uid, patch, terms }, SetPrivacy { uid, patch }, RecordLogin { uid },
+            IndexProfiles {
+                names: vec![build!(s, NameTerms { uid, name, terms })],
+                progress: build!(s, IndexProgress { after, is_complete }),
+            },
+        }) },
     }}
 }
 

@@ -37,7 +37,9 @@ use wukong_api::tables::pins::{MessagePin, PinList};
 use wukong_api::tables::reactions::{Reaction, ReactionCounts};
 use wukong_api::tables::receipts::{CountRange, ReadCounts, ReceiptRow};
 use wukong_api::tables::settings::SettingRow;
+use wukong_api::tables::users::directory::{DirectoryEntry, IndexProgress, TermRow};
 use wukong_api::tables::users::logouts::{Logout, Logouts, hash};
+use wukong_api::tables::users::privacy::Privacy;
 use wukong_api::tables::users::revocations;
 use wukong_api::tables::users::revocations::{Revocation, Revocations};
 use wukong_api::tables::{Command, TABLES, Table};
@@ -191,6 +193,10 @@ fn add_meta_rows(suite: &mut Suite) {
         "conversation-settings": keys::conversation_settings(SLOT, "u", &channel())
             => s.value::<ConversationSettingsRow>();
         "user-profile": keys::user_profile(SLOT, "u") => s.value::<Profile>();
+        "privacy": keys::privacy(SLOT, "u") => s.value::<Privacy>();
+        "directory-entry": keys::directory_entry(SLOT, "u") => build!(s, DirectoryEntry { terms });
+        "directory-term": keys::directory_term(SLOT, b"ann\0u") => TermRow;
+        "index-progress": keys::index_progress(SLOT) => build!(s, IndexProgress { after, is_complete });
         "group-profile": keys::group_profile(SLOT, &channel()) => s.value::<Profile>();
         "group-quota": keys::group_quota(SLOT, "u") => build!(s, GroupQuota { day, count });
         "receipt": keys::receipt(SLOT, &channel(), "u") => build!(s, ReceiptRow { read_seq, read_at_ms });

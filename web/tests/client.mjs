@@ -508,5 +508,29 @@ await test("reports reach the queue", async (client, chat) => {
   );
 });
 
+await test(
+  "names that look alike get their IDs, and a partner's new name arrives",
+  async (client) => {
+    await catchUp(client);
+    const twin = { id: `twin-${client.uid}`, type: 1 };
+    const rename = (name) => api("/profile/set", { login_uid: twin.id, name });
+    await sendViaApi(twin.id, client.uid, text("hello"));
+    await client.profiles.set({ name: "Bill" });
+    await rename("William");
+    await eventually(() => assert.equal(client.profiles.of(twin)?.name, "William"));
+    const [own] = await client.profiles.load([{ id: client.uid, type: 1 }]);
+    assert.equal(client.profiles.label(own), "Bill");
+
+    await rename("BiII");
+    await eventually(() => assert.equal(client.profiles.label(client.profiles.of(twin)), `BiII (@${twin.id})`));
+    assert.equal(client.profiles.label(own), `Bill (@${client.uid})`);
+
+    assert.equal((await client.profiles.privacy({ online: "hidden" })).online, "hidden");
+    assert.equal((await client.profiles.privacy()).online, "hidden");
+    await assert.rejects(client.profiles.search("bill"), { code: "directory_disabled" });
+  },
+  () => ({ features: ["profiles", "groups"] }),
+);
+
 // The SDK's timers never stop.
 process.exit();

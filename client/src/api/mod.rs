@@ -5,6 +5,7 @@
 
 mod calls;
 mod decode;
+mod directory;
 mod files;
 mod groups;
 mod reports;
@@ -12,6 +13,7 @@ mod types;
 mod user;
 mod user_types;
 
+pub use directory::name_labels;
 pub use types::{ChannelFlags, Conversation, HistoryRange, Page, SendOptions, Token};
 pub use user::UserApi;
 pub use user_types::{Changes, ConversationPage, Edit, SettingsChange};

@@ -62,6 +62,7 @@ features! {
     unsupported,
     users,
     users::connections,
+    users::directory,
 }
 
 #[cfg(test)]

@@ -181,6 +181,11 @@ define_responses! {
     PreparedNotifications(Vec<Option<notifications::PreparedNotification>>),
     Badges(Vec<Option<UnreadTotal>>),
     Reports(Vec<(ReportId, Report)>),
+    DirectoryMatches(DirectoryMatches),
+    Terms(TermPage),
+    Candidates(Vec<(Text, Profile)>),
+    Privacy(Privacy),
+    IsInviter(IsInviter),
 }
 
 fn page_size(page: &MessagePage) -> usize {

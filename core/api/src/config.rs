@@ -60,6 +60,8 @@ pub struct ShardConfig {
     pub access: AccessRules,
     /// Whether read receipts are recorded, which show a user's read position to other users.
     pub read_receipts: bool,
+    /// Whether users can search for each other, and cannot write to unknown uids. It needs feature level 2.
+    pub directory: bool,
     /// Whether binary connections that have not opted in to hints get them as command messages.
     pub hint_commands: bool,
     /// The rate at which each user may mark conversations as read on connections. `None` rejects these requests, and 0
@@ -193,6 +195,7 @@ impl Default for ShardConfig {
             membership_check: true,
             access: AccessRules::default(),
             read_receipts: false,
+            directory: false,
             hint_commands: false,
             mark_reads_per_second: None,
             address_limits: AddressLimits::default(),

@@ -351,6 +351,11 @@ impl Calls {
             Ok(NextAction::Respond(response)) => reply_to.respond(env.ctx, response),
             Err(refusal) => reply_to.respond(env.ctx, ApiResponse::Refused(refusal)),
         }
+        self.start_spawned(env);
+    }
+
+    /// Starts the calls that the last step or timer has spawned.
+    fn start_spawned(&mut self, env: &mut CallEnv<'_>) {
         while let Some(first) = env.spawned.pop() {
             if self.pending.len() < Caller::Spawned.calls_max() {
                 self.assign_number(env, Caller::Spawned);

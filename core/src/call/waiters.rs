@@ -1,6 +1,8 @@
 //! The timers and storage waiters of API calls, and their dispatch.
 
 use super::{CallEnv, CallInput, Calls};
+use crate::chat::users::index_pass::IndexPass;
+use crate::chat::users::profile_hints::ProfileHints;
 use crate::error::Refusal;
 use crate::store::QueryResult;
 use alloc::vec::Vec;
@@ -14,6 +16,10 @@ pub enum CallTimer {
     ReactionHints,
     /// The deadline of the oldest item of a page.
     PageItems,
+    /// The end of the oldest pause between hints about a user's profile.
+    ProfileHints,
+    /// The next page of the pass that adds older profiles to the directory.
+    IndexPass,
 }
 
 impl CallTimer {
@@ -23,7 +29,10 @@ impl CallTimer {
             Self::Deadlines => calls.on_timer(env.ctx, env.chat),
             Self::PageItems => calls.on_page_items_timer(env.ctx),
             Self::ReactionHints => env.chat.reaction_hints.on_timer(env.ctx, env.slots),
+            Self::ProfileHints => ProfileHints::on_timer(env),
+            Self::IndexPass => IndexPass::on_timer(env),
         }
+        calls.start_spawned(env);
         calls.start_unblocked(env);
     }
 }

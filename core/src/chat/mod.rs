@@ -12,13 +12,15 @@ mod pins;
 pub mod reactions;
 pub mod receipts;
 mod reports;
-mod users;
+pub(crate) mod users;
 
 pub use receipts::ReceiptCounters;
 
 use conversations::commands::NewestSyncs;
 use conversations::page_orders::PageOrders;
 use reactions::ReactionHints;
+use users::index_pass::IndexPass;
+use users::profile_hints::ProfileHints;
 
 /// The memory that the chat features of a shard keep between calls.
 #[derive(Clone, Debug, Default)]
@@ -26,4 +28,6 @@ pub struct ChatState {
     pub newest_syncs: NewestSyncs,
     pub page_orders: PageOrders,
     pub reaction_hints: ReactionHints,
+    pub profile_hints: ProfileHints,
+    pub index_pass: IndexPass,
 }

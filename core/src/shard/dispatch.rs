@@ -300,6 +300,7 @@ impl Shard {
             ShardResponse::ContactCheck { requester: CheckRequester::Channel(channel), sender, metadata } => {
                 channels.on_contact_checked(ctx, channel, &sender, metadata)
             }
+            ShardResponse::UnknownRecipient { channel } => channels.on_unknown_recipient(ctx, channel),
             ShardResponse::Read { reader: Reader::Call { call, part }, response } => {
                 self.resume_call(call, CallInput::Read(part, response))
             }

@@ -15,7 +15,7 @@
 use super::chain::{self, AcceptedLogin, NewLogin, token_matches};
 use super::jwt::{self, JwtState};
 use super::limits;
-use super::{UserLoad, Users, send_verdict, visitors};
+use super::{UserLoad, Users, known, send_verdict, visitors};
 use crate::api::hooks::TokenCheck;
 use crate::error::LoginError;
 use crate::ids::channel::person_key;
@@ -48,6 +48,8 @@ pub(super) struct PendingLogin {
     pub level: u8,
     /// `true` if the load includes the device row, or the logouts row for a valid JWT.
     loads_device: bool,
+    /// `true` if the last query of the load is for the user's directory entry.
+    loads_entry: bool,
     /// The user's new flags, if the user record changed after the login started. They override the flags in the loaded
     /// record.
     pub updated_flags: Option<ChannelFlags>,
@@ -102,6 +104,9 @@ impl Users {
     /// Continues a login after the leadership confirmation. `confirmed` is `true` if a quorum has confirmed that the
     /// local rows are current. Otherwise the login fails as unavailable.
     pub fn on_confirmed(&mut self, ctx: &mut Router, slots: &mut Slots, conn: ConnRef, login_id: u64, confirmed: bool) {
+        if self.logins.contains_key(&login_id) {
+            return self.on_login_recorded(ctx, slots, login_id, confirmed);
+        }
         if let Some((_, _, jwt, event)) = self.awaiting_quorum.get_mut(&conn).filter(|(id, ..)| *id == login_id)
             && let (true, JwtState::Reserving(claims)) = (confirmed, *jwt)
         {
@@ -196,6 +201,9 @@ impl Users {
         self.next_login_id += 1;
         let loads_device = missing.is_some();
         let queries = core::iter::once(record).chain(missing.map(get)).chain(visitor_rows.into_iter().flatten());
+        let entry = known::login_key(ctx, slot, &event.uid);
+        let loads_entry = entry.is_some();
+        let queries = queries.chain(entry.map(get));
         if ctx.config.hooks.token_check.is_some() && !has_valid_jwt {
             let ConnectEvent { uid, token, device_id, device_flag, .. } = (*event).clone();
             let check = Box::new(TokenCheck { uid, token, device_id, device_flag });
@@ -214,6 +222,7 @@ impl Users {
                 jwt,
                 level: 0,
                 loads_device,
+                loads_entry,
                 updated_flags: None,
                 abandoned: false,
                 started_at: ctx.now.mono,
@@ -225,22 +234,50 @@ impl Users {
     /// loaded next to check for a ban.
     pub fn on_token_checked(&mut self, ctx: &mut Router, login_id: u64, level: Result<u8, ConnectVerdict>) {
         let Some(login) = self.logins.get_mut(&login_id) else { return };
-        let index = login.user_index;
-        let conn = login.event.conn;
         let uid = &login.event.uid;
         match level {
             Ok(level) => {
                 login.level = if kind::is_visitor(uid) { 0 } else { level };
-                let key = keys::record(ctx.leader_for_key(uid).slot, &person_key(uid));
-                return ctx.load(UserLoad::Auth { login_id }, [Query::Get { family: Family::Meta, key }]);
+                let slot = ctx.leader_for_key(uid).slot;
+                let entry = login.loads_entry.then(|| keys::directory_entry(slot, uid));
+                load_meta_rows(ctx, login_id, keys::record(slot, &person_key(uid)), entry);
             }
-            Err(_) if login.abandoned => {}
-            Err(verdict) => send_verdict(ctx, conn, login.jwt.refine(verdict)),
+            Err(verdict) => self.fail_login(ctx, login_id, verdict),
+        }
+    }
+
+    /// Ends a login that has no load in flight.
+    fn fail_login(&mut self, ctx: &mut Router, login_id: u64, verdict: ConnectVerdict) {
+        let Some(login) = self.logins.remove(&login_id) else { return };
+        if !login.abandoned {
+            send_verdict(ctx, login.event.conn, login.jwt.refine(verdict));
         }
         ctx.record_wait(Handler::LoginLoadWait, login.started_at, true);
-        self.logins.remove(&login_id);
-        self.logins_by_user.remove(&(index, conn, login_id));
-        self.remove_if_unused(index);
+        self.logins_by_user.remove(&(login.user_index, login.event.conn, login_id));
+        self.remove_if_unused(login.user_index);
+    }
+
+    /// Delays the first valid login of a user until the directory knows the user.
+    fn record_login(&mut self, ctx: &mut Router, slots: &mut Slots, login_id: u64, login: PendingLogin) {
+        let conn = login.event.conn;
+        let slot = slot_of(&login.event.uid, ctx.config.slots);
+        let command = known::login_command(&login.event.uid);
+        self.logins_by_user.insert((login.user_index, conn, login_id));
+        self.logins.insert(login_id, PendingLogin { loads_entry: false, started_at: ctx.now.mono, ..login });
+        if ctx.is_write_queue_full() || !slots.propose(ctx, slot, command, SlotWaiter::Login { conn, login_id }) {
+            self.fail_login(ctx, login_id, ConnectVerdict::Unavailable);
+        }
+    }
+
+    /// Loads the rows of a recorded login again, because its token may have been revoked in the meantime.
+    fn on_login_recorded(&mut self, ctx: &mut Router, slots: &mut Slots, login_id: u64, is_applied: bool) {
+        let Some(login) = self.logins.get_mut(&login_id).filter(|login| is_applied && !login.abandoned) else {
+            return self.fail_login(ctx, login_id, ConnectVerdict::Unavailable);
+        };
+        let slot = slot_of(&login.event.uid, ctx.config.slots);
+        let missing = token_key(slot, login).filter(|key| slots.start_read(slot, key));
+        login.loads_device = missing.is_some();
+        load_meta_rows(ctx, login_id, keys::record(slot, &person_key(&login.event.uid)), missing);
     }
 
     /// Completes a login after its rows have been loaded. `results` is `None` if the load failed.
@@ -249,7 +286,7 @@ impl Users {
         ctx: &mut Router,
         slots: &mut Slots,
         login_id: u64,
-        results: Option<Vec<QueryResult>>,
+        mut results: Option<Vec<QueryResult>>,
     ) {
         let Some(login) = self.logins.remove(&login_id) else {
             return;
@@ -259,6 +296,7 @@ impl Users {
         ctx.record_wait(Handler::LoginLoadWait, login.started_at, results.is_none());
         let call = ctx.start_handler(Handler::LoginAuthenticate);
         let slot = slot_of(&login.event.uid, ctx.config.slots);
+        let is_first = login.loads_entry && results.as_mut().and_then(Vec::pop) == Some(QueryResult::Point(None));
         let rows = finish_load(slots, slot, &login, results);
         let decision = chain::authenticate(ctx, &login, &rows);
         ctx.finish_handler(call);
@@ -268,6 +306,7 @@ impl Users {
         let event = &login.event;
         match decision {
             _ if login.abandoned => {}
+            Ok(_) if is_first => return self.record_login(ctx, slots, login_id, login),
             Ok(_) if !self.try_charge_login(ctx, index) => send_verdict(ctx, event.conn, ConnectVerdict::Unavailable),
             Ok(AcceptedLogin { level, flags, credential }) => {
                 self.register(ctx, index, event, level, Some(flags.send_ban), credential);
@@ -333,18 +372,29 @@ impl Users {
     }
 }
 
+/// Loads the user record, and possibly one further row, for a login.
+fn load_meta_rows(ctx: &mut Router, login_id: u64, record: Bytes, other: Option<Bytes>) {
+    let queries = core::iter::once(record).chain(other).map(|key| Query::Get { family: Family::Meta, key });
+    ctx.load(UserLoad::Auth { login_id }, queries);
+}
+
+/// Returns the key of the row against which the token of `login` is checked, if there is such a row.
+fn token_key(slot: SlotId, login: &PendingLogin) -> Option<Bytes> {
+    let event = &login.event;
+    match login.jwt {
+        JwtState::Valid(_) => Some(jwt::logouts_key(slot, &event.uid)),
+        _ => login.check_token.then(|| keys::device(slot, &event.uid, event.device_flag)),
+    }
+}
+
 /// Sorts the `results` of the load that [`Users::load_rows`] has started, and unpins the token row in the cache.
 fn finish_load(slots: &mut Slots, slot: SlotId, login: &PendingLogin, results: Option<Vec<QueryResult>>) -> LoginRows {
-    let event = &login.event;
     let mut results = results.unwrap_or_default().into_iter();
     let mut next_row = || results.next()?.into_row().ok();
     let record = next_row();
     let loaded = if login.loads_device { next_row() } else { None };
     let is_unreadable = record.is_none() || login.loads_device && loaded.is_none();
-    let token_key = match login.jwt {
-        JwtState::Valid(_) => Some(jwt::logouts_key(slot, &event.uid)),
-        _ => login.check_token.then(|| keys::device(slot, &event.uid, event.device_flag)),
-    };
+    let token_key = token_key(slot, login);
     // Call `finish_read` even if the load failed, because it also unpins the row.
     let token_row = token_key.and_then(|key| slots.finish_read(slot, &key, loaded));
     // The last two queries are made only if the login may be anonymous.

@@ -8,6 +8,7 @@ pub mod ban;
 pub(crate) mod chain;
 mod counters;
 pub mod jwt;
+pub(crate) mod known;
 mod limits;
 mod login;
 pub mod presence;

@@ -306,6 +306,7 @@ fn blocks_and_bans_prevent_invitations() {
     t.n.request(BlockUsers { uid: "eve".into(), uids: uids("bob") });
     assert_eq!(t.call("bob", Add, "eve fay"), refused(ErrorCode::UserNotReachable));
     assert_eq!(t.n.call(create("bob", "own", "eve")), refused(ErrorCode::UserNotReachable));
+    t.n.request(crate::directory::show_status("eve", wukong_core::api::OnlineVisibility::All));
     let views = ["ann", "bob"]
         .map(|uid| t.n.request(ReadProfile { viewer: Actor::from_login_uid(uid), channel: key(("eve", 1)) }));
     assert_eq!(views.map(|view| view.is_reachable), [true, false]);
@@ -411,6 +412,7 @@ fn visitor_creates_no_group_and_sees_no_status() {
     let mut n = node();
     let refusal = ApiResponse::Refused(Refusal::Reason(ReasonCode::NOT_ALLOW_SEND));
     assert_eq!(n.call(create("v___vstr", "spam", "ann")), refusal);
+    n.request(crate::directory::show_status("ann", wukong_core::api::OnlineVisibility::All));
     assert!(
         !n.request(ReadProfile { viewer: Actor::from_login_uid("v___vstr"), channel: key(("ann", 1)) }).is_reachable
     );

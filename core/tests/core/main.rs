@@ -12,6 +12,7 @@ mod conversation_settings;
 mod crypto_vectors;
 mod deletion;
 mod device_commands;
+mod directory;
 mod edge_cases;
 mod erasure;
 mod events;

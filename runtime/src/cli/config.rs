@@ -144,6 +144,7 @@ impl Settings {
             plugins: self.plugins()?,
             client_api: self.client_api_options(token_auth)?,
             demo: self.demo_options()?,
+            demo_users: self.demo_users.clone(),
             monitor: self.monitor(sizing)?,
             http_settings: api::Settings {
                 manager_uid: self.manager_uid.clone(),
@@ -153,6 +154,7 @@ impl Settings {
                 command_sync: !self.disable_cmd_message_sync,
                 peer_channel_id: self.peer_channel_id,
                 strict_access,
+                directory: self.directory,
                 bench: self.bench_api_enable.then(|| BenchSettings { token: self.bench_api_token.clone() }),
                 ..api::Settings::default()
             },

@@ -47,6 +47,10 @@ pub const FILE: Format<PathBuf> = Format("FILE", parse_path);
 pub const DIR: Format<PathBuf> = Format("DIR", parse_path);
 pub const SECRET: Format<String> = text("SECRET");
 pub const UID: Format<String> = Format("UID", parse_uid);
+pub const DEMO_USER: Format<(String, String)> = Format("UID=NAME", |text| {
+    let (uid, name) = text.split_once('=').context("the = is missing")?;
+    Ok((parse_uid(uid)?, name.to_owned()))
+});
 pub const LOG_FILTER: Format<String> = Format("FILTER", |text| log_filter(text).map(|_| text.to_owned()));
 pub const LISTEN: Format<SocketAddr> = Format("HOST:PORT", parse_address);
 pub const LISTEN_WSS: Format<SocketAddr> = Format("HOST:PORT", |text| parse_address(text.trim_start_matches("wss://")));

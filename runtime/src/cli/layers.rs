@@ -32,10 +32,11 @@ const V3_FILES: [&str; 3] = ["wukongim.toml", "conf/wukongim.toml", "/etc/wukong
 const CONTAINER_ENV_PATTERNS: &[&str] = &["_SERVICE_HOST", "_SERVICE_PORT", "_PORT"];
 
 /// The defaults with `messenger: true`: every feature that needs no other service.
-const MESSENGER_DEFAULTS: [(&str, &[&str]); 5] = [
+const MESSENGER_DEFAULTS: [(&str, &[&str]); 6] = [
     ("clientApi.addr", &["127.0.0.1:5400"]),
     ("clientApi.features", &["profiles", "groups", "blocking", "online", "pins", "reports"]),
     ("clientApi.reactions", &["👍", "❤️", "😂", "😮", "😢", "🎉"]),
+    ("directory.on", &["true"]),
     ("readReceipts", &["true"]),
     ("search.on", &["true"]),
 ];
@@ -388,6 +389,7 @@ pub(super) mod tests {
             load(Some("search.on: false"), &["--messenger"], &[("WK_CLIENTAPI_REACTIONS", "+1")]).unwrap();
         assert_eq!(settings.client_api_features, wukong_http::api::client::ClientFeature::ALL);
         assert!(settings.read_receipts && settings.client_api.is_some_and(|addr| addr.ip().is_loopback()));
+        assert!(settings.directory);
         assert_eq!((settings.search, settings.client_api_reactions), (false, vec!["+1".to_owned()]));
         let (settings, _) = load(Some("messenger: true"), &[], &[("WK_MESSENGER", "false")]).unwrap();
         assert!(!settings.read_receipts && !settings.search && settings.client_api.is_none());

@@ -49,7 +49,7 @@ settings! {
         /// Base directory, as in upstream WuKongIM. It changes the defaults of dataDir and plugin.dir.
         root_dir: Option<PathBuf> = "rootDir", DIR, example("/var/lib/wukongim"), hidden();
         /// Change the defaults of clientApi.addr (to 127.0.0.1:5400), clientApi.features (all), clientApi.reactions,
-        /// readReceipts and search.on.
+        /// directory.on, readReceipts and search.on.
         messenger: bool = "messenger", BOOL, default(false), summary("Enable everything that a chat app needs");
         /// Number of shards. Each shard is a thread that serves a subset of the users and channels.
         shards: Option<u8> = "shards", Format("1..16", |text| in_range(text, 1..=SHARDS_MAX)), example("4"),
@@ -364,6 +364,8 @@ settings! {
         membership_check: bool = "membershipCheck", BOOL, default(true);
         /// Record read receipts, so that users can see who has read a message. Use the same value on all nodes.
         read_receipts: bool = "readReceipts", BOOL, default(false);
+        /// Let users find each other by name, and reject their messages to unknown uids (docs/guide/directory.md).
+        directory: bool = "directory.on", BOOL, default(false);
         /// Report edits, recalls, reads and ended streams to the full SDKs as commands, such as messageRevoke. Turn
         /// this off if your backend sends these commands. Use the same value on all nodes.
         hint_commands: Option<bool> = "hintCommands", BOOL, example("true"), unset("true with clientApi.addr");
@@ -602,6 +604,8 @@ settings! {
         /// Listen address of the chat page.
         demo_addr: Option<SocketAddr> = "demo.addr", LISTEN, unset("127.0.0.1:5172, if that port is free"),
             example("127.0.0.1:5172"), summary("Address of the chat page [default: 127.0.0.1:5172]");
+        /// Users who get a name at startup unless they have one, so that the directory knows them. make run sets this.
+        demo_users: Vec<(String, String)> = "demo.users", DEMO_USER, example("alice=Alice,bob=Bob"), unset("none");
         /// Client ID with which the chat page signs users in at the OIDC provider loginJwt.issuer.
         demo_oidc_client_id: Option<String> = "demo.oidcClientId", text("NAME"), example("chat"),
             unset("users enter their token");

@@ -38,6 +38,7 @@ impl Settings {
             ("clientApi.jwtProfiles", self.client_api_jwt_profiles.to_string()),
             ("retention.pruneDelay", format!("{}ms", self.retention_prune_delay.as_millis())),
             ("search.on", self.search.to_string()),
+            ("directory.on", self.directory.to_string()),
             ("whitelistOffOfPerson", self.whitelist_off_of_person.to_string()),
             ("membershipCheck", self.membership_check.to_string()),
             ("readReceipts", self.read_receipts.to_string()),
@@ -109,7 +110,7 @@ mod tests {
         "dataDir rootDir ready.file addr wsAddr httpAddr external.ip external.tcpAddr external.wsAddr external.wssAddr \
          intranet.tcpAddr clientApi.addr wssAddr tls.tcpAddr tls.https wssConfig.certFile wssConfig.keyFile plugin.dir \
          plugin.socketPath manager.on manager.addr external.managerAddr demo.on demo.addr demo.oidcClientId \
-         external.clientApiUrl plugin.env \
+         demo.users external.clientApiUrl plugin.env \
          files.publicBucket files.linkBase",
         // The membership, which the topology, the bootstrap or the handshake checks.
         "cluster.nodeId cluster.initNodes cluster.nodes cluster.seed cluster.secret cluster.acceptedSecret \

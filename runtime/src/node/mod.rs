@@ -147,6 +147,8 @@ pub struct NodeConfig {
     pub client_api: Option<wukong_http::api::client::ClientApiOptions>,
     /// The options of the chat page. `None` disables it.
     pub demo: Option<wukong_http::demo::DemoOptions>,
+    /// The uid and the name of each user who gets that name at startup, unless the user has one.
+    pub demo_users: Vec<(String, String)>,
     /// The settings of the timeline, the metrics history and tracing.
     pub monitor: wukong_services::monitor::MonitorSettings,
     /// The settings of the HTTP API. The node overrides their `head_timeout` and `send_wait_timeout` with the values in

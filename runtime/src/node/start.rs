@@ -290,6 +290,7 @@ pub(super) async fn start(
             membership_check: config.membership_check,
             access: config.access_rules.clone(),
             read_receipts: config.read_receipts,
+            directory: config.http_settings.directory,
             hint_commands: config.hint_commands,
             // The client API of the chat page is on loopback, and so is any without token authentication. These must
             // not enable anything on the chat ports.
@@ -406,6 +407,7 @@ pub(super) async fn start(
         .with_settings(http_settings)
         .with_user_auth(config.token_auth, hub.config().token_check, jwt.clone());
     api.cluster = cluster.clone();
+    hub.runtime().spawn(chat_page::name_demo_users(api.core.clone(), config.demo_users.clone()));
     api.search = search;
     api.snapshots = Some(BackupSnapshots::new(storage.clone()));
     api.retention = retention;

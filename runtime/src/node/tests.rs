@@ -73,6 +73,7 @@ fn config(dir: &Path, shards: u8) -> NodeConfig {
         plugins: wukong_hooks::plugins::PluginOptions::default(),
         client_api: None,
         demo: None,
+        demo_users: Vec::new(),
         monitor: monitor::MonitorSettings {
             timeline_bytes: 1,
             history_interval: NonZeroU64::MIN,

@@ -137,6 +137,7 @@ impl<M: SimStateMachine> World<M> {
         self.history.manager_token = self.scenario.node.manager_token;
         self.history.person_whitelist = self.scenario.node.person_whitelist;
         self.history.strict = self.scenario.node.strict;
+        self.history.directory = self.scenario.node.directory;
         self.history.history_joined = self.scenario.node.history_joined;
         self.restore_disks();
         self.bootstrap();

@@ -53,6 +53,7 @@ impl<M: SimStateMachine> World<M> {
             slots: node.slots,
             token_auth: node.token_auth,
             read_receipts: self.scenario.requests.is_enabled(),
+            directory: node.directory,
             mark_reads_per_second: self
                 .scenario
                 .requests

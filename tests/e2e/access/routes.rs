@@ -52,6 +52,9 @@ pub const GROUP_ROUTES: [&str; 14] = [
     "POST /user/online",
 ];
 
+/// The routes that `tests/e2e/client_api/directory.rs` tests. They concern no channel.
+pub const DIRECTORY_ROUTES: [&str; 2] = ["POST /directory/search", "POST /user/privacy"];
+
 /// The effect of a request, which determines its expected result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {

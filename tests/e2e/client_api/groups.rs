@@ -3,6 +3,7 @@
 use super::{backend, basic, bearer, call, call_as, client_addr, options, outcome};
 use serde_json::{Value, json};
 use wukong_client::types::members::profiles::ProfileChange;
+use wukong_client::types::users::directory::PrivacyChange;
 use wukong_client::{Channel, Login, UserApi};
 use wukong_tests::support::{Server, jwt, openapi};
 
@@ -102,7 +103,7 @@ fn features_are_off_unless_listed_and_names_can_come_from_the_jwt() {
     }
     let read =
         call_as(&server, "bob", "/profile/get", &json!({"channels": [{"channel_id": "ann", "channel_type": 1}]}));
-    let expected = json!({"channel_id": "ann", "channel_type": 1, "name": "Ann", "avatar": "", "extra": "busy"});
+    let expected = json!({"channel_id": "ann", "channel_type": 1, "name": "Ann", "skeleton": "ann", "avatar": "", "extra": "busy"});
     assert_eq!(read.json()["profiles"][0], expected);
 }
 
@@ -110,6 +111,7 @@ async fn manage_group(ann: &UserApi, bob: &UserApi) -> anyhow::Result<()> {
     let named = |name: &str| ProfileChange { name: Some(name.into()), ..ProfileChange::default() };
     bob.set_profile(None, named("Bob")).await?;
     let group = ann.create_group("r", &["cat"], named("Team")).await?;
+    bob.privacy(&PrivacyChange { online: Some("all".into()), ..PrivacyChange::default() }).await?;
     bob.block(&["ann"]).await?;
     assert_eq!(bob.blocked().await?, ["ann"]);
     assert!(ann.online(&["bob"]).await?.is_empty() && ann.add_members(&group, &["bob"]).await.is_err());

@@ -1,5 +1,6 @@
 //! Tests the client API, which apps call with their user's own token (http-api 22).
 
+mod directory;
 mod exposure;
 mod files;
 mod groups;

@@ -388,6 +388,7 @@ pub const OTHER_ROUTES: &[CompatEntry] = &[
         Better(""),
         "tests/e2e/client_api/groups.rs::each_route_serves_only_the_roles_that_it_allows",
     ),
+    entry("6.14", "`POST /directory/search`, `POST /user/privacy`", Better(""), "tests/e2e/client_api/directory.rs"),
     entry(
         "7.4",
         "`POST /conversation/syncMessages`",

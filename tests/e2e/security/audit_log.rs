@@ -17,6 +17,7 @@ const UNLOGGED_ROUTES: &str = "/backup/begin /backup/end /backup/read /channel /
     /conversation/retry /conversation/sync /conversation/syncByChannels /conversation/unread /conversations/activate \
     /conversations/clearUnread /conversations/delete /conversations/mentions /conversations/read \
     /conversations/read/sync /conversations/setUnread /conversations/settings /conversations/settings/sync \
+    /directory/search /user/privacy \
     /file/upload /group/add /group/create /group/leave /group/list /group/members /group/role /message \
     /message/cmd/bind /message/cmd/unbind /message/event /message/eventsync /message/import /message/pin \
     /message/react /message/search /message/send /message/sendbatch /message/sync /message/syncack /message/update \

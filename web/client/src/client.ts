@@ -292,6 +292,8 @@ export class ChatClient {
     if (type === "conversation_settings_changed") return this.loadSettings();
     if (!data.channel_id) return;
     if (type.startsWith("stream.")) return this.onStreamEvent(type, data);
+    if (type === "channel_updated" && data.channel_type === PERSON)
+      return this.profiles.invalidate({ id: data.channel_id, type: PERSON });
     const conversation = this.conversation({ id: data.channel_id, type: data.channel_type });
     if (type.startsWith("conversation_")) {
       this.scheduleListSync();
@@ -382,7 +384,7 @@ export class ChatClient {
     if (wasBehind) {
       // Enable the events before reading, so that no change falls between the two.
       if (this.canSync) await Promise.all(HINT_TOPICS.map((topic) => this.connection.enableHints(topic)));
-      if (this.syncs("groups")) await this.connection.enableHints("groups");
+      if (this.syncs("groups") || this.syncs("profiles")) await this.connection.enableHints("groups");
       await attempt(this.list.all.filter(({ isFollowed }) => isFollowed).map((each) => this.updateSubscription(each)));
     }
     this.profiles.expire();

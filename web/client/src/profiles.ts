@@ -1,12 +1,17 @@
-// Names and avatars of users and groups, the online query, and the user's block list.
+// Names and avatars of users and groups, the directory, the online query, and the user's privacy and block list.
 
 import type { Profile } from "./api-types.js";
-import { type ClientApi, batches, channelFields, toChannel } from "./api.js";
+import { type ClientApi, type RequestOf, batches, channelFields, toChannel } from "./api.js";
 import { type Channel, PERSON, channelKey } from "./conversation.js";
 import { TaskQueue } from "./queue.js";
 
 /** An omitted field keeps its value. */
 export type ProfileFields = Partial<Pick<Profile, "name" | "avatar" | "extra">>;
+
+/** The characters that change the direction of the text that follows. */
+const BIDI_CONTROLS = /[\u202a-\u202e\u2066-\u2069]/g;
+/** Matches a name that could imitate the ID in a label. */
+const IMITATED_ID = /[(（].*[@#＠＃]/su;
 
 function normalize(name: string) {
   const visible = name.normalize("NFKC").replace(/[\s\p{Default_Ignorable_Code_Point}]/gu, "");
@@ -18,8 +23,10 @@ export class Profiles {
   blocked: string[] = [];
 
   private readonly cache = new Map<string, Profile>();
-  /** An index of `cache`, built on demand. */
-  private uidsByName?: Map<string, Set<string>>;
+  /** The result of the last search. */
+  private searched: Profile[] = [];
+  /** The keys of the profiles in `cache` and `searched` by their skeletons and uids, built on demand. */
+  private keysByName?: Map<string, Set<string>>;
   /** The keys that `of` was called with since the last `expire`. */
   private readonly requested = new Set<string>();
   private readonly pending: Channel[] = [];
@@ -41,19 +48,32 @@ export class Profiles {
     return this.cache.get(key);
   }
 
-  /** Returns whether another cached user has the name of `uid` as a name or uid. Ignores case and spacing. */
+  /** Returns whether the name of `uid` looks like that of another known user or group, or like another uid. */
   isNameShared(uid: string) {
-    if (!this.uidsByName) {
-      this.uidsByName = new Map();
-      for (const profile of this.cache.values()) {
-        const { id, type } = toChannel(profile);
-        if (type !== PERSON) continue;
-        for (const name of [id, profile.name || id].map(normalize))
-          this.uidsByName.set(name, (this.uidsByName.get(name) ?? new Set<string>()).add(id));
-      }
-    }
-    const name = this.cache.get(channelKey({ id: uid, type: PERSON }))?.name;
-    return !!name && (this.uidsByName.get(normalize(name))?.size ?? 0) > 1;
+    const profile = this.cache.get(channelKey({ id: uid, type: PERSON }));
+    return !!profile?.name && this.looksLikeAnother(profile);
+  }
+
+  /** Returns the text to display: the name, with the ID if it could be mistaken, as in "Ann (@u17)" or "Ann (#g4)". */
+  label(profile: Profile) {
+    const { id, type } = toChannel(profile);
+    if (!profile.name) return id;
+    const name = profile.name.replace(BIDI_CONTROLS, "");
+    const isSuspect = !profile.skeleton || name !== profile.name || IMITATED_ID.test(name);
+    return isSuspect || this.looksLikeAnother(profile) ? `${name} (${type === PERSON ? "@" : "#"}${id})` : name;
+  }
+
+  /** Finds up to 20 users by the start of a word of their name, or by any part of a Chinese name. */
+  async search(query: string) {
+    const { data } = await this.api.call("/directory/search", { query });
+    this.searched = data.profiles;
+    this.keysByName = undefined;
+    return data;
+  }
+
+  /** Changes the user's privacy settings, and returns all of them. Without `fields`, it only reads them. */
+  async privacy(fields: RequestOf<"/user/privacy"> = {}) {
+    return (await this.api.call("/user/privacy", fields)).data;
   }
 
   /** Reads profiles from the server. The result for a group is undefined unless the user is a member. */
@@ -67,7 +87,7 @@ export class Profiles {
       }
       channels.forEach((channel) => this.cache.delete(channelKey(channel)));
       found.forEach((profile, key) => this.cache.set(key, profile));
-      this.uidsByName = undefined;
+      this.keysByName = undefined;
     });
     return channels.map((channel) => found.get(channelKey(channel)));
   }
@@ -83,7 +103,7 @@ export class Profiles {
     this.requested.delete(channelKey(channel));
   }
 
-  /** Invalidates all profiles, because the server does not announce a user's new name, and drops the unused ones. */
+  /** Invalidates all profiles, because the hint about a new name can be lost, and drops the unused ones. */
   expire() {
     for (const key of this.cache.keys()) if (!this.requested.has(key)) this.cache.delete(key);
     this.requested.clear();
@@ -103,6 +123,21 @@ export class Profiles {
     return this.queue.run("blocked", async () => {
       this.blocked = (await this.api.call("/user/blocked", {})).data.uids;
     });
+  }
+
+  private looksLikeAnother(profile: Profile) {
+    if (!this.keysByName) {
+      this.keysByName = new Map();
+      for (const known of [...this.cache.values(), ...this.searched]) {
+        const channel = toChannel(known);
+        for (const name of channel.type === PERSON ? [known.skeleton, `@${normalize(channel.id)}`] : [known.skeleton])
+          this.keysByName.set(name, (this.keysByName.get(name) ?? new Set<string>()).add(channelKey(channel)));
+      }
+    }
+    const owners = [profile.skeleton, `@${normalize(profile.name)}`].flatMap((name) => [
+      ...(this.keysByName!.get(name) ?? []),
+    ]);
+    return owners.some((key) => key !== channelKey(toChannel(profile)));
   }
 
   private loadPending() {

@@ -51,7 +51,7 @@ operations! {
         example: r#"{"login_uid":"ann"}"#,
     }
 
-    /// Returns those of the given users who are connected. A user who accepts no messages from the caller is omitted.
+    /// Returns those of the given users who are connected. A user who hides the status from the caller is omitted.
     ListOnlineUsers: Post "/user/online" (OnlineUsersRequest) -> UidsResponse {
         access: UsersWith(Online, PerItem("uids")),
         /// The user who asks. Omit it to ask as the backend.
@@ -99,7 +99,7 @@ pub struct ProfilesResponse {
     pub profiles: Vec<Profile>,
 }
 
-/// A user or a group. A text that was never set is empty.
+/// A user or a group. A text that was never set is empty. For other users, so are all texts of a banned user.
 #[derive(Clone, Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Profile {
     /// The uid, or the ID of the group.
@@ -108,6 +108,9 @@ pub struct Profile {
     pub channel_type: u8,
     /// The display name.
     pub name: String,
+    /// The same for names that look alike: the skeleton (UTS #39) of the name, or else of `channel_id`, without case,
+    /// accents, spacing and invisible characters. Compare it, but do not display or store it.
+    pub skeleton: String,
     /// The URL of the picture.
     pub avatar: String,
     /// Any text of the app.

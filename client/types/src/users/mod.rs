@@ -1,6 +1,7 @@
 //! The tokens and the online status of users, and the system accounts (http-api 8).
 
 pub mod connections;
+pub mod directory;
 
 use crate::cluster::ClientAddresses;
 use crate::input::{Required, Texts};

@@ -51,6 +51,9 @@ macro_rules! request_kinds {
 
             /// Returns whether `response` has the kind and the requester id that this leader request expects.
             pub fn accepts(&self, response: &ShardResponse) -> bool {
+                if let (Self::ContactCheck(check), ShardResponse::UnknownRecipient { channel }) = (self, response) {
+                    return check.reply_to.id == super::CheckRequester::Channel(*channel);
+                }
                 match self {
                     $($request => matches!(response, ShardResponse::$response { $id: id, .. } if *id == $reply_to.id),)*
                     $($direct => false,)*
@@ -178,7 +181,9 @@ request_kinds! {
             reads_slot: subcall.request.properties().reads_slot,
             min_level: 2,
             // Other requests rely on the order in which the leader starts forwarded calls.
-            is_valid: matches!(subcall.request, ApiRequest::RecordReceipt(_) | ApiRequest::ReadChannel(_)),
+            is_valid: matches!(subcall.request, ApiRequest::RecordReceipt(_) | ApiRequest::ReadChannel(_))
+                || matches!(subcall.request, ApiRequest::ScanDirectory(_) | ApiRequest::ReadCandidates(_))
+                || matches!(subcall.request, ApiRequest::CheckInviter(_)),
         }
         Self::Event(job) => {
             reply_to: job.reply_to,

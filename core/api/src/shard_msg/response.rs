@@ -219,6 +219,12 @@ pub enum ShardResponse {
         /// The response to the subcall's request.
         response: Box<ApiResponse>,
     },
+    /// The response to the `ShardRequest::ContactCheck` of a channel if the directory does not know the recipient.
+    /// Needs feature level 2.
+    UnknownRecipient {
+        /// The requester.
+        channel: super::ChannelRef,
+    },
 }
 
 /// The user authority's decision about a CONNECT.
@@ -262,7 +268,7 @@ pub struct ContactMetadata {
     /// Whether the recipient accepts only senders on the allow list. If `true`, this overrides `allow_stranger` and the
     /// server-wide setting for allow lists.
     pub whitelist_only: bool,
-    /// Whether the recipient has neither flags nor lists, so that the result holds for every sender.
+    /// Whether the recipient has neither flags nor lists and is not unknown, so that the result holds for every sender.
     pub has_no_record: bool,
     /// The `cache_version` of the request.
     pub cache_version: u32,

@@ -18,7 +18,7 @@ pub struct CallPart {
 pub struct Subcall {
     /// The parent.
     pub reply_to: Address<CallPart>,
-    /// The request to execute. Only `RecordReceipt` and `ReadChannel` may come from another node.
+    /// The request to execute. `request_kinds.rs` lists those that may come from another node.
     pub request: ApiRequest,
     /// Whether the subcall is one of many that the parent runs on its own shard. These share their read batches, and
     /// have a short timeout.

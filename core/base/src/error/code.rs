@@ -74,6 +74,7 @@ error_codes! {
     TooManyReports = 429, "too_many_reports",
         "a user can have 20 reports that are open or less than a day old; try again when some are resolved";
     NotReportable = 422, "not_reportable", "users cannot report themselves or the system; report another user";
+    DirectoryDisabled = 403, "directory_disabled", "the directory is disabled; enable the setting directory.on";
 }
 
 impl From<ErrorCode> for super::Refusal {

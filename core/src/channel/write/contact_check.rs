@@ -12,10 +12,11 @@ use crate::ids::channel::person_key;
 use crate::ids::{SlotId, slot_of};
 use crate::map::BTreeMap;
 use crate::router::Router;
-use crate::shard_msg::{ContactCheckRequest, ContactMetadata, ShardResponse};
+use crate::shard_msg::{CheckRequester, ContactCheckRequest, ContactMetadata, ShardResponse};
 use crate::slot::Slots;
-use crate::store::QueryResult;
 use crate::store::access::ListEntries;
+use crate::store::{Query, QueryResult};
+use crate::user::known;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::slice;
@@ -24,8 +25,8 @@ use core::slice;
 #[derive(Clone, Debug)]
 struct PendingCheck {
     request: Box<ContactCheckRequest>,
-    /// The generations that the load in flight assumes.
-    generations: ListGenerations,
+    /// The generations that the load in flight assumes. `None` if the load tells whether the recipient is known.
+    generations: Option<ListGenerations>,
 }
 
 /// The contact checks of one shard that wait for rows to be loaded.
@@ -42,6 +43,18 @@ fn respond(ctx: &mut Router, request: &ContactCheckRequest, metadata: ContactMet
         request.reply_to.shard,
         ShardResponse::ContactCheck { requester: request.reply_to.id, sender: request.sender.clone(), metadata },
     );
+}
+
+/// Responds to a check whose recipient has no record. `is_known` is `None` if the load has failed.
+fn respond_without_record(ctx: &mut Router, request: &ContactCheckRequest, is_known: Option<bool>) {
+    match (is_known, request.reply_to.id) {
+        (None, _) => respond(ctx, request, ContactMetadata { unreadable: true, ..ContactMetadata::default() }),
+        (Some(false), CheckRequester::Channel(channel)) if !request.is_ban_check => {
+            ctx.respond(request.reply_to.shard, ShardResponse::UnknownRecipient { channel });
+        }
+        // The requester caches a result with `has_no_record`, and then accepts messages to that user.
+        (Some(is_known), _) => respond(ctx, request, ContactMetadata { has_no_record: is_known, ..<_>::default() }),
+    }
 }
 
 impl ContactChecks {
@@ -67,10 +80,14 @@ impl ContactChecks {
     }
 
     fn load(&mut self, ctx: &mut Ctx, request: Box<ContactCheckRequest>, generations: ListGenerations) {
+        let queries = generations.queries(ctx, &person_key(&request.recipient), slice::from_ref(&request.sender));
+        self.start_load(ctx, PendingCheck { request, generations: Some(generations) }, queries);
+    }
+
+    fn start_load(&mut self, ctx: &mut Ctx, check: PendingCheck, queries: Vec<Query>) {
         let load_id = self.next_load_id;
         self.next_load_id += 1;
-        let queries = generations.queries(ctx, &person_key(&request.recipient), slice::from_ref(&request.sender));
-        self.in_flight.insert(load_id, PendingCheck { request, generations });
+        self.in_flight.insert(load_id, check);
         ctx.load(ChannelLoad::ContactCheck { load_id }, queries);
     }
 
@@ -79,12 +96,19 @@ impl ContactChecks {
     /// `results` is `None` if the read failed. After a failed read or a corrupt row, the response has `unreadable` set.
     fn on_loaded(&mut self, ctx: &mut Router, load_id: u64, results: Option<Vec<QueryResult>>) {
         let Some(PendingCheck { request, generations }) = self.in_flight.remove(&load_id) else { return };
+        let Some(generations) = generations else {
+            return respond_without_record(ctx, &request, results.as_deref().and_then(known::decide));
+        };
         let Some(rows) = results.and_then(|results| generations.decode(1, results).ok()) else {
             return respond(ctx, &request, ContactMetadata { unreadable: true, ..ContactMetadata::default() });
         };
         // Most users have no record and therefore no lists.
         let Some(record) = rows.record else {
-            return respond(ctx, &request, ContactMetadata { has_no_record: true, ..ContactMetadata::default() });
+            if !known::has_directory(ctx) {
+                return respond_without_record(ctx, &request, Some(true));
+            }
+            let queries = known::queries(slot_of(&request.recipient, ctx.config.slots), &request.recipient);
+            return self.start_load(ctx, PendingCheck { request, generations: None }, queries);
         };
         let has_entries = record.lists.iter().any(|list| list.count > 0);
         let Some(entries) = rows.entries.first().copied().or((!has_entries).then(ListEntries::default)) else {

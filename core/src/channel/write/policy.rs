@@ -16,7 +16,7 @@ use crate::channel::{ChannelLoad, ChannelRun, Channels};
 use crate::ctx::Ctx;
 use crate::hook::intercept::is_intercepted;
 use crate::ids::channel::CMD_SUFFIX;
-use crate::ids::{ChannelKey, SlotId, kind};
+use crate::ids::{ChannelKey, SlotId, channel_type, kind};
 use crate::map::BTreeMap;
 use crate::pools::Handler;
 use crate::router::{EarlierSends, Router};
@@ -28,8 +28,40 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wukong_proto::{Actor, ReasonCode, Text};
 
+/// The state of the account to which a message is addressed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Account {
+    Active,
+    Banned,
+    /// The directory does not know the uid. No invalidation ends this state, so it is never cached.
+    Unknown,
+}
+
+/// The result of a contact check.
+#[derive(Clone, Copy, Debug)]
+struct Recipient {
+    contact: Contact,
+    account: Account,
+}
+
+impl Recipient {
+    const fn of(found: &ContactMetadata) -> Self {
+        Self { contact: found.contact(), account: if found.ban { Account::Banned } else { Account::Active } }
+    }
+
+    /// Returns the reason why the account gets no message from a user in the channel `key`, if there is one.
+    fn refusal(self, ctx: &Ctx, key: &ChannelKey) -> Option<ReasonCode> {
+        match self.account {
+            Account::Active => None,
+            _ if key.kind != channel_type::PERSON => None,
+            Account::Banned => ctx.config.access.strict.then_some(ReasonCode::BAN),
+            Account::Unknown => Some(ReasonCode::CHANNEL_NOT_EXIST),
+        }
+    }
+}
+
 /// The result of a contact check, and the value of [`Router::contact_version`] for which it holds.
-type CachedContact = (Contact, u32);
+type CachedContact = (Recipient, u32);
 
 /// The cached data about one sender. `None` means that the data is not loaded.
 #[derive(Clone, Copy, Debug, Default)]
@@ -88,7 +120,7 @@ pub(in crate::channel) struct PolicyCache {
     loading: Option<Box<PendingLoad>>,
     stale_rows: Option<Box<StaleRows>>,
     /// The result of the latest contact check, and the undecided SENDs that it serves even if it is stale.
-    last_check: Option<Box<(Contact, EarlierSends)>>,
+    last_check: Option<Box<(Recipient, EarlierSends)>>,
 }
 
 impl PolicyCache {
@@ -142,9 +174,9 @@ impl PolicyCache {
     }
 
     /// Returns the lookup of the sender in the lists of `recipient`, unless they may have changed before `event`.
-    fn contact(&self, ctx: &Router, key: &ChannelKey, event: &SendEvent, recipient: &str) -> Option<Contact> {
+    fn contact(&self, ctx: &Router, key: &ChannelKey, event: &SendEvent, recipient: &str) -> Option<Recipient> {
         if ctx.is_system_uid(recipient) {
-            return Some(Contact::SystemAccount);
+            return Some(Recipient { contact: Contact::SystemAccount, account: Account::Active });
         }
         self.current_contact(ctx, key, &event.from_uid, recipient).or_else(|| {
             let (contact, sends) = self.last_check.as_deref()?;
@@ -152,14 +184,14 @@ impl PolicyCache {
         })
     }
 
-    fn current_contact(&self, ctx: &Router, key: &ChannelKey, sender: &Text, recipient: &str) -> Option<Contact> {
+    fn current_contact(&self, ctx: &Router, key: &ChannelKey, sender: &Text, recipient: &str) -> Option<Recipient> {
         let cached =
             party(key, sender, recipient).map_or_else(|| self.senders.get(sender)?.contact, |at| self.contacts[at]);
         cached.filter(|(_, version)| *version == ctx.contact_version(recipient)).map(|(contact, _)| contact)
     }
 
     fn set_contact(&mut self, ctx: &Ctx, key: &ChannelKey, sender: &Text, recipient: &str, found: ContactMetadata) {
-        let contact = Some((found.contact(), found.cache_version));
+        let contact = Some((Recipient::of(&found), found.cache_version));
         if let Some(party) = party(key, sender, recipient) {
             self.contacts[party] = contact;
         } else {
@@ -191,7 +223,8 @@ impl PolicyCache {
         let call = ctx.start_handler(Handler::ChannelAuthorize);
         let is_system = event.system || ctx.is_system_uid(sender);
         let recipient = if is_system { None } else { kind::counterpart(key, sender) };
-        let contact = recipient.and_then(|recipient| self.contact(ctx, key, event, recipient));
+        let checked = recipient.and_then(|recipient| self.contact(ctx, key, event, recipient));
+        let contact = checked.map(|checked| checked.contact);
         let input = AccessInput {
             record: self.record(),
             entries: self.senders.get(sender).and_then(|sender| sender.entries),
@@ -203,6 +236,8 @@ impl PolicyCache {
         } else {
             self.authorize_sender(event, &input)
         };
+        let refusal = checked.and_then(|checked| checked.refusal(ctx, key));
+        let result = result.and_then(|floor| refusal.map_or(Ok(floor), |reason| Err(AccessError::Rejected(reason))));
         ctx.finish_handler(call);
         // Check the leases even if data is missing, so that the lease renewal and the request for the data run in
         // parallel.
@@ -366,7 +401,7 @@ impl PolicyCache {
         if let Some(recipient) = kind::counterpart(key, sender).filter(|_| !contact.retry_later) {
             self.set_contact(ctx, key, sender, recipient, contact);
             ctx.cache_contact(recipient, contact);
-            self.last_check = load.map(|load| Box::new((contact.contact(), load.earlier)));
+            self.last_check = load.map(|load| Box::new((Recipient::of(&contact), load.earlier)));
         }
         Ok(())
     }
@@ -408,6 +443,16 @@ impl Channels {
             return ctx.wait_for_lease(ChannelRun::Ready { index });
         }
         self.resume_admission(ctx, index, result);
+    }
+
+    /// Resumes admission after a contact check has found no such user. The result holds only for the SENDs that had
+    /// arrived before the check.
+    pub fn on_unknown_recipient(&mut self, ctx: &mut Router, channel_ref: ChannelRef) {
+        let Some(channel) = self.get(channel_ref.index, channel_ref.activation) else { return };
+        let policy = &mut channel.write.policy;
+        let recipient = Recipient { contact: Contact::Unlisted, account: Account::Unknown };
+        policy.last_check = policy.loading.take().map(|load| Box::new((recipient, load.earlier)));
+        self.resume_admission(ctx, channel_ref.index, Ok(()));
     }
 
     /// Schedules the channel to continue admitting SENDs. If `result` is an error, first rejects the queued SENDs.

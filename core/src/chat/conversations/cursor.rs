@@ -8,6 +8,7 @@ use crate::api::{CursorMove, MarkRead, MarkReadAsUser, MoveCursor, ReadChannel, 
 use crate::call::step::Pending;
 use crate::call::{CallEnv, Execute, StepResult, invalid_channel, resolve_channel, respond};
 use crate::chat::receipts::{on_cursor_moved, record_receipt, records_receipts};
+use crate::chat::users::privacy::hides_receipts;
 use crate::error::{ErrorCode, Refusal};
 use crate::ids::{ChannelKey, access, channel};
 use crate::shard_msg::{ReadKind, ReadResponse};
@@ -85,8 +86,15 @@ impl CursorCall {
     /// highest seq that [`CursorMove::Clear`] marks as read.
     fn move_cursor(self, env: &mut CallEnv<'_>, to: CursorMove, seq_max: u64) -> StepResult {
         if to == CursorMove::Clear && records_receipts(env, &self.channel) {
-            return self.read_with_receipt(env, seq_max);
+            return hides_receipts(env, &self.uid.clone(), move |env, is_hidden| {
+                if is_hidden { self.move_silently(env, to, seq_max) } else { self.read_with_receipt(env, seq_max) }
+            });
         }
+        self.move_silently(env, to, seq_max)
+    }
+
+    /// Like [`Self::move_cursor`], without a receipt.
+    fn move_silently(self, env: &mut CallEnv<'_>, to: CursorMove, seq_max: u64) -> StepResult {
         let kind = if let CursorMove::Unread(count) = to { ReadKind::Unread { count } } else { ReadKind::END };
         read_conversation(env, &self.uid, &self.channel, kind)?.then(move |env, response| {
             let last_seq = (!response.is_outsider()).then_some(response.last);

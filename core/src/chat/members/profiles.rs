@@ -1,12 +1,16 @@
 //! API calls that change the profile of a user, and read that of a user or a group (http-api 6.12).
 
 use super::groups::{accepts_messages, require_member, require_no_send_ban};
-use crate::api::{ProfileView, ReadProfile, SetUserProfile};
+use crate::api::{Profile, ProfileView, ReadProfile, SetUserProfile};
 use crate::call::{CallEnv, Execute, StepResult, respond, wait};
+use crate::chat::users::directory::profile_command;
+use crate::chat::users::privacy;
+use crate::chat::users::profile_hints::ProfileHints;
 use crate::error::ErrorCode;
+use crate::ids::channel::person_key;
 use crate::ids::{ChannelKey, channel_type, kind};
-use crate::tables::{Command, table};
-use alloc::boxed::Box;
+use crate::tables::table;
+use wukong_proto::Text;
 
 impl Execute for SetUserProfile {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
@@ -19,11 +23,22 @@ impl Execute for SetUserProfile {
             let fields = [(&new.name, old.name), (&new.avatar, old.avatar), (&new.extra, old.extra)];
             let adds_text = fields.iter().any(|(new, old)| new.iter().any(|new| !new.is_empty() && new != old));
             let checks_ban = adds_text && !self.by_backend;
-            let command = Command::Profile(Box::new(self));
-            let store = move |env: &mut CallEnv<'_>, ()| env.propose(slot, command)?.then_respond(());
+            let is_visible_change = fields[..2].iter().any(|(new, old)| new.iter().any(|new| new != old));
+            let store = move |env: &mut CallEnv<'_>, ()| store_profile(env, self, is_visible_change);
             if checks_ban { require_no_send_ban(env, &uid, store) } else { store(env, ()) }
         })
     }
+}
+
+/// `is_visible_change` is `true` if the request changes the name or the avatar.
+fn store_profile(env: &mut CallEnv<'_>, request: SetUserProfile, is_visible_change: bool) -> StepResult {
+    let uid = request.uid.clone();
+    env.propose(env.slot_of(&uid), profile_command(env, request))?.then(move |env, _| {
+        if is_visible_change {
+            ProfileHints::send(env, &uid);
+        }
+        respond(())
+    })
 }
 
 impl Execute for ReadProfile {
@@ -32,26 +47,41 @@ impl Execute for ReadProfile {
         if channel.kind != channel_type::PERSON {
             return require_member(env, viewer, channel.clone(), move |env, ()| read_group_profile(env, &channel));
         }
-        let Some(viewer) = viewer.uid() else { return read_user_profile(env, &channel.id, true) };
-        if *viewer == channel.id || env.ctx.is_system_uid(&channel.id) {
-            return read_user_profile(env, &channel.id, true);
+        let uid = channel.id;
+        let Some(viewer) = viewer.uid().filter(|viewer| **viewer != uid && !env.ctx.is_system_uid(&uid)).cloned()
+        else {
+            let slot = env.led_slot_of(&uid)?;
+            let row = env.load(table::user_profile::get(slot, &uid));
+            return row.while_leading(slot).then(|_, row| respond_with_user(row, true));
+        };
+        if kind::is_visitor(&viewer) {
+            return read_other_user(env, uid, None);
         }
-        if kind::is_visitor(viewer) {
-            return read_user_profile(env, &channel.id, false);
-        }
-        env.check_contact(&channel.id, viewer, false);
+        env.check_contact(&uid, &viewer, false);
         wait::CONTACT.then(move |env, (_, found)| {
             let shows_status = accepts_messages(env, found)?;
-            read_user_profile(env, &channel.id, shows_status)
+            read_other_user(env, uid, shows_status.then_some(viewer))
         })
     }
 }
 
-fn read_user_profile(env: &mut CallEnv<'_>, uid: &str, is_reachable: bool) -> StepResult {
-    let slot = env.led_slot_of(uid)?;
-    env.load(table::user_profile::get(slot, uid))
-        .while_leading(slot)
-        .then(move |_, row| respond(ProfileView { profile: row.unwrap_or_default(), record: None, is_reachable }))
+/// Reads a user's profile for another user. `viewer` is that user, or `None` if that user may not write to `uid`.
+fn read_other_user(env: &mut CallEnv<'_>, uid: Text, viewer: Option<Text>) -> StepResult {
+    let slot = env.led_slot_of(&uid)?;
+    let rules = (table::record::get(slot, &person_key(&uid)), table::privacy::get(slot, &uid));
+    let rows = env.load((table::user_profile::get(slot, &uid), rules));
+    rows.while_leading(slot).then(move |env, (profile, (record, settings))| {
+        if record.is_some_and(|record| record.flags.ban) {
+            return respond_with_user(None, false);
+        }
+        let Some(viewer) = viewer else { return respond_with_user(profile, false) };
+        let settings = settings.unwrap_or_default();
+        privacy::shows_status(env, uid, settings, &viewer, move |_, is_shown| respond_with_user(profile, is_shown))
+    })
+}
+
+fn respond_with_user(profile: Option<Profile>, shows_status: bool) -> StepResult {
+    respond(ProfileView { profile: profile.unwrap_or_default(), record: None, is_reachable: shows_status })
 }
 
 fn read_group_profile(env: &mut CallEnv<'_>, channel: &ChannelKey) -> StepResult {

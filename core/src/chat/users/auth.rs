@@ -1,5 +1,6 @@
 //! Authenticates a request of the client API, and renews a session (semantics 3.9).
 
+use super::directory::finish_login;
 use crate::api::auth::{Authenticate, Credential, RenewSession, RenewalResult};
 use crate::call::rows::RawGet;
 use crate::call::{CORRUPT, CallEnv, Execute, StepResult, respond, wait};
@@ -10,7 +11,7 @@ use crate::slot::SlotWaiter;
 use crate::store::keys;
 use crate::store::rows::{CorruptRow, Device, RowFormat};
 use crate::tables::table;
-use crate::user::{jwt, token_matches, visitors};
+use crate::user::{jwt, known, token_matches, visitors};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_proto::Text;
@@ -28,7 +29,11 @@ impl Execute for Authenticate {
         let rows = (RawGet(credential_key), table::record::get(slot, &person_key(&self.uid)));
         let must_reserve = matches!(self.credential, Credential::Jwt(_)) && kind::is_visitor(&self.uid);
         let reservation = must_reserve.then(|| RawGet(visitors::reservation_key(slot, &self.uid)));
-        env.load((rows, Vec::from_iter(reservation))).then(move |env, ((row, record), reservation)| {
+        let entry = known::login_key(env.ctx, slot, &self.uid).map(RawGet);
+        let loads_entry = entry.is_some();
+        let optional_rows = Vec::from_iter(reservation.into_iter().chain(entry));
+        env.load((rows, optional_rows)).then(move |env, ((row, record), mut reservation)| {
+            let is_first = loads_entry && reservation.pop() == Some(None);
             let error = credential_error(&self.credential, row.as_ref()).map_err(|_| CORRUPT)?;
             let is_banned = record.is_some_and(|record| record.flags.ban);
             // Only a caller with a valid credential learns of a ban.
@@ -39,7 +44,7 @@ impl Execute for Authenticate {
                 }
                 // The leader that made the reservation may have failed before its kick.
                 (None, [Some(_)]) => kick_anonymous(env, self.uid),
-                (error, _) => respond(error),
+                (error, _) => finish_login(env, &self.uid, error, is_first),
             }
         })
     }

@@ -6,6 +6,11 @@
 
 mod auth;
 pub(crate) mod contacts;
+pub(crate) mod directory;
+pub(crate) mod index_pass;
+pub(crate) mod privacy;
+pub(crate) mod profile_hints;
+mod terms;
 
 use crate::api::{CloseConn, OnlineDevice, OnlineStatus, QuitDevices, SetToken};
 use crate::call::{CallEnv, Execute, StepResult, respond, wait};

@@ -296,7 +296,8 @@ impl Command {
     /// Applies the command at log index `index`. `rows` holds the current values of [`Self::read_keys`].
     ///
     /// Every key that the command writes is one of the read keys, except for new keys that contain `index`, new
-    /// [`ObsoleteList`] rows, the entries of change feeds, and the single entries of the notification queue.
+    /// [`ObsoleteList`] rows, the entries of change feeds, the terms of the directory, and the single entries of the
+    /// notification queue.
     ///
     /// If the command needs the contents of a row that cannot be decoded, the outcome is [`Outcome::Corrupt`] and
     /// nothing is written.

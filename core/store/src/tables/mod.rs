@@ -141,6 +141,8 @@ commands! {
     AddReport(Box<reports::AddReport>),
     /// Removes a resolved report.
     RemoveReport(reports::RemoveReport),
+    /// Changes a user's profile or privacy settings together with the directory.
+    Directory(users::directory::DirectoryCommand),
 }
 
 const CREATED_ONCE: &str = "a fixed participant gets the row only with the channel's first message";
@@ -442,6 +444,16 @@ tables! {
             .loss("Users may be visible again in the directory, and with their online status and receipts");
         /// The consent that each user has given to other users. `other` is the hash of a uid.
         CONTACT = 0x8a, "contacts", contact(uid: Uid, other: Md5) -> users::contacts::ContactRow, owner: User;
+        /// The users who have logged in or have a name, each with the terms of that name.
+        DIRECTORY_ENTRY = 0x90, "directory entries",
+            directory_entry(uid: UidTail) -> users::directory::DirectoryEntry, owner: User
+            .loss("Users may be unknown until they log in again");
+        /// The index of the directory. `name` is a term, a zero byte and a uid.
+        DIRECTORY_TERM = 0x91, "directory terms", directory_term(name: Tail) -> users::directory::TermRow, owner: User
+            .removed_by("every command that changes or erases the user's directory entry")
+            .loss("The directory may omit users until they set their names again");
+        /// The progress of the pass that adds older profiles to the directory.
+        INDEX_PROGRESS = 0x92, "directory passes", index_progress() -> users::directory::IndexProgress, owner: System;
         /// The open reports, each in the slot of its reporter. `index` is that of the command that has stored it.
         REPORT = 0x9c, "reports", report(created_ms: U64, index: U64) -> Report, owner: Report
             .names(reports::add_names)

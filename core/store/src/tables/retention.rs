@@ -3,6 +3,7 @@
 use super::attributes::{decode, unlist};
 use super::command::{AppliedChange, ApplyResult, ReadRows, SlotCommand};
 use super::reactions;
+use super::users::directory::erase_terms;
 use crate::keys::{self, table};
 use crate::limits;
 use crate::retention::{Deletions, RetentionRule, SeqSet};
@@ -89,6 +90,7 @@ impl SlotCommand for RetentionCommand {
                 let mut written = reactions::uncount((slot, index), &keys, rows);
                 written.extend(keys.iter().zip(rows).take(erased.len()).filter_map(erase));
                 written.extend(unlist(&keys, rows));
+                written.extend(erase_terms(slot, &keys, rows));
                 Ok(ApplyResult::done(written.into_iter().collect()))
             }
             Self::MarkErased { channel, generation, seqs } => {

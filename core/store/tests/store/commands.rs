@@ -38,6 +38,7 @@ proptest! {
             for (key, row) in applied.written {
                 prop_assert!(written_keys.insert(key.clone()), "{:?} writes {:?} twice", command, key);
                 let is_new = matches!(key[2], table::OBSOLETE_LIST | table::LOG_CHANGE | table::USER_CHANGE)
+                    || key[2] == table::DIRECTORY_TERM
                     || (key[2] == table::NOTIFICATION_QUEUE && matches!(command, Command::NotificationBatch(_)))
                     || matches!(&command, Command::HookBatches(add) if add.ranges.iter().all(|r| !r.may_be_duplicate))
                     || key.windows(8).any(|part| part == index.to_be_bytes());

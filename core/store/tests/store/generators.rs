@@ -48,7 +48,9 @@ use wukong_store::tables::retention::{RetentionCommand, SweepRows};
 use wukong_store::tables::settings::ChangeSettings;
 use wukong_store::tables::singletons::UpdatePresenceWatermarks;
 use wukong_store::tables::users::UserCommand;
+use wukong_store::tables::users::directory::{DirectoryCommand, IndexProgress, NameTerms};
 use wukong_store::tables::users::logouts::{Logout, RecordLogout};
+use wukong_store::tables::users::privacy::{OnlineVisibility, PrivacyPatch};
 use wukong_store::topology::{SlotTarget, Topology};
 use wukong_store::updates::EditId;
 
@@ -270,7 +272,23 @@ fn group_commands(p: &Parts, edit: &ListEdit) -> Vec<Command> {
         }))
     });
     let own = Command::Profile(Box::new(SetUserProfile { uid: p.uid.clone(), patch: profile, by_backend: false }));
-    commands.into_iter().chain([own]).collect()
+    commands.into_iter().chain([own]).chain(directory_commands(p)).collect()
+}
+
+fn directory_commands(p: &Parts) -> [Command; 4] {
+    let uid = || p.uid.clone();
+    let terms = vec![p.text.clone(), uid(), uid()];
+    let name = ProfilePatch { name: p.flags[0].then(|| p.text.clone()), ..ProfilePatch::default() };
+    let online = p.flags[1].then_some(OnlineVisibility::Hidden);
+    let privacy = PrivacyPatch { is_unlisted: Some(p.flags[0]), online, ..PrivacyPatch::default() };
+    let names = vec![NameTerms { uid: uid(), name: p.text.clone(), terms: terms.clone() }];
+    let commands = [
+        DirectoryCommand::SetProfile { uid: uid(), patch: name, terms },
+        DirectoryCommand::SetPrivacy { uid: uid(), patch: privacy },
+        DirectoryCommand::RecordLogin { uid: uid() },
+        DirectoryCommand::IndexProfiles { names, progress: IndexProgress { after: uid(), is_complete: p.flags[1] } },
+    ];
+    commands.map(Command::Directory)
 }
 
 fn user_commands(p: &Parts) -> Vec<Command> {

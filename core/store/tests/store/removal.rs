@@ -8,10 +8,12 @@ use wukong_store::lists::{ListKind, MembershipChange};
 use wukong_store::retention::{Deletions, RetentionRule};
 use wukong_store::tables::channel::ChannelCommand;
 use wukong_store::tables::hooks::{HookChange, HookCommand};
+use wukong_store::tables::members::profiles::ProfilePatch;
 use wukong_store::tables::members::{ListCommand, ListEdit, ListOp};
 use wukong_store::tables::messages::updates::{DeleteCommand, UpdateCommand};
 use wukong_store::tables::owners::Erasure;
 use wukong_store::tables::retention::RetentionCommand;
+use wukong_store::tables::users::directory::DirectoryCommand;
 use wukong_store::tables::{Command, TABLES};
 
 const SLOT: SlotId = SlotId(3);
@@ -59,6 +61,12 @@ fn add_and_remove(id: u8) -> [Command; 2] {
             let (reported_ids, queued_ids, senders) = Default::default();
             let delete = DeleteCommand { generation: 1, deletions, reported_ids, queued_ids, senders };
             [Command::Update(Box::new(recall)), Command::Delete(Box::new(delete))]
+        }
+        table::DIRECTORY_TERM => {
+            let patch = ProfilePatch { name: Some("Ann".into()), ..ProfilePatch::default() };
+            let set = DirectoryCommand::SetProfile { uid: "u".into(), patch, terms: vec!["ann".into()] };
+            let keys = vec![table::directory_entry::key(SLOT, "u").slice(2..)];
+            [Command::Directory(set), Command::Retention(RetentionCommand::EraseRows { keys })]
         }
         _ => panic!("add the commands of the table {id:#x}"),
     }

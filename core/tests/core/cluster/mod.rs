@@ -13,6 +13,7 @@ mod clocks;
 mod commit_effects;
 mod controller;
 mod conversation_sync;
+mod directory;
 mod drain;
 mod erasure;
 mod failover;

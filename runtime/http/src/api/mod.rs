@@ -113,6 +113,8 @@ pub struct Api {
     allowed_reactions: Vec<String>,
     /// The optional features that the caller may use. The backend has all of them.
     client_features: Vec<client::ClientFeature>,
+    /// Limits the concurrent searches of the directory to [`DIRECTORY_SEARCHES_MAX`].
+    directory_searches: tokio::sync::Semaphore,
     body_budget: BodyBudget,
     response_budget: ResponseBudget,
     /// The OpenAPI document as JSON text. It is built on the first request for it.
@@ -133,6 +135,8 @@ pub struct Settings {
     pub peer_channel_id: bool,
     /// The value of the setting `access.strict`.
     pub strict_access: bool,
+    /// The value of the setting `directory.on`.
+    pub directory: bool,
     /// The settings of the `/bench/v1` routes. `None` disables these routes.
     pub bench: Option<BenchSettings>,
     /// A second token that is accepted in place of the manager token. `None` if it is not configured.
@@ -157,6 +161,9 @@ pub struct Settings {
     pub commit: &'static str,
 }
 
+/// Maximum number of concurrent searches of the directory. Each has a subcall in every slot, and a shard limits those.
+const DIRECTORY_SEARCHES_MAX: usize = 4;
+
 /// The default value of [`Settings::send_wait_timeout`] (http-api 4.1).
 pub const SEND_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -166,6 +173,7 @@ impl Default for Settings {
             command_sync: true,
             peer_channel_id: false,
             strict_access: false,
+            directory: false,
             bench: None,
             accepted_manager_token: None,
             status: SettingsStatus::default(),
@@ -263,6 +271,7 @@ impl Api {
             change_windows: client::ChangeWindows::default(),
             allowed_reactions: Vec::new(),
             client_features: client::ClientFeature::ALL.into(),
+            directory_searches: tokio::sync::Semaphore::new(DIRECTORY_SEARCHES_MAX),
             body_budget,
             response_budget: ResponseBudget::default(),
             openapi: OnceLock::new(),

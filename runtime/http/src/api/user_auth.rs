@@ -8,9 +8,9 @@ use axum::http::StatusCode;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use wukong_api::api::ReadChannel;
 use wukong_api::api::auth::{Authenticate, Credential, looks_like_jwt};
 use wukong_api::api::hooks::{HookCall, HookPayload, HookResult, TokenCheck};
+use wukong_api::api::{ReadChannel, RecordLogin};
 use wukong_api::error::{JwtError, LoginError, Refusal};
 use wukong_api::ids::{Receiver, channel};
 use wukong_api::limits::TOKEN_MAX;
@@ -135,6 +135,12 @@ impl Api {
             return self.check_credential(uid, Credential::Stored { token, device_flag }).await;
         }
         let _permit = self.user_auth.lookups.acquire().await?;
+        if self.settings.directory {
+            match call_shard(self, RecordLogin { uid: uid.clone().into() }).await {
+                Err(Refusal::FeatureLevelTooLow { .. }) => {}
+                result => return result.map_err(Failed)?.map_or(Ok(uid), |error| Err(Rejected(error))),
+            }
+        }
         let record = call_shard(self, ReadChannel { channel: channel::person_key(&uid) }).await.map_err(Failed)?;
         if record.is_some_and(|record| record.flags.ban) { Err(Rejected(LoginError::Banned)) } else { Ok(uid) }
     }

@@ -15,7 +15,7 @@ use serde::Deserialize;
 use source::Source;
 use std::collections::BTreeMap;
 use wukong_api::api::retention::{Deletion, Selection};
-use wukong_api::api::{ApiRequest, ChangeSettings, SendRequest, Validate};
+use wukong_api::api::{ApiRequest, ChangeSettings, GroupOp, SendRequest, Validate};
 use wukong_api::ids::channel::compose;
 use wukong_api::ids::{ChannelKey, SlotId, channel_type, kind, slot_of};
 use wukong_api::tables::members::groups::group_key;
@@ -30,6 +30,8 @@ pub const USERS: [&str; 6] = [
     "chat-eve",
     "chat-guest___vstr",
 ];
+/// A uid that only users name, and that therefore stays unknown to the directory.
+pub const MISTYPED_UID: &str = "chat-typo";
 /// The number of users with devices. Only the other workloads revoke logins, so these users keep theirs.
 pub const CONNECTED_USERS: usize = 3;
 /// The `request_id` of the `CreateGroup` with which the first user creates a group during the setup.
@@ -68,6 +70,10 @@ const WEIGHTS: &[(&str, u32)] = &[
     ("CountUnread", 6),
     ("ListConversations", 6),
     ("RegisterTarget", 6),
+    ("SetUserProfile", 10),
+    ("SearchDirectory", 10),
+    ("ChangePrivacy", 6),
+    ("ReadProfile", 6),
     ("Disband", 1),
 ];
 
@@ -156,6 +162,8 @@ pub struct Pools {
     slots: u16,
     /// Whether messages may expire. After a clock jump, the model would not know when they do.
     has_expiry: bool,
+    /// Whether the server has the directory.
+    has_directory: bool,
     /// Whether the server has its default page sizes. With tiny pages, a long list would dominate the run.
     has_long_lists: bool,
     /// The length up to which a valid text fits into the queues and the output buffers.
@@ -202,6 +210,7 @@ impl Pools {
             weights: if s.requests.kinds > 0 { few_kinds(&mut rng, s.requests.kinds) } else { many_kinds(&mut rng) },
             seed: s.seed,
             slots: s.node.slots,
+            has_directory: s.node.directory,
             has_expiry: s.faults.iter().all(|fault| fault.kind != FaultKind::ClockJump),
             has_long_lists: s.node.page_size.0.is_none(),
             text_max: if s.node.output_buffer == Size::Large && s.node.queue_divisor <= 1 { usize::MAX } else { 2_049 },
@@ -256,6 +265,9 @@ impl Pools {
             }
         }
         self.restrict(&mut request, subject, rng);
+        if self.has_directory && rng.chance(60) {
+            mistype(&mut request);
+        }
         // The core must not rely on the checks of the HTTP layer, so it also gets the requests that fail them.
         normalized(request.clone()).unwrap_or(request)
     }
@@ -298,5 +310,20 @@ impl Pools {
             ApiRequest::Send(r) if subject.message.id != 0 && rng.chance(50) => **r = subject.message.send.clone(),
             _ => {}
         }
+    }
+}
+
+/// Makes a user's direct message or addition to a group name [`MISTYPED_UID`].
+fn mistype(request: &mut ApiRequest) {
+    let is_user = |uid: &Text| USERS.contains(&uid.as_str());
+    match request {
+        ApiRequest::Send(r) if r.check && is_user(&r.from_uid) && r.channel_type == channel_type::PERSON => {
+            r.channel_id = MISTYPED_UID.into();
+        }
+        ApiRequest::CreateGroup(r) if is_user(&r.owner) => r.uids.push(MISTYPED_UID.into()),
+        ApiRequest::ChangeGroup(r) if r.op == GroupOp::Add && is_user(r.actor.login_uid()) => {
+            r.uids.push(MISTYPED_UID.into());
+        }
+        _ => {}
     }
 }

@@ -13,6 +13,8 @@ use wukong_proto::{Flags, Setting};
 
 const INVALID_NAMES: [&str; 5] = ["", "chat-a#b", "chat-a,b", "chat-x____cmd", "chat-\u{7}"];
 const WORDS: [&str; 4] = ["chat-alpha", "chat-beta", "chat-你好", ""];
+/// Parts of [`WORDS`], of which some start at a word or at a Chinese character.
+const QUERIES: [&str; 8] = ["chat", "CHAT A", "al", "beta", "好", "你好", "hat", ""];
 /// The requests in which a key of the person type names one user instead of a chat.
 const USER_RECORD_REQUESTS: [&str; 7] =
     ["SetChannel", "ReadChannel", "Disband", "ChangeList", "ReadList", "SetSendBan", "ReadProfile"];
@@ -156,6 +158,7 @@ impl Source<'_> {
             (_, "reported_uid") => any_user.into(),
             // The change then races the other requests of its burst.
             ("ChangeList", "Add" | "Remove") => self.pick(&[user, any_user]).into(),
+            ("CheckInviter", "inviter") => any_user.into(),
             (_, "uids" | "Add" | "Remove" | "Set" | "subscribers" | "mentioned" | "announcers") => any_user.into(),
             ("CheckFile" | "RemoveFile", "id") => self.any_file(|_, _| true).unwrap_or_else(|| "chat-file".into()),
             ("AppendEvent", "channel_id") => sent.channel_id.to_string(),
@@ -180,6 +183,7 @@ impl Source<'_> {
             }
             (_, "event_key") => self.mostly("", 200, &[any_user, any_user, "__finish__"]).into(),
             (_, "after" | "topic") => self.mostly("", 200, &[any_user]).into(),
+            (_, "query" | "prefix") => self.pick(&QUERIES).into(),
             (_, "emoji") => self.pick(&["👍", "👍", "❤️", "😂", ""]).into(),
             (_, "content_type") => self.mostly("image/png", 200, &["text/html", "png"]).into(),
             (_, "name" | "avatar") if self.rng.chance(50) => self.pick(&INVALID_NAMES).into(),

@@ -319,6 +319,8 @@ pub struct History {
     pub person_whitelist: bool,
     /// Whether the strict permission rules apply, without implicit channel types.
     pub strict: bool,
+    /// Whether the directory is enabled.
+    pub directory: bool,
     /// Whether the server-wide history visibility is `joined`.
     pub history_joined: bool,
     /// The calls that hook receivers and interceptors received.

@@ -209,6 +209,12 @@ impl Connection {
             Hint::MessageRead { .. } => {
                 oracle.could(window, |m| m.authorize_user(uid, key, Action::ReadReceipts).is_ok())
             }
+            Hint::ChannelUpdated if key.kind == wukong_api::ids::channel_type::PERSON => {
+                let peer = wukong_api::ids::channel::peer(&key.id, uid);
+                oracle.h.requests.calls.iter().take_while(|call| call.started <= at).any(
+                    |call| matches!(&call.request, ApiRequest::SetUserProfile(set) if Some(set.uid.as_str()) == peer),
+                )
+            }
             Hint::ChannelUpdated | Hint::MembersChanged => {
                 let removes = |call: &RequestCall| match &call.request {
                     ApiRequest::ChangeList(ChangeList { channel, change: ListChange::Remove(uids), .. }) => {

@@ -133,6 +133,10 @@ pub(super) struct Credentials {
     pub logouts: BTreeSet<Option<u8>>,
 }
 
+/// Whether the directory has recorded a login of a user, by uid.
+#[derive(Clone, Copy, Default, PartialEq)]
+pub(super) struct HasLoggedIn(pub bool);
+
 /// The daily usage of a user, by uid.
 #[derive(Clone, Default, PartialEq)]
 pub(super) struct Usage {

@@ -158,6 +158,8 @@ lines! {
         strict: bool = false,
         /// Whether the server-wide history visibility is `joined`. Such a scenario cannot have `groups` lines.
         history_joined: bool = false,
+        /// Whether the directory is enabled. Only the `requests` workload supports it.
+        directory: bool = false,
         /// Duration by which one shard starts later than the others, at every process start.
         shard_delay: line::Nanos = line::Nanos(0),
         /// Additional duration of each disk sync during the first second after a process starts.

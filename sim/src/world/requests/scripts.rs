@@ -10,8 +10,8 @@ use wukong_core::api::notifications::{ListMentions, NotificationTarget, Register
 use wukong_core::api::{
     ApiRequest, ApiResponse, ChangeGroup, ChangeList, ChannelLocator, CheckFile, ConversationChannels,
     ConversationSync, CountUnread, CreateGroup, GroupOp, ListChange, ListConversations, MessageSync, PinMessage,
-    ReadChannel, ReadList, ReadPins, ReadReactions, ReadReceipts, ReadUpdates, Role, SendRequest, SetChannel,
-    SyncConversationSettings, SyncReadState, UserChannels,
+    ReadChannel, ReadList, ReadPins, ReadReactions, ReadReceipts, ReadUpdates, RecordLogin, Role, SendRequest,
+    SetChannel, SyncConversationSettings, SyncReadState, UserChannels,
 };
 use wukong_core::ids::channel::person_key;
 use wukong_core::ids::{ChannelKey, channel_type, kind};
@@ -124,6 +124,9 @@ impl<M: SimStateMachine> World<M> {
     pub(super) fn plan_setup(&mut self) {
         let mut rng = Rng::fork(self.scenario.seed, "request setup", 0);
         let mut requests = Vec::new();
+        if self.scenario.node.directory && !self.has_upgrade() {
+            requests.extend(USERS[..5].iter().map(|uid| ApiRequest::from(RecordLogin { uid: (*uid).into() })));
+        }
         for uid in USERS.map(Text::from).iter().filter(|_| self.scenario.node.person_whitelist) {
             let flags = ChannelFlags { allow_stranger: true, ..ChannelFlags::default() };
             requests.push(SetChannel { channel: person_key(uid), flags }.into());

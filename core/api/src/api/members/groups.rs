@@ -84,11 +84,11 @@ impl Validate for ReadProfile {
 /// The response to [`ReadProfile`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProfileView {
-    /// The profile, which is empty if it was never set.
+    /// The profile. It is empty if it was never set, and if it is that of a banned user whom another user views.
     pub profile: Profile,
     /// The record of a group, in which `history` is always set. `None` for a user.
     pub record: Option<ChannelRecord>,
-    /// `false` for a user who accepts no messages from the viewer, and whose online status is therefore hidden.
+    /// `false` for a user whose online status is hidden from the viewer.
     pub is_reachable: bool,
 }
 

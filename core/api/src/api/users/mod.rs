@@ -1,6 +1,9 @@
 //! API requests about users: login tokens, connections and system accounts.
 
 pub mod auth;
+mod directory;
+
+pub use directory::*;
 
 use super::spec::{CheckResult, Validate, check_uid, invalid};
 use crate::limits;

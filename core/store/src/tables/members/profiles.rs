@@ -52,7 +52,7 @@ impl ProfilePatch {
         !url.contains(char::is_control) && first_segment.split_once(':').is_none_or(|(scheme, _)| is_http(scheme))
     }
 
-    pub(super) fn applied_to(&self, old: Profile) -> Profile {
+    pub(in crate::tables) fn applied_to(&self, old: Profile) -> Profile {
         let Self { name, avatar, extra } = self.clone();
         Profile {
             name: name.unwrap_or(old.name),
@@ -62,7 +62,7 @@ impl ProfilePatch {
     }
 }
 
-/// Changes a user's profile (type 140). This is also the API request.
+/// Changes a user's profile at feature level 1 (type 140). This is also the API request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetUserProfile {
     /// The user.

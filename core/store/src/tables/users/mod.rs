@@ -9,6 +9,7 @@
 //! the command messages of a channel.
 
 pub mod contacts;
+pub mod directory;
 pub mod logouts;
 pub mod privacy;
 pub mod revocations;

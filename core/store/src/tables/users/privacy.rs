@@ -1,6 +1,6 @@
-//! A user's choices of what other users may see and do (http-api 6.13).
+//! A user's choices of what other users may see and do (http-api 6.14).
 
-use crate::rows::codec::{enumeration, row};
+use crate::rows::codec::{enumeration, message, row};
 use serde::{Deserialize, Serialize};
 
 /// The users who see whether a user is online. Blocked users never do.
@@ -31,3 +31,29 @@ pub struct Privacy {
 }
 
 row!(Privacy { 1 is_unlisted, 2 requires_invitations, 3 online, 4 hides_receipts });
+
+/// New values for some fields of [`Privacy`]. `None` keeps the stored value.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PrivacyPatch {
+    /// The new [`Privacy::is_unlisted`].
+    pub is_unlisted: Option<bool>,
+    /// The new [`Privacy::requires_invitations`].
+    pub requires_invitations: Option<bool>,
+    /// The new [`Privacy::online`].
+    pub online: Option<OnlineVisibility>,
+    /// The new [`Privacy::hides_receipts`].
+    pub hides_receipts: Option<bool>,
+}
+
+message!(PrivacyPatch { 1 is_unlisted, 2 requires_invitations, 3 online, 4 hides_receipts });
+
+impl PrivacyPatch {
+    pub(super) fn applied_to(self, old: Privacy) -> Privacy {
+        Privacy {
+            is_unlisted: self.is_unlisted.unwrap_or(old.is_unlisted),
+            requires_invitations: self.requires_invitations.unwrap_or(old.requires_invitations),
+            online: self.online.unwrap_or(old.online),
+            hides_receipts: self.hides_receipts.unwrap_or(old.hides_receipts),
+        }
+    }
+}

@@ -118,6 +118,7 @@ fn select(with_search: bool, with_bench: bool) -> Vec<Route> {
         users::routes(),
         users::sessions::routes(),
         users::connections::routes(),
+        users::directory::routes(),
         inspect::routes(),
         retention::routes(),
         hooks::routes(),

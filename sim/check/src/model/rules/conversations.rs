@@ -105,7 +105,9 @@ fn mark_read(m: &Model<'_>, uid: &Text, key: &ChannelKey, seq: u64) {
         c.read_seq = c.read_seq.max(seq);
         c.marked_seq = 0;
     });
-    record_receipt(m, uid, key, seq);
+    if !m.privacy(uid).hides_receipts {
+        record_receipt(m, uid, key, seq);
+    }
 }
 
 fn record_receipt(m: &Model<'_>, uid: &Text, key: &ChannelKey, seq: u64) {

@@ -213,12 +213,7 @@ impl Rule for ReadProfile {
     fn apply(&self, m: &Model<'_>, reply: Reply<'_, Self>) -> Result {
         let Self { viewer, channel: key } = self;
         if key.kind == channel_type::PERSON {
-            let is_reachable = viewer.uid().is_none_or(|viewer| {
-                let is_public = *viewer == key.id || m.is_system_account(&key.id);
-                is_public || (!kind::is_visitor(viewer) && m.reach(viewer, &key.id, false).is_ok())
-            });
-            expect("is_reachable", reply.get()?.is_reachable, is_reachable)?;
-            return expect("the profile", &reply.get()?.profile, &m.user(&key.id).profile);
+            return m.expect_user_profile(viewer, &key.id, reply.get()?);
         }
         m.require_member(viewer, key)?;
         let group = m.get::<Channel>(key);

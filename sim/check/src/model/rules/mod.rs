@@ -8,6 +8,7 @@ mod admin;
 mod conversation_lists;
 pub(super) mod conversations;
 mod deletions;
+mod directory;
 mod files;
 mod groups;
 mod lists;

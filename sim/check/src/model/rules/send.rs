@@ -78,6 +78,7 @@ fn submit(m: &Model<'_>, send: &SendRequest, key: &ChannelKey, result: Option<&S
     let from_uid = sender(send);
     let actor = if send.check { Actor::from_login_uid(from_uid.clone()) } else { Actor::Backend };
     m.authorize_author(&actor, key, Action::Send)?;
+    actor.uid().map_or(Ok(()), |sender| m.check_recipient(sender, key))?;
     let is_intercepted = send.check && m.h.requests.intercepted_types.contains(&key.kind);
     let intercept =
         || require(!is_intercepted || !is_spam(&send.payload) || m.is_system_account(&from_uid), SPAM_REASON);

@@ -58,7 +58,7 @@ impl Rule for Authenticate {
             }
         };
         // Only a caller with a valid credential learns of a ban.
-        expect("the error", *reply.get()?, error.or(m.user(&self.uid).flags.ban.then_some(LoginError::Banned)))
+        m.log_in(&self.uid, error, &reply)
     }
 }
 

@@ -17,6 +17,7 @@ pub(super) const DRAWS: &[Draw] = &[
     ("pages", 400, 300, settings::small_pages),
     ("slow loads", 700, 500, |g| g.s.time.slow_loads = g.pick(&[50, 200, 400])),
     ("strict", 400, 400, |g| g.s.node.strict = true),
+    ("directory", 500, 500, |g| g.s.node.directory = true),
     ("faults", 400, 700, short_faults),
     ("injection", 500, 500, injection),
 ];

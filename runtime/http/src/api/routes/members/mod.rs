@@ -6,6 +6,7 @@ pub(super) mod groups;
 pub(super) mod lookups;
 pub(super) mod profiles;
 pub(super) mod send_ban;
+mod skeleton;
 
 use super::prelude::*;
 use wukong_api::api::ListChange::{self, Add, Remove, Set};

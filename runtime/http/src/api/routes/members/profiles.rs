@@ -1,5 +1,6 @@
 //! Routes for profiles, blocking and the online query (http-api 6.12).
 
+use super::skeleton::skeleton;
 use super::{history_name, parse_history};
 use crate::api::client::{ClientFeature, ProfileClaims};
 use crate::api::route::TokenData;
@@ -61,7 +62,7 @@ async fn read_views(api: &Api, viewer: &Actor, keys: &[ChannelKey]) -> Result<Ve
     Ok(views.await?.into_iter().flatten().collect())
 }
 
-/// Returns the users in `views` who are connected and whom the viewer may reach.
+/// Returns the users in `views` who are connected and who show that to the viewer.
 async fn online_users(api: &Api, views: &[(ChannelKey, ProfileView)]) -> Result<BTreeSet<Text>, Refusal> {
     let uids: Vec<Text> = views
         .iter()
@@ -86,6 +87,21 @@ fn group_info(record: &ChannelRecord, viewer: &Actor) -> GroupInfo {
     }
 }
 
+/// Converts the texts of a profile, which are the same for every reader.
+pub(in crate::api::routes) fn to_profile(channel: &ChannelKey, profile: &wukong_api::api::Profile) -> Profile {
+    Profile {
+        channel_id: channel.id.to_string(),
+        channel_type: channel.kind,
+        name: profile.name.to_string(),
+        skeleton: skeleton(if profile.name.is_empty() { &channel.id } else { &profile.name }),
+        avatar: profile.avatar.to_string(),
+        extra: profile.extra.to_string(),
+        online: None,
+        settings: None,
+        group: None,
+    }
+}
+
 /// Returns the profiles of those `channels` that `viewer` may read.
 pub(super) async fn profiles_of(api: &Api, viewer: &Actor, channels: &[ChannelKey]) -> Result<Vec<Profile>, HttpError> {
     let views = read_views(api, viewer, channels).await?;
@@ -97,14 +113,10 @@ pub(super) async fn profiles_of(api: &Api, viewer: &Actor, channels: &[ChannelKe
     };
     let mut settings = settings.into_iter();
     let profiles = views.into_iter().map(|(channel, ProfileView { profile, record, .. })| Profile {
-        channel_id: channel.id.to_string(),
-        channel_type: channel.kind,
-        name: profile.name.to_string(),
-        avatar: profile.avatar.to_string(),
-        extra: profile.extra.to_string(),
         online: (shows_online && record.is_none()).then(|| online.contains(&channel.id)),
         settings: settings.next().flatten(),
         group: record.map(|record| group_info(&record, viewer)),
+        ..to_profile(&channel, &profile)
     });
     Ok(profiles.collect())
 }

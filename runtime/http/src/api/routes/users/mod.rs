@@ -4,6 +4,7 @@
 //! (semantics 9.8). The routes use upstream's name, "system uid".
 
 pub(super) mod connections;
+pub(super) mod directory;
 pub(super) mod sessions;
 
 use super::prelude::*;
