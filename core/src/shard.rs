@@ -43,6 +43,7 @@ use crate::call::{CallEnv, CallInput, Calls, OutboundBatches};
 use crate::channel::Channels;
 use crate::channel::dirty;
 use crate::chat::ChatState;
+use crate::chat::members::notices::Notices;
 use crate::cluster::bulk_sync::BulkSync;
 use crate::cluster::clock_monitor::ClockMonitor;
 use crate::cluster::controller::Controller;
@@ -452,7 +453,8 @@ impl Shard {
             + slots.restored.len()
             + slots.restored_followers.len()
             + slots.leadership_won.len();
-        if slot_changes + slots.outcomes.len() + self.outbox.finished_calls.len() > 0 || slots.has_replica_events() {
+        let finished_calls = self.outbox.finished_calls.len() + self.chat.notices.finished_calls.len();
+        if slot_changes + slots.outcomes.len() + finished_calls > 0 || slots.has_replica_events() {
             self.dispatch_slot_events();
         }
     }
@@ -463,6 +465,7 @@ impl Shard {
             self.channels.on_slot_lost(&mut self.ctx, &mut self.slots, slot);
             self.channels.return_waiting_sends(&mut self.ctx, &self.slots);
             self.outbox.on_leadership_lost(slot);
+            self.chat.notices.on_leadership_lost(&self.ctx, slot);
             self.users.on_leadership_lost(&self.ctx, &mut self.slots, slot);
             self.feeds.on_leadership_lost(&mut self.ctx, slot);
             self.list_sweeper.on_leadership_lost(slot);
@@ -506,6 +509,7 @@ impl Shard {
             self.feeds.on_leadership_won(&mut self.ctx, &self.slots, &self.users, slot);
             ListSweeper::on_leadership_won(&mut self.ctx, slot);
             self.chat.index_pass.on_leadership_won(&mut self.ctx, slot);
+            Notices::on_leadership_won(&mut self.ctx, slot);
             self.bulk_sync.on_leadership_won(&mut self.ctx, &self.slots, slot);
         }
         while let Some((waiter, outcome)) = self.slots.outcomes.pop_front() {
@@ -555,6 +559,7 @@ impl Shard {
                 }
             }
         }
+        self.outbox.finished_calls.append(&mut self.chat.notices.finished_calls);
         for call in core::mem::take(&mut self.outbox.finished_calls) {
             self.resume_call(call, CallInput::Outbox);
         }
@@ -601,7 +606,10 @@ impl Shard {
         // ready need no broadcast, because other shards invalidate their caches when the leader announces its epoch.
         let should_broadcast = slots.authority_epoch(slot).is_some();
         match change {
-            AppliedChange::Channel { channel, record, delta, outbox_entry, obsolete_lists, hook_tasks } => {
+            AppliedChange::Channel { channel, record, delta, outbox_entry, obsolete_lists, hook_tasks, has_notice } => {
+                if has_notice && slots.leads(slot) {
+                    self.chat.notices.add(ctx, &channel);
+                }
                 channels.on_member_delta(ctx, &channel, &record, &delta);
                 channels.on_record_changed(&channel, &record);
                 channels.reauthorize_subscribers(ctx, &channel, &record);

@@ -148,6 +148,8 @@ pub enum Hint {
         /// The seq of the message.
         message_seq: u64,
     },
+    /// The recipient has a new invitation to the group, or no longer has one.
+    InvitationsChanged,
 }
 
 impl Hint {
@@ -162,7 +164,7 @@ impl Hint {
             | Self::UnreadChanged { .. }
             | Self::ConversationDeleted => HintTopic::ReadReceipts,
             Self::ConversationSettingsChanged => HintTopic::ConversationSettings,
-            Self::ChannelUpdated | Self::MembersChanged => HintTopic::Groups,
+            Self::ChannelUpdated | Self::MembersChanged | Self::InvitationsChanged => HintTopic::Groups,
             Self::PinsChanged { .. } => HintTopic::Pins,
         }
     }
@@ -177,6 +179,7 @@ impl Hint {
             | Self::UnreadChanged { .. }
             | Self::ChannelUpdated
             | Self::MembersChanged
+            | Self::InvitationsChanged
             | Self::ConversationDeleted => 0,
             Self::MessageUpdated { message_seq, .. }
             | Self::ReactionsChanged { message_seq }
@@ -203,6 +206,7 @@ impl Hint {
             Self::MembersChanged => "memberUpdate",
             Self::ConversationRead { .. }
             | Self::ConversationSettingsChanged
+            | Self::InvitationsChanged
             | Self::ReactionsChanged { .. }
             | Self::PinsChanged { .. } => return None,
         };
@@ -255,6 +259,7 @@ impl Hint {
                 }
                 Self::ConversationDeleted => kind = "conversation_deleted",
                 Self::ChannelUpdated => kind = "channel_updated",
+                Self::InvitationsChanged => kind = "invitations_changed",
                 Self::MembersChanged => {
                     kind = "members_changed";
                     // Android apps read the group from this field.
@@ -314,6 +319,7 @@ impl Hint {
             "conversation_deleted" => Self::ConversationDeleted,
             "channel_updated" => Self::ChannelUpdated,
             "members_changed" => Self::MembersChanged,
+            "invitations_changed" => Self::InvitationsChanged,
             "conversation_settings_changed" => Self::ConversationSettingsChanged,
             "reactions_changed" => Self::ReactionsChanged { message_seq: seq.number().ok()? },
             "pins_changed" => Self::PinsChanged { message_seq: seq.number().ok()? },

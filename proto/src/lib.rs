@@ -31,6 +31,7 @@ pub mod hints;
 pub mod jsonrpc;
 pub mod mark_read;
 pub mod mentions;
+pub mod notices;
 pub mod peer;
 pub mod text;
 

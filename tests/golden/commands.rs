@@ -19,7 +19,9 @@ use wukong_api::tables::conversations::{ChangeConversation, ConversationOp};
 use wukong_api::tables::hook_batches::{AddHookBatches, BatchId, BatchedTaskId, NewRange};
 use wukong_api::tables::hooks::{HookChange, HookCommand, StreamHookParams};
 use wukong_api::tables::levels::LevelCommand;
+use wukong_api::tables::members::group_users::AdmissionParams;
 use wukong_api::tables::members::groups::GroupCommand;
+use wukong_api::tables::members::notices::CompleteNotices;
 use wukong_api::tables::members::send_ban::SendBanCommand;
 use wukong_api::tables::members::{ListCommand, ListEdit, ListOp};
 use wukong_api::tables::messages::events::{AppendEvent, EventCommand, EventTarget, LaneChange, LaneContent};
@@ -33,6 +35,7 @@ use wukong_api::tables::reports::{AddReport, RemoveReport};
 use wukong_api::tables::retention::{RetentionCommand, SweepRows};
 use wukong_api::tables::singletons::UpdatePresenceWatermarks;
 use wukong_api::tables::users::UserCommand;
+use wukong_api::tables::users::contacts::{ConsentCommand, GroupReservation, ListedInvitation};
 use wukong_api::tables::users::directory::{DirectoryCommand, IndexProgress, NameTerms};
 use wukong_api::tables::users::logouts::{Logout, RecordLogout};
 
@@ -110,6 +113,15 @@ fn command(s: &Sampler<'_>) -> Command {
                 progress: build!(s, IndexProgress { after, is_complete }),
             },
         }) },
+        Notices { 0: build!(s, CompleteNotices { channel, indexes }) },
+        Consent { 0: variants!(s, ConsentCommand {
+            Accept { uid, inviter },
+            Reserve { uid, inviter, group: build!(s, GroupReservation { channel, version, at_ms }), previous },
+            List {
+                uid, obsolete: vec![build!(s, ListedInvitation { channel, inviter, at_ms })],
+                new: Some(build!(s, ListedInvitation { channel, inviter, at_ms })), is_contact,
+            },
+        }) },
     }}
 }
 
@@ -136,9 +148,11 @@ fn channel_command(s: &Sampler<'_>) -> ChannelCommand {
 fn group_command(s: &Sampler<'_>) -> GroupCommand {
     let command = build! { s, GroupCommand {
         actor, op, edit: list_edit(s), hooks: build!(s, UpdateHookParams { receivers, now_ms }), is_joined_default,
-        last_seq: 0,
+        last_seq: 0, admission: None,
     }};
-    GroupCommand { last_seq: if command.is_joined_default { 9 } else { 0 }, ..command }
+    let admission = AdmissionParams { steady_ms: 8, other_uids: vec!["u".into()], consenting: vec!["v".into()] };
+    let admission = command.is_joined_default.then_some(admission);
+    GroupCommand { last_seq: if command.is_joined_default { 9 } else { 0 }, admission, ..command }
 }
 
 fn list_edit(s: &Sampler<'_>) -> ListEdit {

@@ -28,7 +28,9 @@ use wukong_api::tables::conversations::settings::ConversationSettingsRow;
 use wukong_api::tables::conversations::versions::UserStamps;
 use wukong_api::tables::files::{FileRow, UploadQuota};
 use wukong_api::tables::hook_batches::{HookBatch, MessageRange};
+use wukong_api::tables::members::admission::{GroupAdmission, GroupUser, Invitation};
 use wukong_api::tables::members::groups::GroupQuota;
+use wukong_api::tables::members::notices::Notice;
 use wukong_api::tables::members::profiles::Profile;
 use wukong_api::tables::notifications::{
     DueNotification, NotificationBatch, NotificationState, TargetClaim, UserTargets,
@@ -37,6 +39,7 @@ use wukong_api::tables::pins::{MessagePin, PinList};
 use wukong_api::tables::reactions::{Reaction, ReactionCounts};
 use wukong_api::tables::receipts::{CountRange, ReadCounts, ReceiptRow};
 use wukong_api::tables::settings::SettingRow;
+use wukong_api::tables::users::contacts::{ContactRow, GroupReservation, InvitationList, ListedInvitation};
 use wukong_api::tables::users::directory::{DirectoryEntry, IndexProgress, TermRow};
 use wukong_api::tables::users::logouts::{Logout, Logouts, hash};
 use wukong_api::tables::users::privacy::Privacy;
@@ -157,11 +160,13 @@ fn add_meta_rows(suite: &mut Suite) {
         "record-with-floor-of-later-members": keys::record(SLOT, &channel())
             => ChannelRecord { floors: ChannelFloors { later_members: 9, ..<_>::default() }, ..<_>::default() };
         "list-entry": keys::list_entry(SLOT, &channel(), s.value(), 6, "u")
-            => build!(s, ListEntryRow { since_ms, floor: 0 });
+            => build!(s, ListEntryRow { since_ms, floor: 0, muted_until_ms: 0 });
         "member-with-floor": keys::list_entry(SLOT, &channel(), s.value(), 6, "u")
-            => build!(s, ListEntryRow { since_ms, floor });
+            => build!(s, ListEntryRow { since_ms, floor, muted_until_ms: 0 });
+        "muted-member": keys::list_entry(SLOT, &channel(), s.value(), 6, "u")
+            => ListEntryRow { since_ms: 1, floor: 2, muted_until_ms: 3 };
         "outbox": keys::outbox_entry(SLOT, 6) => build!(s, OutboxEntry { channel, membership_change, uids });
-        "system": keys::system(SLOT, "u") => build!(s, ListEntryRow { since_ms, floor: 0 });
+        "system": keys::system(SLOT, "u") => build!(s, ListEntryRow { since_ms, floor: 0, muted_until_ms: 0 });
         "obsolete-list": keys::obsolete_list(SLOT, 6) => build!(s, ObsoleteList { channel, list });
         "events": keys::events(SLOT, &channel(), 6) => message_events(s);
         "stream": keys::stream(SLOT, &channel(), "m") => s.value::<StreamSession>();
@@ -199,6 +204,14 @@ fn add_meta_rows(suite: &mut Suite) {
         "index-progress": keys::index_progress(SLOT) => build!(s, IndexProgress { after, is_complete });
         "group-profile": keys::group_profile(SLOT, &channel()) => s.value::<Profile>();
         "group-quota": keys::group_quota(SLOT, "u") => build!(s, GroupQuota { day, count });
+        "contact": keys::contact(SLOT, "u", [7; 16])
+            => build!(s, ContactRow { has_accepted, group: Some(build!(s, GroupReservation { channel, version, at_ms })) });
+        "group-user": keys::group_user(SLOT, &channel(), "u") => s.value::<GroupUser>();
+        "invitation": keys::invitation(SLOT, &channel(), "u") => s.value::<Invitation>();
+        "invitation-list": keys::invitation_list(SLOT, "u")
+            => InvitationList { entries: vec![build!(s, ListedInvitation { channel, inviter, at_ms })] };
+        "group-admission": keys::group_admission(SLOT, &channel()) => build!(s, GroupAdmission { links, bans });
+        "pending-notice": keys::pending_notice(SLOT, &channel(), 6) => s.value::<Notice>();
         "receipt": keys::receipt(SLOT, &channel(), "u") => build!(s, ReceiptRow { read_seq, read_at_ms });
         "reaction": keys::reaction(SLOT, 6, 7, "u") => s.value::<Reaction>();
         "reaction-counts": keys::reaction_counts(SLOT, 6, 7) => s.value::<ReactionCounts>();

@@ -464,6 +464,12 @@ await test(
     await channelManager.syncSubscribes(channel);
     await client.groups.remove(group, ["cat"]);
     await client.groups.setRole(group, "bob", 2);
+    await client.groups.ban(group, ["cat"]);
+    const link = await client.groups.createLink(group, { uses: 3 });
+    assert.equal((await client.groups.preview(link)).name, "Team");
+    const { banned, links } = await client.groups.moderation(group);
+    assert.deepEqual([banned, links.map(({ uses }) => uses)], [["cat"], [3]]);
+    assert.deepEqual(await client.groups.invitations(), []);
     await channelManager.syncSubscribes(channel);
     assert.deepEqual(
       channelManager

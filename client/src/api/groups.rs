@@ -14,7 +14,7 @@ use wukong_types::op;
 use super::{ApiError, UserApi};
 use crate::message::Channel;
 
-fn uid_list(uids: &[&str]) -> RequiredUids {
+pub(super) fn uid_list(uids: &[&str]) -> RequiredUids {
     RequiredUids(uids.iter().copied().map(Text::from).collect())
 }
 
@@ -32,7 +32,8 @@ impl UserApi {
         self.call_ok::<op::SetProfile>(&body).await
     }
 
-    /// Creates a group with up to 100 other members. A repeated `request_id` returns the same group.
+    /// Creates a group with up to 100 other members. A repeated `request_id` returns the same group. Those who were
+    /// only invited are listed by [`Self::moderation`].
     pub async fn create_group(
         &self,
         request_id: &str,
@@ -44,9 +45,10 @@ impl UserApi {
         Ok(Channel::group(&group.channel_id))
     }
 
-    /// Adds up to 100 members, as an admin.
-    pub async fn add_members(&self, group: &Channel, uids: &[&str]) -> Result<(), ApiError> {
-        self.call_ok::<op::AddGroupMembers>(&ChangeMembersRequest { channel: group.into(), uids: uid_list(uids) }).await
+    /// Adds up to 100 members, as an admin. Returns those who have got an invitation instead.
+    pub async fn add_members(&self, group: &Channel, uids: &[&str]) -> Result<Vec<String>, ApiError> {
+        let body = ChangeMembersRequest { channel: group.into(), uids: uid_list(uids) };
+        Ok(self.call::<op::AddGroupMembers>(&body).await?.invited)
     }
 
     /// Removes up to 100 members, as an admin. Fails with `member_not_found` if one of them has already left.
@@ -60,10 +62,11 @@ impl UserApi {
         self.call_ok::<op::LeaveGroup>(&LeaveGroupRequest { channel: group.into() }).await
     }
 
-    /// Gives a member the role 0 (member), 1 (owner) or 2 (admin), as the owner.
-    pub async fn set_role(&self, group: &Channel, uid: &str, role: u8) -> Result<(), ApiError> {
+    /// Gives a member the role 0 (member), 1 (owner) or 2 (admin), as the owner. Returns `false` if the member must
+    /// first accept an invitation.
+    pub async fn set_role(&self, group: &Channel, uid: &str, role: u8) -> Result<bool, ApiError> {
         let body = SetRoleRequest { channel: group.into(), member_uid: uid.into(), role: Some(role) };
-        self.call_ok::<op::SetRole>(&body).await
+        Ok(self.call::<op::SetRole>(&body).await?.invited.is_empty())
     }
 
     /// Disbands a group, as its owner.

@@ -39,6 +39,7 @@ features! {
     import,
     inspect,
     members,
+    members::admission,
     members::groups,
     members::lookups,
     members::profiles,

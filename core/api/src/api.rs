@@ -186,6 +186,11 @@ define_responses! {
     Candidates(Vec<(Text, Profile)>),
     Privacy(Privacy),
     IsInviter(IsInviter),
+    GroupWithInvitations(Box<(ChannelKey, Vec<Text>)>),
+    Consent(Consent),
+    GroupPreview(Option<Box<GroupPreview>>),
+    Invitations(Vec<GroupPreview>),
+    Moderation(Box<ModerationPage>),
 }
 
 fn page_size(page: &MessagePage) -> usize {

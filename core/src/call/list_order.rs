@@ -25,7 +25,10 @@ pub(super) fn ordered_change(request: &ApiRequest) -> Option<ChangeList> {
 pub(crate) fn member_change(ChangeGroup { channel, op, uids, .. }: &ChangeGroup) -> ChangeList {
     let change = match op {
         GroupOp::Create(_) | GroupOp::Add | GroupOp::SetRole(_) => ListChange::Add(uids.clone()),
+        GroupOp::Mute { .. } | GroupOp::Accept { .. } | GroupOp::Join { .. } => ListChange::Add(uids.clone()),
         GroupOp::Remove | GroupOp::Update(_) | GroupOp::Disband => ListChange::Remove(uids.clone()),
+        GroupOp::Ban | GroupOp::Unban | GroupOp::DropInvitation => ListChange::Remove(uids.clone()),
+        GroupOp::CreateLink { .. } | GroupOp::RevokeLink { .. } => ListChange::Remove(uids.clone()),
     };
     ChangeList { channel: channel.clone(), list: ListKind::Members, change }
 }

@@ -45,7 +45,7 @@ pub enum CallInput {
     Invalidated,
     /// The loaded system accounts, as the invalidation that lists them.
     SystemUids(Invalidation),
-    /// The slot's outbox has updated the membership rows, or the wait for it has timed out.
+    /// The slot's outbox has updated the membership rows, or the call's notice is appended, or the wait has timed out.
     Outbox,
     /// The online devices that one slot leader reports.
     Online(Result<Vec<OnlineDevice>, Refusal>),

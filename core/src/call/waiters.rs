@@ -1,9 +1,11 @@
 //! The timers and storage waiters of API calls, and their dispatch.
 
 use super::{CallEnv, CallInput, Calls};
+use crate::chat::members::notices;
 use crate::chat::users::index_pass::IndexPass;
 use crate::chat::users::profile_hints::ProfileHints;
 use crate::error::Refusal;
+use crate::ids::SlotId;
 use crate::store::QueryResult;
 use alloc::vec::Vec;
 
@@ -20,6 +22,8 @@ pub enum CallTimer {
     ProfileHints,
     /// The next page of the pass that adds older profiles to the directory.
     IndexPass,
+    /// The next retry of pending notices.
+    Notices,
 }
 
 impl CallTimer {
@@ -31,6 +35,7 @@ impl CallTimer {
             Self::ReactionHints => env.chat.reaction_hints.on_timer(env.ctx, env.slots),
             Self::ProfileHints => ProfileHints::on_timer(env),
             Self::IndexPass => IndexPass::on_timer(env),
+            Self::Notices => notices::on_timer(env),
         }
         calls.start_spawned(env);
         calls.start_unblocked(env);
@@ -44,6 +49,8 @@ pub enum CallLoad {
     Rows { call: u64 },
     /// Rows of a slot that this node no longer has. The results are meaningless, so the call fails.
     NoReplica { call: u64 },
+    /// A page of the pending notices of a slot.
+    Notices { slot: SlotId },
 }
 
 impl CallLoad {
@@ -53,6 +60,7 @@ impl CallLoad {
             Self::Rows { call } => calls.resume(env, call, CallInput::Rows(results)),
             // Earlier steps of the call may have taken effect.
             Self::NoReplica { call } => calls.resume(env, call, CallInput::Aborted(Refusal::Timeout)),
+            Self::Notices { slot } => notices::on_page(env, slot, results),
         }
     }
 }

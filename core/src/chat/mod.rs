@@ -18,6 +18,7 @@ pub use receipts::ReceiptCounters;
 
 use conversations::commands::NewestSyncs;
 use conversations::page_orders::PageOrders;
+use members::notices::Notices;
 use reactions::ReactionHints;
 use users::index_pass::IndexPass;
 use users::profile_hints::ProfileHints;
@@ -26,6 +27,7 @@ use users::profile_hints::ProfileHints;
 #[derive(Clone, Debug, Default)]
 pub struct ChatState {
     pub newest_syncs: NewestSyncs,
+    pub notices: Notices,
     pub page_orders: PageOrders,
     pub reaction_hints: ReactionHints,
     pub profile_hints: ProfileHints,

@@ -34,7 +34,7 @@ pub fn is_intercepted(ctx: &Router, event: &SendEvent) -> bool {
         .hooks
         .interceptors
         .iter()
-        .any(|interceptor| interceptor.applies_to(event.channel_type, is_trusted(ctx, event)))
+        .any(|interceptor| interceptor.applies_to(event.channel_type, is_trusted(ctx, event)) && !event.is_notice())
 }
 
 /// Returns whether the message is from the system device (the default for the HTTP API) or from a system account.

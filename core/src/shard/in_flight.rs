@@ -35,6 +35,7 @@ impl ShardView<'_> {
             ("cluster state reads", shard.cluster.as_ref().map_or(0, |cluster| cluster.in_flight())),
             ("requested cluster changes", shard.controller.as_ref().map_or(0, |controller| controller.in_flight())),
             ("API calls", shard.calls.len()),
+            ("groups and slots with pending notices", shard.chat.notices.in_flight()),
             ("reads in outbound batches", shard.outbound_batches.in_flight()),
             ("reads in inbound batches", shard.inbound_batches.in_flight()),
             ("replaced uid lists whose entries must be removed", shard.list_sweeper.len()),

@@ -82,7 +82,7 @@ message!(ChannelFlags {
 pub struct ChannelFloors {
     /// The last seq of an earlier, disbanded group with the same id, or 0.
     pub all_users: u64,
-    /// Whether an entry of the member list may have a floor above 0.
+    /// Whether an entry of the member list may have a floor above 0, or a mute.
     pub has_member_floors: bool,
     /// The lowest floor of a new member: the last seq that was sent before a user has changed the history to `all`.
     /// Only the slot's leader needs it.
@@ -180,9 +180,11 @@ pub struct ListEntryRow {
     pub since_ms: u64,
     /// The seq up to which messages are hidden from this member. Always 0 outside the member list.
     pub floor: u64,
+    /// The end of this member's mute on the steady clock, in Unix milliseconds, or 0.
+    pub muted_until_ms: u64,
 }
 
-row!(ListEntryRow { 1 since_ms, 2 floor });
+row!(ListEntryRow { 1 since_ms, 2 floor, 3 muted_until_ms });
 
 /// Pending updates of membership rows, caused by a change of a channel's lists (semantics 6.2.8).
 ///
@@ -347,7 +349,7 @@ mod tests {
             UnackedCmdMsgs { up_to: alloc::vec![(ChannelKey { id: "g".into(), kind: 2 }, 7)], devices: Vec::new() };
         assert_eq!(UnackedCmdMsgs::decode(&unacked.to_bytes()), Ok(unacked));
         let (entry, cursor) = (
-            ListEntryRow { since_ms: 5, floor: 3 },
+            ListEntryRow { since_ms: 5, floor: 3, muted_until_ms: 9 },
             CmdMsgCursor { acked_seq: 6, is_bound: None, behind: alloc::vec![(9, 0)] },
         );
         assert_eq!(ListEntryRow::decode(&entry.to_bytes()), Ok(entry));

@@ -1,7 +1,7 @@
 //! Tests groups that users manage, profiles and blocking.
 
 use crate::feeds::{accept_all, node_with_feed, run_receiver};
-use crate::receipts::{change_members, erase, key, message, node, row_count};
+use crate::receipts::{change_members, erase, key, message, node, row_count, send};
 use crate::support::{Node, SECOND, config, group_send};
 use bytes::BytesMut;
 use wukong_core::api::GroupOp::{Add, Disband, Remove, SetRole, Update};
@@ -27,60 +27,62 @@ use wukong_proto::hints::{Hint, HintTopic};
 use wukong_proto::{Actor, Frame, ReasonCode, Text};
 
 /// The members of a new [`Team`], each followed by the number of the role.
-const INITIAL: &str = "ann1 bob2 cat0 dan0";
+pub const INITIAL: &str = "ann1 bob2 cat0 dan0";
 
-fn uids(names: &str) -> Vec<Text> {
+pub fn uids(names: &str) -> Vec<Text> {
     names.split_whitespace().map(Text::from).collect()
 }
 
-fn numbered(range: std::ops::Range<usize>) -> String {
+pub fn numbered(range: std::ops::Range<usize>) -> String {
     Vec::from_iter(range.map(|i| format!("u{i}"))).join(" ")
 }
 
-fn refused(code: ErrorCode) -> ApiResponse {
+pub fn refused(code: ErrorCode) -> ApiResponse {
     ApiResponse::Refused(code.into())
 }
 
-fn create(owner: &str, request_id: &str, members: &str) -> CreateGroup {
+pub fn create(owner: &str, request_id: &str, members: &str) -> CreateGroup {
     CreateGroup { owner: owner.into(), request_id: request_id.into(), uids: uids(members), patch: <_>::default() }
 }
 
-struct Team {
-    n: Node,
-    key: ChannelKey,
+pub struct Team {
+    pub n: Node,
+    pub key: ChannelKey,
 }
 
 impl Team {
     /// Starts a node on which the backend's list changes need several commands.
-    fn new() -> Self {
+    pub fn new() -> Self {
         let mut config = config(2);
         config.page_sizes.command_uids = 2;
         Self::on(Node::new(config))
     }
 
     fn on(mut n: Node) -> Self {
-        let mut team = Self { key: n.request(create("ann", "team", "bob cat dan")), n };
+        // The members are contacts of the owner.
+        ["bob", "cat", "dan"].into_iter().for_each(|uid| send(&mut n, message(uid, ("ann", 1))));
+        let mut team = Self { key: n.request(create("ann", "team", "bob cat dan")).channel, n };
         team.apply("ann", SetRole(Admin), "bob");
         team.n.advance(SECOND);
         team
     }
 
-    fn change(&self, actor: &str, op: GroupOp, names: &str) -> ApiRequest {
+    pub fn change(&self, actor: &str, op: GroupOp, names: &str) -> ApiRequest {
         ChangeGroup { actor: Actor::from_login_uid(actor), channel: self.key.clone(), op, uids: uids(names) }.into()
     }
 
-    fn call(&mut self, actor: &str, op: GroupOp, names: &str) -> ApiResponse {
+    pub fn call(&mut self, actor: &str, op: GroupOp, names: &str) -> ApiResponse {
         let request = self.change(actor, op, names);
         self.n.call(request)
     }
 
     #[track_caller]
-    fn apply(&mut self, actor: &str, op: GroupOp, names: &str) {
+    pub fn apply(&mut self, actor: &str, op: GroupOp, names: &str) {
         assert_eq!(self.call(actor, op, names), ApiResponse::Done);
     }
 
     /// Starts the changes while the disk stalls, and returns their responses in any order.
-    fn race(&mut self, changes: [(&str, GroupOp, &str); 2]) -> Vec<ApiResponse> {
+    pub fn race(&mut self, changes: [(&str, GroupOp, &str); 2]) -> Vec<ApiResponse> {
         for (actor, op, names) in changes {
             let (shard, request) = (self.n.shard_for_key(&self.key.id), self.change(actor, op, names));
             assert_eq!(self.n.call_on_shard(shard, request), None);
@@ -90,12 +92,12 @@ impl Team {
         std::mem::take(&mut self.n.responses)
     }
 
-    fn edit_list(&mut self, change: fn(Vec<Text>) -> ListChange, names: &[&str]) -> String {
+    pub fn edit_list(&mut self, change: fn(Vec<Text>) -> ListChange, names: &[&str]) -> String {
         change_members(&mut self.n, (self.key.id.as_str(), 2), change, names);
         self.members()
     }
 
-    fn members(&mut self) -> String {
+    pub fn members(&mut self) -> String {
         let read = ReadMembers { viewer: Actor::Backend, channel: self.key.clone(), after: Text::EMPTY, limit: 1_000 };
         let page = self.n.request(read);
         let entries = page.list.entries.iter().map(|e| format!("{}{}", e.uid, page.record.role_of(&e.uid) as u8));
@@ -118,7 +120,7 @@ impl Team {
         self.n.call(UpdateMessage { locator, message_id, change, author_rule: Some(AuthorRule { window_ms: 1 }) })
     }
 
-    fn send(&mut self, uid: &str) -> ReasonCode {
+    pub fn send(&mut self, uid: &str) -> ReasonCode {
         self.n.request(SendRequest { check: true, ..message(uid, (self.key.id.as_str(), 2)) }).reason
     }
 }
@@ -147,7 +149,7 @@ fn each_operation_needs_its_role() {
     }
     assert_eq!(t.members(), "ann1 bob2 cat0 dan2");
     t.apply("dan", Remove, "dan");
-    t.apply("bob", Add, "dan");
+    t.apply("", Add, "dan");
     t.apply("ann", SetRole(Owner), "cat");
     t.n = t.n.crash_and_restart();
     assert_eq!(t.members(), "ann2 bob2 cat1 dan0");
@@ -276,11 +278,11 @@ fn outsider_reads_nothing_and_joins_without_history() {
 fn repeated_creation_changes_nothing_and_uses_no_quota() {
     let mut t = Team::new();
     for i in 1..20 {
-        assert_eq!(t.n.request(create("ann", "team", "eve")), t.key);
-        assert_ne!(t.n.request(create("ann", &i.to_string(), "")), t.key);
+        assert_eq!(t.n.request(create("ann", "team", "eve")).channel, t.key);
+        assert_ne!(t.n.request(create("ann", &i.to_string(), "")).channel, t.key);
     }
     assert_eq!(t.n.call(create("ann", "more", "")), refused(ErrorCode::TooManyGroups));
-    assert_ne!(t.n.request(create("bob", "team", "")), t.key);
+    assert_ne!(t.n.request(create("bob", "team", "")).channel, t.key);
     assert_eq!(t.members(), INITIAL);
     t.n.now.wall.0 += 86_400_000;
     t.n.request(create("ann", "more", ""));
@@ -436,7 +438,7 @@ fn profile_is_merged_durable_and_erased() {
     assert_eq!(row_count(&n, table::USER_PROFILE), 0);
 }
 
-fn team_with_listeners() -> Team {
+pub fn team_with_listeners() -> Team {
     let (mut t, mut opt_in) = (Team::new(), BytesMut::new());
     wukong_proto::encode(&Frame::Event(HintTopic::Groups.enable_event(true)), 5, &mut opt_in).unwrap();
     for (conn, uid) in [(1, "cat"), (2, "dan"), (3, "eve")] {
@@ -447,7 +449,7 @@ fn team_with_listeners() -> Team {
 }
 
 /// Returns the new hints of cat, dan and eve.
-fn take_hints(n: &mut Node) -> [Vec<Hint>; 3] {
+pub fn take_hints(n: &mut Node) -> [Vec<Hint>; 3] {
     n.advance(SECOND);
     let parse = |frame| if let Frame::Event(event) = frame { Hint::parse(&event) } else { None };
     [1, 2, 3].map(|conn| n.take_frames(conn).into_iter().filter_map(parse).map(|(.., hint)| hint).collect())

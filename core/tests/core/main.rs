@@ -19,6 +19,8 @@ mod events;
 mod fan_out_isolation;
 mod feeds;
 mod flight;
+mod group_consent;
+mod group_notices;
 mod group_roles;
 mod groups;
 mod import;

@@ -44,7 +44,8 @@ impl Team {
     fn new() -> Self {
         let mut n = Node::new(config(1));
         let uids = vec!["bob".into(), "cat".into()];
-        let key = n.request(CreateGroup { owner: "ann".into(), request_id: "r".into(), uids, patch: <_>::default() });
+        let key =
+            n.request(CreateGroup { owner: "ann".into(), request_id: "r".into(), uids, patch: <_>::default() }).channel;
         let mut team = Self { n, key };
         team.change(GroupOp::SetRole(Role::Admin), "bob");
         team

@@ -165,7 +165,7 @@ fn stored_row(f: &mut FuzzInput<'_>) -> Option<Bytes> {
         .to_bytes(),
         4 => Device { token: f.name(), level: f.u8() }.to_bytes(),
         5 => CmdMsgCursor { acked_seq: f.number(), ..CmdMsgCursor::default() }.to_bytes(),
-        6 => ListEntryRow { since_ms: f.number(), floor: 0 }.to_bytes(),
+        6 => ListEntryRow { since_ms: f.number(), ..ListEntryRow::default() }.to_bytes(),
         _ => with_checksum(Device::FORMAT, f.short_bytes()),
     })
 }

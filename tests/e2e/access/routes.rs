@@ -35,7 +35,7 @@ pub const UNRELATED_ROUTES: [&str; 25] = [
 ];
 
 /// The routes whose matrix is in `tests/e2e/client_api/groups.rs`. They read no messages.
-pub const GROUP_ROUTES: [&str; 14] = [
+pub const GROUP_ROUTES: [&str; 26] = [
     "POST /profile/get",
     "POST /profile/set",
     "POST /group/create",
@@ -46,6 +46,18 @@ pub const GROUP_ROUTES: [&str; 14] = [
     "POST /group/disband",
     "POST /group/members",
     "POST /group/list",
+    "POST /group/invitations",
+    "POST /group/accept",
+    "POST /group/decline",
+    "POST /group/uninvite",
+    "POST /group/link/create",
+    "POST /group/link/revoke",
+    "POST /group/preview",
+    "POST /group/join",
+    "POST /group/mute",
+    "POST /group/ban",
+    "POST /group/unban",
+    "POST /group/moderation",
     "POST /user/block",
     "POST /user/unblock",
     "POST /user/blocked",

@@ -12,13 +12,15 @@ pub const FEATURES: &str = "--client-api-features=profiles,groups,blocking,onlin
 const OK: &str = "200";
 const NO_ACCESS: &str = "403 channel_not_accessible";
 const NO_ROLE: &str = "403 role_required";
+const NO_INVITATION: &str = "404 invitation_not_found";
+const NO_LINK: &str = "404 link_not_found";
 /// An outsider, a former admin, a member, an admin and the owner.
 const CALLERS: [&str; 5] = ["eve", "fay", "cat", "bob", "ann"];
 const ADMINS: [&str; 5] = [NO_ACCESS, NO_ACCESS, NO_ROLE, OK, OK];
 const OWNER: [&str; 5] = [NO_ACCESS, NO_ACCESS, NO_ROLE, NO_ROLE, OK];
 
 /// Each route with its outcomes for the [`CALLERS`], and whether a success changes the group.
-pub const ROUTES: [(&str, [&str; 5], bool); 14] = [
+pub const ROUTES: [(&str, [&str; 5], bool); 26] = [
     ("/group/create", [OK; 5], false),
     ("/profile/get", [OK; 5], false),
     ("/profile/set", ADMINS, true),
@@ -29,6 +31,18 @@ pub const ROUTES: [(&str, [&str; 5], bool); 14] = [
     ("/group/add", ADMINS, true),
     ("/group/disband", OWNER, true),
     ("/group/leave", [NO_ACCESS, NO_ACCESS, OK, OK, "409 owner_must_transfer"], true),
+    ("/group/mute", ADMINS, true),
+    ("/group/ban", ADMINS, true),
+    ("/group/unban", ADMINS, true),
+    ("/group/uninvite", ADMINS, false),
+    ("/group/link/create", ADMINS, true),
+    ("/group/link/revoke", ADMINS, true),
+    ("/group/moderation", [NO_ACCESS, NO_ACCESS, OK, OK, OK], false),
+    ("/group/invitations", [OK; 5], false),
+    ("/group/accept", [NO_INVITATION, NO_INVITATION, OK, OK, OK], false),
+    ("/group/decline", [OK; 5], false),
+    ("/group/preview", [NO_LINK; 5], false),
+    ("/group/join", [NO_LINK, NO_LINK, OK, OK, OK], false),
     ("/user/block", [OK; 5], false),
     ("/user/blocked", [OK; 5], false),
     ("/user/unblock", [OK; 5], false),
@@ -49,7 +63,8 @@ fn prepare_group(server: &Server, id: &str) -> Value {
     post("/profile/set", json!({"name": "confidential"}));
     json!({
         "channel_id": id, "channel_type": 2, "channels": [{"channel_id": id, "channel_type": 2}], "uids": ["dan"],
-        "member_uid": "dan", "role": 2, "request_id": "r", "name": "new",
+        "member_uid": "dan", "role": 2, "request_id": "r", "name": "new", "seconds": 60,
+        "link": format!("{id}.wrong"),
     })
 }
 
@@ -121,7 +136,9 @@ async fn manage_group(ann: &UserApi, bob: &UserApi) -> anyhow::Result<()> {
     let profiles = ann.profiles(&[Channel::person("bob"), Channel::group("unknown"), group.clone()]).await?;
     let names = Vec::from_iter(profiles.iter().map(|profile| (profile.name.as_str(), profile.online)));
     assert_eq!(names, [("Bob", Some(true)), ("Team", None)]);
-    ann.set_role(&group, "bob", 1).await?;
+    if !ann.set_role(&group, "bob", 1).await? {
+        bob.accept_invitation(&group, true).await?;
+    }
     ann.remove_members(&group, &["cat"]).await?;
     ann.leave_group(&group).await?;
     assert_eq!(Vec::from_iter(bob.members(&group, "").await?.members.iter().map(|member| member.role)), [1]);

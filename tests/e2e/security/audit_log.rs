@@ -18,7 +18,9 @@ const UNLOGGED_ROUTES: &str = "/backup/begin /backup/end /backup/read /channel /
     /conversations/clearUnread /conversations/delete /conversations/mentions /conversations/read \
     /conversations/read/sync /conversations/setUnread /conversations/settings /conversations/settings/sync \
     /directory/search /user/privacy \
-    /file/upload /group/add /group/create /group/leave /group/list /group/members /group/role /message \
+    /file/upload /group/accept /group/add /group/create /group/decline /group/invitations /group/join /group/leave \
+    /group/link/create /group/link/revoke /group/list /group/members /group/moderation /group/preview /group/role \
+    /group/uninvite /message \
     /message/cmd/bind /message/cmd/unbind /message/event /message/eventsync /message/import /message/pin \
     /message/react /message/search /message/send /message/sendbatch /message/sync /message/syncack /message/update \
     /messages /notifications/config /notifications/register /notifications/unregister /plugin/bind /plugin/unbind \

@@ -46,6 +46,8 @@ export class ChatClient {
   onMessage: (conversation: Conversation, message: Message) => void = () => {};
   /** Called for each command, and for each message that the server does not store. */
   onCommand: (channel: Channel, from: string, payload: unknown) => void = () => {};
+  /** Called when `groups.invitations()` may have changed. Also read them in `onCaughtUp`. */
+  onInvitationsChanged = (): void => {};
 
   /** The displayed conversation. Its messages are marked as read while the page is visible. */
   current?: Conversation;
@@ -290,6 +292,7 @@ export class ChatClient {
 
   private async onEvent(type: string, data: any) {
     if (type === "conversation_settings_changed") return this.loadSettings();
+    if (type === "invitations_changed") return this.onInvitationsChanged();
     if (!data.channel_id) return;
     if (type.startsWith("stream.")) return this.onStreamEvent(type, data);
     if (type === "channel_updated" && data.channel_type === PERSON)

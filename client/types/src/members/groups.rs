@@ -4,20 +4,20 @@ use super::profiles::{Profile, ProfileChange, UserList};
 use crate::input::{Required, RequiredUids};
 use crate::operation::operations;
 use crate::subject::{ActorParam, LoginParam};
-use crate::{ChannelParam, ChannelRef, Status};
+use crate::{ChannelParam, Status};
 use serde::{Deserialize, Serialize};
 
 operations! {
     /// Creates a group that the user owns, and returns its ID.
-    CreateGroup: Post "/group/create" (CreateGroupRequest) -> ChannelRef {
+    CreateGroup: Post "/group/create" (CreateGroupRequest) -> CreateGroupResponse {
         access: UsersWith(Groups, PerItem("uids")),
         /// The owner.
         subject: LoginParam,
         example: r#"{"login_uid":"ann","request_id":"r1","uids":["bob"],"name":"Team"}"#,
     }
 
-    /// Adds members to a group, as its admin or owner.
-    AddGroupMembers: Post "/group/add" (ChangeMembersRequest) -> Status {
+    /// Adds members to a group, as its admin or owner. Users who have not consented get an invitation instead.
+    AddGroupMembers: Post "/group/add" (ChangeMembersRequest) -> InvitedResponse {
         access: UsersWith(Groups, PerItem("uids")),
         subject: ActorParam,
         example: r#"{"channel_id":"group1","channel_type":2,"uids":["cat"]}"#,
@@ -38,8 +38,8 @@ operations! {
         example: r#"{"login_uid":"bob","channel_id":"group1","channel_type":2}"#,
     }
 
-    /// Changes the role of a member, as the owner of the group.
-    SetRole: Post "/group/role" (SetRoleRequest) -> Status {
+    /// Changes the role of a member, as the owner of the group. The ownership can need an invitation.
+    SetRole: Post "/group/role" (SetRoleRequest) -> InvitedResponse {
         access: UsersWith(Groups, Fixed),
         subject: ActorParam,
         example: r#"{"channel_id":"group1","channel_type":2,"member_uid":"bob","role":1}"#,
@@ -76,6 +76,28 @@ pub struct CreateGroupRequest {
     pub uids: UserList,
     #[serde(rename = "..profile")]
     pub profile: ProfileChange,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct CreateGroupResponse {
+    /// The ID of the group.
+    pub channel_id: String,
+    /// Always 2.
+    pub channel_type: u8,
+    /// The users who have an invitation instead of the membership.
+    #[serde(default)]
+    #[schema(required)]
+    pub invited: Vec<String>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, utoipa::ToSchema)]
+pub struct InvitedResponse {
+    /// Always 200.
+    pub status: u16,
+    /// The users for whom the change takes effect only once they accept an invitation.
+    #[serde(default)]
+    #[schema(required)]
+    pub invited: Vec<String>,
 }
 
 /// A group.

@@ -1,5 +1,6 @@
 //! Channels and their member, deny and allow lists (http-api 6).
 
+pub mod admission;
 pub mod groups;
 pub mod lookups;
 pub mod profiles;

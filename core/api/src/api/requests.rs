@@ -167,8 +167,8 @@ requests! { self:
     RemoveFile(Box<RemoveFile>) -> () = removal(file_target(&self.id));
     SetUserProfile(Box<SetUserProfile>) -> () = write(Key(&self.uid));
     ReadProfile(Box<ReadProfile>) -> ProfileView = read_slot(Key(&self.channel.id), NO_MESSAGES);
-    CreateGroup(Box<CreateGroup>) -> ChannelKey = write(Key(&self.owner));
-    ChangeGroup(Box<ChangeGroup>) -> () = write(Key(&self.channel.id));
+    CreateGroup(Box<CreateGroup>) -> CreatedGroup = write(Key(&self.owner)).reading_slot();
+    ChangeGroup(Box<ChangeGroup>) -> Invited = group_change(self), level self.op.min_level();
     ReadMembers(Box<ReadMembers>) -> MemberPage = read_slot(Key(&self.channel.id), NO_MESSAGES);
     BlockUsers(Box<BlockUsers>) -> () = write(Key(&self.uid));
     RegisterTarget(Box<RegisterTarget>) -> () = write(Key(&self.target.address)).reading_slot();
@@ -206,11 +206,21 @@ requests! { self:
     // A user must be able to hide while disk space is low.
     ChangePrivacy -> Privacy = cleanup(Key(&self.uid)), level 2;
     CheckInviter(Box<CheckInviter>) -> IsInviter = read_slot(Key(&self.uid), NO_MESSAGES), level 2;
+    RequestConsent(Box<RequestConsent>) -> Consent = write(Key(&self.uid)).reading_slot(), level 2;
+    PreviewGroup(Box<PreviewGroup>) -> Option<Box<GroupPreview>> = read_slot(Key(&self.channel.id), NO_MESSAGES), level 2;
+    ListInvitations -> Vec<GroupPreview> = read_slot(Key(&self.uid), NO_MESSAGES), level 2;
+    ReadModeration(Box<ReadModeration>) -> ModerationPage = read_slot(Key(&self.channel.id), NO_MESSAGES), level 2;
 }
 
 /// Returns the slot of the user of the first item.
 fn first_user<T>(items: &[T], uid_of: fn(&T) -> &Text) -> Target<'_> {
     items.first().map_or(Slot(SlotId(0)), |item| Key(uid_of(item)))
+}
+
+/// An addition and an acceptance can fail because of rows that they read before their proposal.
+fn group_change(request: &ChangeGroup) -> Properties<'_> {
+    let reads_slot = request.actor.uid().is_some() && matches!(request.op, GroupOp::Add | GroupOp::Accept { .. });
+    Properties { reads_slot, ..write(Key(&request.channel.id)) }
 }
 
 fn list_change(request: &ChangeList) -> Properties<'_> {

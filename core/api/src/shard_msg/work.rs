@@ -152,6 +152,13 @@ impl SendEvent {
         self.extras.as_ref()?.original.as_deref()
     }
 
+    /// Returns whether the message is a [notice](wukong_proto::notices).
+    #[must_use]
+    pub fn is_notice(&self) -> bool {
+        self.system
+            && wukong_store::tables::members::notices::notice_index(&self.from_uid, &self.client_msg_no).is_some()
+    }
+
     /// Returns the approximate size in bytes. The same estimate is used for the queued SEND and for its log entry.
     #[must_use]
     pub fn size(&self) -> usize {

@@ -75,6 +75,12 @@ error_codes! {
         "a user can have 20 reports that are open or less than a day old; try again when some are resolved";
     NotReportable = 422, "not_reportable", "users cannot report themselves or the system; report another user";
     DirectoryDisabled = 403, "directory_disabled", "the directory is disabled; enable the setting directory.on";
+    BannedFromGroup = 403, "banned_from_group", "a named user is banned from the group; an admin can call /group/unban";
+    InvitationNotFound = 404, "invitation_not_found", "the invitation has expired or was withdrawn; ask for a new one";
+    InvitationsFull = 409, "invitations_full", "the user has too many open invitations; send the user a link instead";
+    LinkNotFound = 404, "link_not_found", "the link is wrong, expired, used up or revoked; ask for a new one";
+    TooManyLinks = 409, "too_many_links", "a group can have 20 links; revoke one first";
+    TooManyBans = 409, "too_many_bans", "users can ban 5000 users from a group; lift a ban first";
 }
 
 impl From<ErrorCode> for super::Refusal {

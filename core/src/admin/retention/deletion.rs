@@ -14,6 +14,7 @@
 use super::cleanup;
 use super::hook_rows;
 use super::limits;
+use super::notices;
 use crate::api::retention::{Deletion, DeletionStage, HookRowPosition, Selection};
 use crate::call::step::Step;
 use crate::call::{CallEnv, Execute, NOT_A_MEMBER, StepResult, check_outcome, live_generation, respond};
@@ -169,7 +170,14 @@ impl DeleteMessagesCall {
                 let sender = table::sender::get(slot, self.head.channel_no, uid);
                 let [from, to] = [0, u64::MAX].map(|seq| keys::audience(slot, self.head.channel_no, uid, seq));
                 let addressed = Query::page(Family::Index, (from, to), 1, 1);
-                env.load((sender, addressed)).while_leading(slot).then(move |env, (sender, addressed)| {
+                let rows = env.load(((sender, addressed), table::group_user::get(slot, &self.deletion.channel, uid)));
+                rows.while_leading(slot).then(move |env, ((sender, addressed), state)| {
+                    if state.is_some_and(|state| state.is_in_notices) {
+                        let channel = self.deletion.channel.clone();
+                        return notices::require_none_pending(env, &channel, |env, ()| {
+                            self.fix_range(env, 1, u64::MAX)
+                        });
+                    }
                     let is_in_no_audience = addressed.into_page().is_ok_and(|(rows, _)| rows.is_empty());
                     // A user without a row in the sender index has sent nothing up to `head.hw`.
                     let from = if sender.is_none() && is_in_no_audience { self.head.hw + 1 } else { 1 };
@@ -285,7 +293,33 @@ impl DeleteMessagesCall {
 
     /// Deletes the selected messages among those that a read returns.
     fn delete(self: Box<Self>, env: &mut CallEnv<'_>, kind: ReadKind) -> StepResult {
-        self.read(env, kind, |env, (call, read)| call.on_messages(env, &read))
+        self.read(env, kind, |env, (call, read): (Box<Self>, Box<ReadResponse>)| {
+            if read.records.iter().all(|record| record.notice_index().is_none()) {
+                return call.on_messages(env, &read);
+            }
+            let channel = call.deletion.channel.clone();
+            notices::require_none_pending(env, &channel, move |env, ()| call.on_messages_with_notices(env, read))
+        })
+    }
+
+    /// Edits the first message of the page if it is a notice that names the erased user. Otherwise deletes among the
+    /// messages before such a notice.
+    fn on_messages_with_notices(mut self: Box<Self>, env: &mut CallEnv<'_>, mut read: Box<ReadResponse>) -> StepResult {
+        let payloads = read.records.iter().map(|record| notices::erased_payload(&self.deletion, record));
+        let named = Vec::from_iter(payloads.enumerate().filter_map(|(index, payload)| Some((index, payload?))));
+        match named.first().cloned() {
+            _ if self.deletion.dry_run => self.deletion.count += named.len() as u64,
+            Some((0, payload)) => {
+                let deletion = self.deletion.clone();
+                self.deletion.count += 1;
+                self.deletion.progress.from = read.records[0].seq.saturating_add(1);
+                let finish = move |_: &mut CallEnv<'_>, ()| self.finish_step(DeletionStage::Scan);
+                return notices::edit(env, &deletion, (&read.records[0], payload), finish);
+            }
+            Some((index, _)) => read.records.truncate(index),
+            None => {}
+        }
+        self.on_messages(env, &read)
     }
 
     /// Ends the `Scan` stage. An erasure of a seq range first marks the whole range as erased, including the messages

@@ -5,6 +5,7 @@ mod cleanup;
 mod deletion;
 mod hook_rows;
 pub mod limits;
+mod notices;
 mod scan;
 
 use crate::api::ApiResponse;

@@ -43,7 +43,7 @@ impl MemberFloors {
         for (uid, entry) in entries {
             // A push does not load the deny and allow lists. If one of them has entries, it may exclude this member
             // from an open channel, so the member's floor applies.
-            let entries = ListEntries { member_floor: Some(entry.floor), denied: true, allowed: false };
+            let entries = ListEntries { member_floor: Some(entry.floor), denied: true, ..ListEntries::default() };
             let input = AccessInput { entries: Some(entries), ..input };
             let floor = authorize_user(uid, &input, Action::Read).unwrap_or(entry.floor);
             members.extend((floor > 0).then(|| (uid.clone(), floor)));
@@ -99,6 +99,9 @@ impl RecentFloors {
     /// Returns the floors that may hide the message `seq` or later ones. `seq` must exceed [`Self::omitted_up_to`].
     pub fn hiding(&self, input: AccessInput<'_>, seq: u64) -> Option<Box<MemberFloors>> {
         let newer = self.by_uid.iter().filter(|(_, floor)| **floor >= seq);
-        MemberFloors::from_entries(input, newer.map(|(uid, floor)| (uid, ListEntryRow { since_ms: 0, floor: *floor })))
+        MemberFloors::from_entries(
+            input,
+            newer.map(|(uid, floor)| (uid, ListEntryRow { floor: *floor, ..<_>::default() })),
+        )
     }
 }

@@ -76,7 +76,8 @@ impl Channels {
         if check.member == MemberHint::IsMember && rows.record.as_ref().is_some_and(is_row_sufficient) {
             rows.entries = vec![ListEntries { member_floor: Some(0), ..ListEntries::default() }];
         }
-        let input = AccessInput { contact: check.contact, ..ctx.config.access_input(&job.channel) };
+        let input =
+            AccessInput { contact: check.contact, now_ms: ctx.steady_ms(), ..ctx.config.access_input(&job.channel) };
         let decisions = match rows.authorize(input, uids_of(&job), check.action) {
             Ok(decisions) => decisions,
             Err(generations) => return self.load_access_rows(ctx, slots, job, generations),

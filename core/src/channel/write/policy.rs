@@ -225,14 +225,21 @@ impl PolicyCache {
         let recipient = if is_system { None } else { kind::counterpart(key, sender) };
         let checked = recipient.and_then(|recipient| self.contact(ctx, key, event, recipient));
         let contact = checked.map(|checked| checked.contact);
+        let entries = self.senders.get(sender).and_then(|sender| sender.entries);
+        let may_be_muted = self.stale_rows.is_some() || entries.is_some_and(|entries| entries.muted_until_ms > 0);
         let input = AccessInput {
             record: self.record(),
-            entries: self.senders.get(sender).and_then(|sender| sender.entries),
+            entries,
             contact,
+            now_ms: if may_be_muted { ctx.steady_ms() } else { 0 },
             ..ctx.config.access_input(key)
         };
         let result = if is_system {
-            authorize(&Actor::Backend, &input, Action::Send)
+            match authorize(&Actor::Backend, &input, Action::Send) {
+                // A notice also reports that the group is disbanded, or that a member has left a banned group.
+                Err(AccessError::Rejected(_)) if event.is_notice() => Ok(0),
+                result => result,
+            }
         } else {
             self.authorize_sender(event, &input)
         };

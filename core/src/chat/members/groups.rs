@@ -1,11 +1,13 @@
 //! API calls for groups with roles, and for blocking (http-api 6.12). The slot command checks the roles.
 
-use super::finish_list_change;
 use super::list_writer::{ListWriter, edit_command};
+use super::notices::await_notice;
 use super::ownership::{find_owner, is_denied};
 use super::reads::read_page;
+use super::{consent, finish_list_change, limits};
 use crate::api::{
-    ApiResponse, BlockUsers, ChangeGroup, CreateGroup, GroupOp, GroupPatch, MemberPage, ReadList, ReadMembers, Role,
+    ApiResponse, BlockUsers, ChangeGroup, CreateGroup, CreatedGroup, GroupOp, GroupPatch, Invited, MemberPage,
+    ReadList, ReadMembers, Role,
 };
 use crate::call::authorize::require_lookup_ok;
 use crate::call::list_order::{ListHold, deny_list_change, member_change};
@@ -19,6 +21,7 @@ use crate::shard_msg::{ContactMetadata, Invalidation, ReadKind};
 use crate::store::access::{Action, Contact};
 use crate::store::lists::{ChannelRecord, ListKind};
 use crate::tables::members::ListEdit;
+use crate::tables::members::group_users::AdmissionParams;
 use crate::tables::members::groups::{GroupCommand, group_key};
 use crate::tables::{Command, table};
 use alloc::boxed::Box;
@@ -26,8 +29,18 @@ use alloc::vec::Vec;
 use wukong_proto::hints::Hint;
 use wukong_proto::{Actor, ReasonCode, Text, Uid};
 
-/// The number of members up to which users can extend a group.
-const MEMBERS_MAX: u64 = 500;
+/// The results of the reads that precede the command of a [`ChangeGroup`].
+#[derive(Clone, Debug, Default)]
+pub(super) struct Decision {
+    /// The value for [`AdmissionParams::other_uids`].
+    pub other_uids: Vec<Text>,
+    /// The value for [`AdmissionParams::consenting`].
+    pub consenting: Vec<Text>,
+    /// The users who get a hint even if they are not members.
+    pub hinted: Vec<Text>,
+    /// The value for [`GroupCommand::last_seq`].
+    pub last_seq: u64,
+}
 
 /// Sends `hint` to the members of a group, and to the users who were just `removed` from it.
 pub(super) fn hint_group(env: &mut CallEnv<'_>, channel: &ChannelKey, removed: &[Text], hint: &Hint) {
@@ -58,10 +71,12 @@ impl Execute for CreateGroup {
 
 impl Execute for ChangeGroup {
     /// An invitation or a new name reaches other users like a message, so the rules for messages apply.
-    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
+    fn start(mut self, env: &mut CallEnv<'_>) -> StepResult {
+        self.uids.sort_unstable();
+        self.uids.dedup();
         let mut pending = 0;
         if let Some(actor) = self.actor.uid()
-            && matches!(self.op, GroupOp::Create(_) | GroupOp::Add | GroupOp::Update(_))
+            && matches!(self.op, GroupOp::Create(_) | GroupOp::Add | GroupOp::Update(_) | GroupOp::Join { .. })
         {
             if kind::is_visitor(actor) {
                 return Err(Refusal::Reason(ReasonCode::NOT_ALLOW_SEND));
@@ -73,7 +88,8 @@ impl Execute for ChangeGroup {
                 }
             }
             if !env.ctx.is_system_uid(actor) {
-                env.check_inviter(actor, u8::try_from(pending).unwrap_or(u8::MAX));
+                let new_chats = pending + usize::from(matches!(self.op, GroupOp::Join { .. }));
+                env.check_inviter(actor, u8::try_from(new_chats).unwrap_or(u8::MAX));
                 pending += 1;
             }
         }
@@ -107,10 +123,10 @@ fn change_after_lookups(env: &mut CallEnv<'_>, request: ChangeGroup, pending: us
     })
 }
 
-/// An admin or owner on the group's deny list may only leave.
+/// A muted admin or owner may only leave.
 fn change_unless_denied(env: &mut CallEnv<'_>, request: ChangeGroup) -> StepResult {
-    let is_leaving = request.op == GroupOp::Remove && request.uids.iter().all(|uid| request.actor.is_user(uid));
-    if is_leaving || request.actor.is_backend() || matches!(request.op, GroupOp::Create(_)) {
+    let needs_no_role = request.op.concerns_only_actor(&request.actor, &request.uids);
+    if needs_no_role || request.actor.is_backend() || matches!(request.op, GroupOp::Create(_)) {
         return prepare_change(env, request);
     }
     env.led_slot_of(&request.channel.id)?;
@@ -121,15 +137,28 @@ fn change_unless_denied(env: &mut CallEnv<'_>, request: ChangeGroup) -> StepResu
 
 /// Does the reads that only some operations need.
 fn prepare_change(env: &mut CallEnv<'_>, request: ChangeGroup) -> StepResult {
-    match &request.op {
+    let is_user_at_level_2 = !request.actor.is_backend() && env.ctx.feature_level() >= 2;
+    match request.op {
         GroupOp::SetRole(Role::Owner) => check_new_owner(env, request),
-        GroupOp::Update(GroupPatch { history: Some(HistoryVisibility::All), .. })
-            if !request.actor.is_backend() && env.ctx.feature_level() >= 2 =>
-        {
-            let end = env.read_end(request.channel.clone()).holding_list(ListHold::UntilDeadline);
-            end.then(move |env, end| change_members(env, request, end.last))
+        GroupOp::Create(_) if is_user_at_level_2 => consent::create(env, request),
+        GroupOp::Add if is_user_at_level_2 => consent::add(env, request),
+        GroupOp::Accept { is_ownership } => consent::accept(env, request, is_ownership),
+        GroupOp::Ban | GroupOp::DropInvitation => consent::exclude(env, request),
+        GroupOp::Unban => {
+            let other_uids = request.uids.clone();
+            change_members(env, request, Decision { other_uids, ..Decision::default() })
         }
-        _ => change_members(env, request, 0),
+        GroupOp::Remove => {
+            let hinted = request.uids.clone();
+            change_members(env, request, Decision { hinted, ..Decision::default() })
+        }
+        GroupOp::Update(GroupPatch { history: Some(HistoryVisibility::All), .. }) if is_user_at_level_2 => {
+            let end = env.read_end(request.channel.clone()).holding_list(ListHold::UntilDeadline);
+            end.then(move |env, end| {
+                change_members(env, request, Decision { last_seq: end.last, ..Decision::default() })
+            })
+        }
+        _ => change_members(env, request, Decision::default()),
     }
 }
 
@@ -141,14 +170,14 @@ fn check_new_owner(env: &mut CallEnv<'_>, request: ChangeGroup) -> StepResult {
         let owner = record.as_ref().and_then(ChannelRecord::owner);
         let may_transfer = request.actor.uid().is_none_or(|actor| owner == Some(actor));
         if !may_transfer || owner == request.uids.first() {
-            return change_members(env, request, 0);
+            return change_members(env, request, Decision::default());
         }
         let generation = record.unwrap_or_default().list(ListKind::Members).generation;
         // A replacement of the list waits for this call, so the generation stays current.
         let entry = env.load(table::members::get(slot, &request.channel, generation, &request.uids[0]));
         entry.holding_list(ListHold::UntilDeadline).then(move |env, entry| match entry {
             Some(_) => transfer_if_unrestricted(env, request),
-            None => change_members(env, request, 0),
+            None => change_members(env, request, Decision::default()),
         })
     })
 }
@@ -156,45 +185,69 @@ fn check_new_owner(env: &mut CallEnv<'_>, request: ChangeGroup) -> StepResult {
 fn transfer_if_unrestricted(env: &mut CallEnv<'_>, request: ChangeGroup) -> StepResult {
     find_owner(env, request.channel.clone(), request.uids.clone(), move |env, owner: Result<Option<Text>, _>| {
         match owner? {
-            Some(_) => change_members(env, request, 0),
+            Some(_) if !request.actor.is_backend() && env.ctx.feature_level() >= 2 => {
+                consent::offer_ownership(env, request)
+            }
+            Some(_) => change_members(env, request, Decision::default()),
             None if env.ctx.feature_level() >= 2 => Err(ErrorCode::MemberRestricted.into()),
             None => Err(ErrorCode::UserNotReachable.into()),
         }
     })
 }
 
-/// `last_seq` is the value for [`GroupCommand::last_seq`].
-fn change_members(env: &mut CallEnv<'_>, request: ChangeGroup, last_seq: u64) -> StepResult {
+/// Proposes the command, and ends the call once the membership rows and the notice show the change.
+pub(super) fn change_members(env: &mut CallEnv<'_>, mut request: ChangeGroup, decision: Decision) -> StepResult {
+    let Decision { other_uids, consenting, hinted, last_seq } = decision;
+    request.uids.retain(|uid| !other_uids.contains(uid));
     let writer = ListWriter::atomic(member_change(&request));
-    let ChangeGroup { actor, op, .. } = request;
-    let count_max = if actor.is_backend() { 0 } else { MEMBERS_MAX };
-    let command_op = op.clone();
+    let response = match request.op {
+        GroupOp::Create(_) => CreatedGroup { channel: request.channel.clone(), invited: other_uids.clone() }.into(),
+        GroupOp::Add | GroupOp::SetRole(_) => Invited(other_uids.clone()).into(),
+        _ => ApiResponse::Done,
+    };
+    let count_max = if request.actor.is_backend() { 0 } else { limits::MEMBERS_MAX };
+    let ChangeGroup { actor, op, .. } = request.clone();
     let build = move |env: &CallEnv<'_>, edit: ListEdit| {
-        let hooks = env.ctx.config.hooks.update_params(FeedKind::Members, &edit.channel, env.ctx.steady_ms());
+        let steady_ms = env.ctx.steady_ms();
+        let hooks = env.ctx.config.hooks.update_params(FeedKind::Members, &edit.channel, steady_ms);
         let edit = ListEdit { count_max, ..edit };
         let is_joined_default = last_seq > 0 && env.ctx.config.access.history == HistoryVisibility::Joined;
+        let params = AdmissionParams { steady_ms, other_uids: other_uids.clone(), consenting: consenting.clone() };
+        let admission = (env.ctx.feature_level() >= 2).then_some(params);
         let actor = actor.clone();
-        let op = command_op.clone();
-        Command::Group(Box::new(GroupCommand { actor, op, edit, hooks, last_seq, is_joined_default }))
+        let op = op.clone();
+        Command::Group(Box::new(GroupCommand { actor, op, edit, hooks, last_seq, is_joined_default, admission }))
     };
     writer.run(env, build, move |env, writer| {
-        // A repeated creation sends no hint, because its user may no longer be a member.
-        if !writer.has_applied_edits() {
-            return respond(writer.request.channel);
-        }
-        writer
-            .await_outbox(env, move |env, writer| finish_group_change(env, &op, &writer.request.channel, writer.uids()))
+        // A repeated request sends no hint, because its user may no longer be a member.
+        let Some(index) = writer.last_index() else { return respond(response) };
+        writer.await_outbox(env, move |env, _| {
+            let channel = request.channel.clone();
+            let may_have_notice = !request.actor.is_backend() && env.ctx.feature_level() >= 2;
+            let finish = move |env: &mut CallEnv<'_>, ()| finish_group_change(env, &request, &hinted, response);
+            if may_have_notice { await_notice(env, &channel, index, finish) } else { finish(env, ()) }
+        })
     })
 }
 
 /// Sends the hints, and ends the call once no former leader uses the previous record.
-fn finish_group_change(env: &mut CallEnv<'_>, op: &GroupOp, channel: &ChannelKey, uids: &[Text]) -> StepResult {
-    let slot = env.slot_of(&channel.id);
-    let hint = if uids.is_empty() { Hint::ChannelUpdated } else { Hint::MembersChanged };
-    hint_group(env, channel, if *op == GroupOp::Remove { uids } else { &[] }, &hint);
-    let is_new = matches!(op, GroupOp::Create(_));
-    let response = if is_new { ApiResponse::from(channel.clone()) } else { ApiResponse::Done };
-    env.invalidate(slot, &Invalidation::FormerLeader, response)
+fn finish_group_change(
+    env: &mut CallEnv<'_>,
+    ChangeGroup { channel, op, uids, .. }: &ChangeGroup,
+    hinted: &[Text],
+    response: ApiResponse,
+) -> StepResult {
+    match op {
+        GroupOp::Update(_) | GroupOp::Disband => hint_group(env, channel, &[], &Hint::ChannelUpdated),
+        GroupOp::Remove | GroupOp::Ban => hint_group(env, channel, hinted, &Hint::MembersChanged),
+        _ => {
+            hint_users(env.ctx, channel, hinted, &Hint::InvitationsChanged);
+            if !uids.is_empty() {
+                hint_group(env, channel, &[], &Hint::MembersChanged);
+            }
+        }
+    }
+    env.invalidate(env.slot_of(&channel.id), &Invalidation::FormerLeader, response)
 }
 
 /// Runs `next` unless the user, whose slot this shard leads, has a send ban.

@@ -142,8 +142,13 @@ impl ListWriter {
         self.has_roles
     }
 
+    /// Returns the log index of the last command that has edited the list. Valid until [`Self::await_outbox`].
+    pub fn last_index(&self) -> Option<u64> {
+        self.outbox_indexes.last().copied()
+    }
+
     /// Returns whether a command has edited the list. Valid until [`Self::await_outbox`].
-    pub const fn has_applied_edits(&self) -> bool {
+    const fn has_applied_edits(&self) -> bool {
         !self.outbox_indexes.is_empty()
     }
 

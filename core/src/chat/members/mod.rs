@@ -4,9 +4,13 @@
 //! A channel's *record* ([`ChannelRecord`]) holds its flags and the current *generation* (version) of each of its
 //! lists. A call changes a list by proposing *commands*, which are entries in the slot's Raft log (see [`ListWriter`]).
 
+mod admission;
+mod consent;
 pub mod groups;
+mod invitations;
 mod limits;
 mod list_writer;
+pub mod notices;
 mod ownership;
 mod profiles;
 mod reads;

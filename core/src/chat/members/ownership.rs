@@ -11,7 +11,7 @@ use crate::tables::table;
 use alloc::vec::Vec;
 use wukong_proto::Text;
 
-/// Passes to `next` whether `uid` is on the deny list of `group`, whose slot this shard leads. Errors go to
+/// Passes to `next` whether `uid` is muted in `group` or on its deny list. This shard leads its slot. Errors go to
 /// `next` too, because only the caller knows whether it has already changed something.
 pub(super) fn is_denied(
     env: &mut CallEnv<'_>,
@@ -20,10 +20,11 @@ pub(super) fn is_denied(
     next: impl Step<Result<bool, Refusal>>,
 ) -> StepResult {
     let slot = env.slot_of(&group.id);
-    let record = env.load(table::record::get(slot, &group));
-    record.holding_list(ListHold::UntilDeadline).then_result(move |env, record| {
-        let list = match env.led_slot(slot).and(record) {
-            Ok(record) => *record.unwrap_or_default().list(ListKind::Denied),
+    let rows = env.load((table::record::get(slot, &group), table::group_user::get(slot, &group, &uid)));
+    rows.holding_list(ListHold::UntilDeadline).then_result(move |env, rows| {
+        let list = match env.led_slot(slot).and(rows) {
+            Ok((_, Some(state))) if state.muted_until_ms > env.ctx.steady_ms() => return next(env, Ok(true)),
+            Ok((record, _)) => *record.unwrap_or_default().list(ListKind::Denied),
             Err(refusal) => return next(env, Err(refusal)),
         };
         if list.count == 0 {

@@ -221,7 +221,7 @@ pub(crate) fn build_event(
 
 /// Forwards the SEND to the channel authority. `waits` is `true` if the call waits for the ack. Fails with `Busy` if
 /// the SEND cannot be forwarded now.
-fn route(env: &mut CallEnv<'_>, event: SendEvent, waits: bool) -> Result<(), Refusal> {
+pub(crate) fn route(env: &mut CallEnv<'_>, event: SendEvent, waits: bool) -> Result<(), Refusal> {
     let ctx = &mut *env.ctx;
     let leader = event.channel.as_ref().map(|c| ctx.leader_for_key(&c.id)).filter(|leader| ctx.can_forward(*leader));
     match leader {

@@ -13,7 +13,7 @@ use wukong_proto::Text;
 
 /// The generation of a user's own deny list. `None` if the list is empty.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct DenyList(Option<u64>);
+pub(crate) struct DenyList(Option<u64>);
 
 /// Returns the sender of `message`, unless blocks do not apply to that sender.
 pub(super) fn blockable_sender<'a>(env: &CallEnv<'_>, message: &'a Record) -> Option<&'a Text> {

@@ -1,6 +1,6 @@
 //! API calls for push notifications and mentions. [`crate::api::notifications`] describes their order.
 
-mod blocks;
+pub(crate) mod blocks;
 pub mod limits;
 mod mentions;
 mod pages;

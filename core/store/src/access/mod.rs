@@ -58,12 +58,16 @@ pub struct ListEntries {
     pub denied: bool,
     /// Whether the user is on the allow list.
     pub allowed: bool,
+    /// The [`ListEntryRow::muted_until_ms`] of a member, and otherwise 0.
+    pub muted_until_ms: u64,
 }
 
 impl From<[Option<ListEntryRow>; 3]> for ListEntries {
     /// Converts the rows of a user, in the order of `ListKind::ALL`.
     fn from([member, denied, allowed]: [Option<ListEntryRow>; 3]) -> Self {
-        Self { member_floor: member.map(|row| row.floor), denied: denied.is_some(), allowed: allowed.is_some() }
+        let muted_until_ms = member.map_or(0, |row| row.muted_until_ms);
+        let member_floor = member.map(|row| row.floor);
+        Self { member_floor, denied: denied.is_some(), allowed: allowed.is_some(), muted_until_ms }
     }
 }
 
@@ -97,13 +101,15 @@ pub struct AccessInput<'a> {
     pub entries: Option<ListEntries>,
     /// The result of looking up the actor in the counterpart's lists.
     pub contact: Option<Contact>,
+    /// The time on the steady clock, in Unix milliseconds. It matters only if `entries` has a mute.
+    pub now_ms: u64,
 }
 
 impl<'a> AccessInput<'a> {
     /// Creates an input without stored data.
     #[must_use]
     pub const fn new(channel: &'a ChannelKey, rules: &'a AccessRules, person_whitelist: bool) -> Self {
-        Self { channel, rules, person_whitelist, record: None, entries: None, contact: None }
+        Self { channel, rules, person_whitelist, record: None, entries: None, contact: None, now_ms: 0 }
     }
 }
 

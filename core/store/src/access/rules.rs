@@ -62,6 +62,10 @@ impl AccessInput<'_> {
         Ok(self.entries(ListKind::Denied)?.denied)
     }
 
+    fn is_muted(&self) -> Result<bool> {
+        Ok(self.entries(ListKind::Members)?.muted_until_ms > self.now_ms)
+    }
+
     /// Returns `false` if the channel has an allow list that omits the user.
     fn passes_allow_list(&self) -> Result<bool> {
         Ok(!self.has_entries(ListKind::Allowed)? || self.entries(ListKind::Allowed)?.allowed)
@@ -106,6 +110,7 @@ impl UserRules<'_> {
                 Person | Agent | Visitors | Group | Temp => false,
             };
             require(accepts_non_members || input.is_member()?, ReasonCode::SUBSCRIBER_NOT_EXIST)?;
+            require(accepts_non_members || !input.is_muted()?, ReasonCode::IN_BLACKLIST)?;
             require(input.passes_allow_list()?, ReasonCode::NOT_IN_WHITELIST)?;
             let is_silenced = input.record()?.is_some_and(|r| r.is_announcement && r.role_of(self.uid) == Role::Member);
             require(!is_silenced, ReasonCode::NOT_ALLOW_SEND)?;

@@ -186,6 +186,8 @@ pub enum AppliedChange {
         obsolete_lists: Vec<(u64, ObsoleteList)>,
         /// The hook tasks that report the change.
         hook_tasks: Vec<ChangedHookTask>,
+        /// Whether the command has stored a notice.
+        has_notice: bool,
     },
     /// A device of a user has a new token.
     Token {

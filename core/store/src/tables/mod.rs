@@ -143,6 +143,10 @@ commands! {
     RemoveReport(reports::RemoveReport),
     /// Changes a user's profile or privacy settings together with the directory.
     Directory(users::directory::DirectoryCommand),
+    /// Removes notices that are in their group's log.
+    Notices(members::notices::CompleteNotices),
+    /// Records a user's contact, or a group to which the user is added or invited.
+    Consent(users::contacts::ConsentCommand),
 }
 
 const CREATED_ONCE: &str = "a fixed participant gets the row only with the channel's first message";
@@ -461,6 +465,26 @@ tables! {
             .loss("Open reports may be lost");
         /// The reports that count toward the quota of each user.
         REPORT_QUOTA = 0x9d, "report quotas", report_quota(uid: UidTail) -> ReportQuota, owner: User;
+        /// The users who have left each group, are banned or muted in it, or are named in its notices.
+        GROUP_USER = 0x8b, "group users",
+            group_user(channel: Channel, uid: UidTail) -> members::admission::GroupUser, owner: Member
+            .reduced("an erasure must not lift a ban", |_, row| {
+                row.is_banned.then(|| members::admission::GroupUser { is_banned: true, ..Default::default() })
+            })
+            .loss("Banned users may be able to join groups again, and erasures may miss notices");
+        /// The invitations to each group.
+        INVITATION = 0x8c, "invitations",
+            invitation(channel: Channel, uid: UidTail) -> members::admission::Invitation, owner: Member
+            .names(|row, names| names.peer = Some(row.inviter));
+        /// The groups that may have an invitation for each user.
+        INVITATION_LIST = 0x8d, "lists of invitations",
+            invitation_list(uid: UidTail) -> users::contacts::InvitationList, owner: User;
+        /// The invitation links and the number of bans of each group.
+        GROUP_ADMISSION = 0x8e, "groups with links or bans",
+            group_admission(channel: Channel) -> members::admission::GroupAdmission, owner: Channel;
+        /// The notices that are yet to be appended, by the index of the command that caused them.
+        PENDING_NOTICE = 0x8f, "pending notices",
+            pending_notice(channel: Channel, index: U64) -> members::notices::Notice, owner: System;
     }
     Index in Slot {
         /// Maps a channel, a `client_msg_no` and a sender to a message.

@@ -29,7 +29,9 @@ use wukong_store::tables::files::{FileCommand, FileInfo, FileLink, FileMessage, 
 use wukong_store::tables::hook_batches::{AddHookBatches, BatchId, BatchedTaskId, MessageRange, NewRange};
 use wukong_store::tables::hooks::{HookChange, HookCommand};
 use wukong_store::tables::levels::LevelCommand;
+use wukong_store::tables::members::group_users::AdmissionParams;
 use wukong_store::tables::members::groups::{GroupCommand, GroupOp, GroupPatch};
+use wukong_store::tables::members::notices::CompleteNotices;
 use wukong_store::tables::members::profiles::{ProfilePatch, SetUserProfile};
 use wukong_store::tables::members::send_ban::SendBanCommand;
 use wukong_store::tables::members::{ListCommand, ListEdit, ListOp};
@@ -48,6 +50,7 @@ use wukong_store::tables::retention::{RetentionCommand, SweepRows};
 use wukong_store::tables::settings::ChangeSettings;
 use wukong_store::tables::singletons::UpdatePresenceWatermarks;
 use wukong_store::tables::users::UserCommand;
+use wukong_store::tables::users::contacts::{ConsentCommand, GroupReservation, ListedInvitation};
 use wukong_store::tables::users::directory::{DirectoryCommand, IndexProgress, NameTerms};
 use wukong_store::tables::users::logouts::{Logout, RecordLogout};
 use wukong_store::tables::users::privacy::{OnlineVisibility, PrivacyPatch};
@@ -260,7 +263,19 @@ fn group_commands(p: &Parts, edit: &ListEdit) -> Vec<Command> {
     let profile = ProfilePatch { name: Some(p.text.clone()), ..ProfilePatch::default() };
     let patch = || GroupPatch { profile: profile.clone(), is_announcement: Some(p.flags[1]), history: None };
     let ops = [GroupOp::Create(patch()), GroupOp::Update(patch()), GroupOp::SetRole(Role::Owner), GroupOp::Remove];
-    let commands = ops.map(|op| {
+    let secret = || p.text.clone();
+    let new_ops = [
+        GroupOp::Mute { seconds: 5 },
+        GroupOp::Ban,
+        GroupOp::Unban,
+        GroupOp::Accept { is_ownership: p.flags[0] },
+        GroupOp::DropInvitation,
+        GroupOp::Join { secret: secret() },
+        GroupOp::CreateLink { secret: secret(), seconds: 5, uses: 1 },
+        GroupOp::RevokeLink { secret: secret() },
+    ];
+    let params = AdmissionParams { steady_ms: p.numbers[1], other_uids: vec![p.uid.clone()], consenting: Vec::new() };
+    let commands = ops.into_iter().chain(new_ops).map(|op| {
         let hooks = UpdateHookParams { receivers: vec![p.feed.to], now_ms: 1 };
         Command::Group(Box::new(GroupCommand {
             actor: Actor::from_login_uid(p.text.clone()),
@@ -269,10 +284,12 @@ fn group_commands(p: &Parts, edit: &ListEdit) -> Vec<Command> {
             hooks,
             last_seq: p.numbers[0],
             is_joined_default: p.flags[0],
+            admission: p.flags[1].then(|| params.clone()),
         }))
     });
-    let own = Command::Profile(Box::new(SetUserProfile { uid: p.uid.clone(), patch: profile, by_backend: false }));
-    commands.into_iter().chain([own]).chain(directory_commands(p)).collect()
+    let own =
+        Command::Profile(Box::new(SetUserProfile { uid: p.uid.clone(), patch: profile.clone(), by_backend: false }));
+    commands.chain([own]).chain(directory_commands(p)).chain(consent_commands(p)).collect()
 }
 
 fn directory_commands(p: &Parts) -> [Command; 4] {
@@ -289,6 +306,20 @@ fn directory_commands(p: &Parts) -> [Command; 4] {
         DirectoryCommand::IndexProfiles { names, progress: IndexProgress { after: uid(), is_complete: p.flags[1] } },
     ];
     commands.map(Command::Directory)
+}
+
+fn consent_commands(p: &Parts) -> Vec<Command> {
+    let [version, at_ms, ..] = p.numbers;
+    let (uid, inviter, channel) = (|| p.uid.clone(), || p.text.clone(), || p.channel.clone());
+    let group = GroupReservation { channel: channel(), version, at_ms };
+    let entry = ListedInvitation { channel: channel(), inviter: [7; 16], at_ms };
+    let commands = [
+        ConsentCommand::Accept { uid: uid(), inviter: inviter() },
+        ConsentCommand::Reserve { uid: uid(), inviter: inviter(), group, previous: channel() },
+        ConsentCommand::List { uid: uid(), obsolete: vec![entry.clone()], new: Some(entry), is_contact: p.flags[0] },
+    ];
+    let notices = Command::Notices(CompleteNotices { channel: channel(), indexes: vec![version] });
+    commands.into_iter().map(Command::Consent).chain([notices]).collect()
 }
 
 fn user_commands(p: &Parts) -> Vec<Command> {

@@ -47,7 +47,8 @@ const WEIGHTS: &[(&str, u32)] = &[
     ("Send", 120),
     ("UpdateMessage", 30),
     ("ChangeList", 24),
-    ("ChangeGroup", 24),
+    ("ChangeGroup", 48),
+    ("CreateGroup", 6),
     ("ConversationSync", 24),
     ("MoveCursor", 18),
     ("React", 16),
@@ -288,6 +289,17 @@ impl Pools {
             }
             ApiRequest::FinishNotification(r) => r.attempt.entry.uid = unused_name,
             ApiRequest::FinishNotifications(r) => r.attempts.iter_mut().for_each(|a| a.entry.uid = unused_name.clone()),
+            ApiRequest::RequestConsent(r) => r.uid = unused_name,
+            ApiRequest::ChangeGroup(r) => match r.op {
+                GroupOp::Accept { .. } | GroupOp::Join { .. } if rng.chance(950) => {
+                    r.uids = vec![r.actor.login_uid().clone()]
+                }
+                GroupOp::Remove | GroupOp::DropInvitation if rng.chance(400) => {
+                    r.uids = vec![r.actor.login_uid().clone()]
+                }
+                GroupOp::CreateLink { .. } | GroupOp::RevokeLink { .. } if rng.chance(950) => r.uids.clear(),
+                _ => {}
+            },
             ApiRequest::RecordReceipt(r) => r.channel = subject.channel.clone(),
             ApiRequest::ListReports(r) if rng.chance(800) => r.slot = slot_of(&subject.user, self.slots),
             ApiRequest::ChangeCluster(r) => r.dry_run = true,

@@ -62,7 +62,7 @@ impl Source<'_> {
     pub fn variant(&mut self, variants: &[&'static str]) -> &'static str {
         let weight = |variant: &&str| match *variant {
             "Create" | "Disband" => 1,
-            "Set" | "Account" | "Allowed" | "Sender" | "User" | "Delete" | "Nothing" => 4,
+            "Ban" | "RevokeLink" | "Set" | "Account" | "Allowed" | "Sender" | "User" | "Delete" | "Nothing" => 4,
             "Members" => 40,
             "Add" | "Edit" | "All" | "Explicit" | "Range" => 20,
             _ => 10,
@@ -116,6 +116,8 @@ impl Source<'_> {
             "issued_ms" => self.pick(&[0, u64::MAX]),
             "not_before_ms" => self.mostly(0, 100, &[u64::MAX]),
             "expires_ms" => self.mostly(u64::MAX, 100, &[0]),
+            "seconds" => self.pick(&[0, 1, 3, 3, 3_600, 3_600]),
+            "uses" => self.pick(&[0, 1, 2, 2, 100]),
             "count" => self.pick(&[0, 10, 30]),
             "table" => self.rng.below(64),
             "SlotId" => self.mostly(slot_of(&self.subject.channel.id, self.pools.slots).0, 100, &[0, 9_999]).into(),
@@ -184,6 +186,7 @@ impl Source<'_> {
             (_, "event_key") => self.mostly("", 200, &[any_user, any_user, "__finish__"]).into(),
             (_, "after" | "topic") => self.mostly("", 200, &[any_user]).into(),
             (_, "query" | "prefix") => self.pick(&QUERIES).into(),
+            (_, "secret") => self.mostly("chat-link", 250, &["chat-other-link", ""]).into(),
             (_, "emoji") => self.pick(&["👍", "👍", "❤️", "😂", ""]).into(),
             (_, "content_type") => self.mostly("image/png", 200, &["text/html", "png"]).into(),
             (_, "name" | "avatar") if self.rng.chance(50) => self.pick(&INVALID_NAMES).into(),

@@ -2,11 +2,13 @@
 
 use super::execution::{Context, Trace};
 use super::rules::{self, Failure};
+use super::state::Log;
 use super::versions::{Change, ChangeId, RowId, VERSIONS_MAX, Value};
 use super::{Oracle, Window};
 use crate::clock::SEC;
 use crate::history::Violation;
 use crate::history::requests::{CallOutcome, RequestCall, UNKNOWN_OUTCOME_TIMEOUT};
+use std::any::TypeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use wukong_api::api::{ApiRequest, ApiResponse, ListChange};
@@ -228,11 +230,12 @@ impl<'a> Pending<'a> {
         let operation = &self.operations[&number];
         let changes = operation.matches.iter().flat_map(|trace| &trace.changes);
         let counts = changes.filter(|change| change.is_deferred || !operation.has_ended).map(|change| {
-            // Another slot ignores a change that arrives after a newer one.
+            // Another slot ignores a change that arrives after a newer one. A log must get every notice.
+            let is_replacing = change.is_deferred && change.row.0 != TypeId::of::<Log>();
             let is_older = |other: &Operation<'_>| {
                 other.window.1 <= operation.window.0 && other.changed.contains(&(true, change.row.clone()))
             };
-            let older = self.operations.iter().filter(|(_, other)| change.is_deferred && is_older(other));
+            let older = self.operations.iter().filter(|(_, other)| is_replacing && is_older(other));
             let replaced = Vec::from_iter(older.map(|(number, other)| other.change_id(*number, true)));
             oracle.rows.apply(operation.change_id(number, change.is_deferred), change, operation.window.0, &replaced)
         });

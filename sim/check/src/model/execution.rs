@@ -153,6 +153,11 @@ impl<'a> Model<'a> {
         self.push_update(key.into(), true, change);
     }
 
+    /// Like [`Self::update_eventually`], for a change that applies only to some values. It must apply in time.
+    pub fn try_update_eventually<T: Row>(&self, key: impl Into<Key>, change: impl Fn(&T) -> Option<T> + 'static) {
+        self.trace.borrow_mut().changes.push(Change::new(key.into(), true, change));
+    }
+
     fn push_update<T: Row>(&self, key: Key, is_deferred: bool, change: impl Fn(&mut T) + 'static) {
         let change = Change::new(key, is_deferred, move |old: &T| {
             let mut new = old.clone();

@@ -61,9 +61,12 @@ impl Oracle<'_> {
 
     /// Returns the start of the first call that has sent a message.
     pub fn sent_at(&self, stored: &StoredMessage) -> u64 {
+        let actor = stored.record.notice().map(|notice| notice.actor);
         let has_sent = |call: &&RequestCall| match &call.request {
             ApiRequest::Send(send) => send.payload == stored.record.payload,
             ApiRequest::SendBatch(batch) => batch.payload == stored.record.payload,
+            ApiRequest::CreateGroup(create) => actor.as_ref() == Some(&create.owner),
+            ApiRequest::ChangeGroup(change) => actor.is_some() && actor.as_ref() == change.actor.uid(),
             _ => false,
         };
         self.h.requests.calls.iter().find(has_sent).map_or(0, |call| call.started)
@@ -226,6 +229,13 @@ impl Connection {
                 oracle.could(window, |m| m.get::<Channel>(key).members.contains_key(uid))
                     || oracle.h.requests.calls.iter().any(|call| call.started <= at && removes(call))
             }
+            Hint::InvitationsChanged => oracle.h.requests.calls.iter().any(|call| match &call.request {
+                ApiRequest::CreateGroup(create) => call.started <= at && create.uids.contains(uid),
+                ApiRequest::ChangeGroup(change) => {
+                    call.started <= at && change.channel == *key && change.uids.contains(uid)
+                }
+                _ => false,
+            }),
             // These hints only report the user's own actions.
             Hint::ConversationRead { .. }
             | Hint::ConversationSettingsChanged

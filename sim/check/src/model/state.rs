@@ -31,15 +31,57 @@ pub(super) struct Channel {
     pub later_floor: u64,
     pub send_ban_version: u64,
     pub profile: Profile,
+    pub users: BTreeMap<Text, GroupUser>,
+    /// The invitation of each user, which may have become invalid.
+    pub offers: BTreeMap<Text, Offer>,
+    /// The links, oldest first. They may have become unusable.
+    pub links: Vec<Link>,
 }
 
-/// An entry of a member list.
+/// The earliest and the latest value of a time in Unix milliseconds, or `None` for a time that has passed.
+pub(super) type Deadline = Option<(u64, u64)>;
+
+/// The state of a user in a group that outlasts the membership.
 #[derive(Clone, Copy, Default, PartialEq)]
+pub(super) struct GroupUser {
+    pub has_left: bool,
+    pub is_banned: bool,
+    pub muted_until: Deadline,
+}
+
+/// An invitation.
+#[derive(Clone, PartialEq)]
+pub(super) struct Offer {
+    pub inviter: Text,
+    pub is_ownership: bool,
+    pub expires: Deadline,
+}
+
+/// A link of a group.
+#[derive(Clone, PartialEq)]
+pub(super) struct Link {
+    pub secret: Text,
+    /// `None` for the backend.
+    pub creator: Option<Text>,
+    pub expires: Deadline,
+    pub uses: u32,
+}
+
+/// The users whose invitations a user has accepted, by uid.
+#[derive(Clone, Default, PartialEq)]
+pub(super) struct AcceptedInviters(pub BTreeSet<Text>);
+
+/// An entry of a member list.
+#[derive(Clone, Default, PartialEq)]
 pub(super) struct Member {
     /// The seq up to which the history is hidden from the member.
     pub floor: u64,
     /// The index of the call that has added the member. It is `None` only in the default value.
     pub added_by: Option<usize>,
+    /// The end of the mute. The backend's list changes do not restore it from [`GroupUser`].
+    pub muted_until: Deadline,
+    /// The user who has added the member, if that user certainly was not a contact.
+    pub unsolicited_by: Option<Text>,
 }
 
 impl Channel {

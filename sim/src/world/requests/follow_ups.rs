@@ -9,12 +9,12 @@ use wukong_check::history::requests::{RequestCall, RequestHistory};
 use wukong_check::rng::Rng;
 use wukong_check::scenario::fault::FaultKind;
 use wukong_core::api::{
-    ApiRequest, ApiResponse, ChangeCursor, CheckFile, ConversationState, ConversationSync, FileState, FileTimeouts,
-    ListConversations, ReadUpdates, RemoveFile, ResolveReport, RetryPolicy,
+    ApiRequest, ApiResponse, ChangeCursor, ChangeGroup, CheckFile, ConversationState, ConversationSync, FileState,
+    FileTimeouts, GroupOp, ListConversations, ListInvitations, ReadUpdates, RemoveFile, ResolveReport, RetryPolicy,
 };
 use wukong_core::ids::channel::{person_key, stored_key_for_send};
 use wukong_core::ids::{ChannelKey, channel_type};
-use wukong_proto::Text;
+use wukong_proto::{Actor, Text};
 
 /// Identifies a feed that one user follows: the kind of request, the uid, and the channel if there is one.
 pub(super) type ChainKey = (&'static str, Text, ChannelKey);
@@ -53,6 +53,16 @@ fn next_sync(history: &RequestHistory, call: &RequestCall, query: &ConversationS
     // After a restore, a device can have a conversation that the server lacks.
     let lost = call.previous.is_none().then(|| ("chat-lost".into(), channel_type::GROUP, 7));
     ConversationSync { version, last_seqs: last_seqs.chain(lost).collect(), is_small: false, ..query.clone() }
+}
+
+/// Returns the requests with which the first of the `invited` users reacts to the call `index`. Half of them accept.
+fn acceptance(index: usize, channel: &ChannelKey, invited: &[Text], is_ownership: bool) -> Vec<Job> {
+    let Some(uid) = invited.first() else { return Vec::new() };
+    let actor = Actor::from_login_uid(uid.clone());
+    let accept =
+        ChangeGroup { actor, channel: channel.clone(), op: GroupOp::Accept { is_ownership }, uids: vec![uid.clone()] };
+    let list = Job::once(ListInvitations { uid: uid.clone() }, None);
+    [list].into_iter().chain(index.is_multiple_of(2).then(|| Job::once(accept, None))).collect()
 }
 
 /// Clients get and return a cursor as text.
@@ -160,6 +170,13 @@ impl<M: SimStateMachine> World<M> {
             {
                 let resolved = page.first().filter(|(id, _)| id.index % 2 == 0);
                 workload.queued.extend(resolved.map(|&(id, _)| Job::retried(ResolveReport { id }, None)));
+            }
+            (ApiRequest::ChangeGroup(change), Some(ApiResponse::Uids(invited))) => {
+                let is_ownership = change.op != GroupOp::Add;
+                workload.queued.extend(acceptance(index, &change.channel, invited, is_ownership));
+            }
+            (ApiRequest::CreateGroup(_), Some(ApiResponse::GroupWithInvitations(created))) => {
+                workload.queued.extend(acceptance(index, &created.0, &created.1, false));
             }
             (ApiRequest::ScanFiles(_), Some(ApiResponse::FileCandidates(page))) => {
                 let sweep = Some(FileTimeouts { upload_ms: 100, unused_ms: 1_000 });

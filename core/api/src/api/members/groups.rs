@@ -2,6 +2,7 @@
 
 use super::{ListPage, check_channel};
 use crate::api::spec::{CheckResult, Validate, check_uid, invalid};
+use crate::api::{ApiResponse, ResponseData};
 use crate::limits;
 use alloc::format;
 use alloc::vec::Vec;
@@ -17,8 +18,14 @@ pub use wukong_store::tables::members::profiles::{Profile, ProfilePatch, SetUser
 
 /// Maximum number of users in one request. They fit in one slot command, so the request is atomic.
 const UIDS_MAX: usize = 100;
+/// Maximum duration of a mute and lifetime of a link, in seconds: 366 days.
+const SECONDS_MAX: usize = 366 * 86_400;
+/// Maximum number of uses of a link.
+const LINK_USES_MAX: usize = 10_000;
+/// Maximum length of the secret of a link in bytes.
+pub(super) const SECRET_MAX: usize = 64;
 
-fn check_length(field: &str, length: usize, unit: &str, range: RangeInclusive<usize>) -> CheckResult {
+pub(super) fn check_length(field: &str, length: usize, unit: &str, range: RangeInclusive<usize>) -> CheckResult {
     if range.contains(&length) {
         return Ok(());
     }
@@ -50,7 +57,7 @@ fn check_actor(actor: &Actor) -> CheckResult {
     actor.uid().map_or(Ok(()), check_uid)
 }
 
-fn check_group(actor: &Actor, channel: &ChannelKey) -> CheckResult {
+pub(super) fn check_group(actor: &Actor, channel: &ChannelKey) -> CheckResult {
     if channel.kind != channel_type::GROUP {
         return Err(Refusal::Invalid(format!("channel_type must be 2 (group), not {}", channel.kind).into()));
     }
@@ -113,6 +120,56 @@ impl Validate for CreateGroup {
     }
 }
 
+/// The response to [`CreateGroup`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CreatedGroup {
+    /// The group.
+    pub channel: ChannelKey,
+    /// The users of the request who have an invitation instead of the membership, in ascending order.
+    pub invited: Vec<Text>,
+}
+
+// Without invitations, the two responses have their form of feature level 1.
+impl From<CreatedGroup> for ApiResponse {
+    fn from(CreatedGroup { channel, invited }: CreatedGroup) -> Self {
+        if invited.is_empty() { channel.into() } else { (channel, invited).into() }
+    }
+}
+
+impl ResponseData for CreatedGroup {
+    fn from_response(response: ApiResponse) -> Option<Self> {
+        let (channel, invited) = match response {
+            ApiResponse::Group(channel) => (*channel, Vec::new()),
+            response => ResponseData::from_response(response)?,
+        };
+        Some(Self { channel, invited })
+    }
+
+    fn bytes(&self) -> usize {
+        0
+    }
+}
+
+/// The response to [`ChangeGroup`]: the users who have got an invitation instead of the change, in ascending order.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Invited(pub Vec<Text>);
+
+impl From<Invited> for ApiResponse {
+    fn from(Invited(uids): Invited) -> Self {
+        if uids.is_empty() { Self::Done } else { uids.into() }
+    }
+}
+
+impl ResponseData for Invited {
+    fn from_response(response: ApiResponse) -> Option<Self> {
+        if response == ApiResponse::Done { Some(Self::default()) } else { Vec::from_response(response).map(Self) }
+    }
+
+    fn bytes(&self) -> usize {
+        0
+    }
+}
+
 /// Changes an existing group, either completely or not at all.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeGroup {
@@ -131,7 +188,29 @@ impl Validate for ChangeGroup {
         check_group(&self.actor, &self.channel)?;
         match &self.op {
             GroupOp::Create(_) => invalid("the server chooses the ID of a new group; use /group/create"),
-            GroupOp::Add | GroupOp::Remove => check_uids(&self.uids, 1..=UIDS_MAX),
+            GroupOp::Add | GroupOp::Remove | GroupOp::Ban | GroupOp::Unban | GroupOp::DropInvitation => {
+                check_uids(&self.uids, 1..=UIDS_MAX)
+            }
+            GroupOp::Mute { seconds } => {
+                check_length("the mute", *seconds as usize, "seconds", 0..=SECONDS_MAX)?;
+                check_uids(&self.uids, 1..=UIDS_MAX)
+            }
+            GroupOp::Accept { .. } | GroupOp::Join { .. }
+                if self.actor.uid().is_none_or(|uid| self.uids != [uid.clone()]) =>
+            {
+                invalid("users accept invitations and join only for themselves; set login_uid")
+            }
+            GroupOp::Accept { .. } => Ok(()),
+            GroupOp::Join { secret } => check_length("the link", secret.len(), "bytes after the group", 1..=SECRET_MAX),
+            GroupOp::CreateLink { secret, seconds, uses } => {
+                check_length("the link", secret.len(), "bytes after the group", 1..=SECRET_MAX)?;
+                check_length("the link", *seconds as usize, "seconds", 1..=SECONDS_MAX)?;
+                check_length("the link", *uses as usize, "uses", 1..=LINK_USES_MAX).and(check_uids(&self.uids, 0..=0))
+            }
+            GroupOp::RevokeLink { secret } => {
+                check_length("the link", secret.len(), "bytes after the group", 1..=SECRET_MAX)?;
+                check_uids(&self.uids, 0..=0)
+            }
             GroupOp::SetRole(_) => check_uids(&self.uids, 1..=1),
             GroupOp::Update(patch) => check_profile(&patch.profile).and(check_uids(&self.uids, 0..=0)),
             GroupOp::Disband => check_uids(&self.uids, 0..=0),

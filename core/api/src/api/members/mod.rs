@@ -1,8 +1,10 @@
 //! API requests about a channel's record and its member list, deny list and allow list.
 
+mod admission;
 mod groups;
 mod send_ban;
 
+pub use admission::*;
 pub use groups::*;
 pub use send_ban::*;
 

@@ -3,9 +3,12 @@
 //! The actor's role is checked when the command is applied, so a concurrent demotion wins or loses in log order.
 
 use super::ListEdit;
-use super::profiles::ProfilePatch;
+use super::group_users::{AdmissionParams, GroupUsers};
+use super::notices::{Notice, NoticeAction};
+use super::profiles::{Profile, ProfilePatch};
 use crate::hooks::{MemberAction, MemberChange, TaskSubject};
 use crate::keys::{self, table};
+use crate::levels::FIRST_LEVEL;
 use crate::lists::{ChannelRecord, ListKind};
 use crate::roles::{GroupRoles, Role};
 use crate::rows::CorruptRow;
@@ -55,6 +58,22 @@ pub struct GroupQuota {
 
 row!(GroupQuota { 1 day, 2 count });
 
+impl GroupQuota {
+    /// Returns the `stored` row after the creation of a group at `now_ms` (Unix milliseconds).
+    #[must_use]
+    pub fn with_new_group(stored: Option<Self>, now_ms: u64) -> Self {
+        let day = now_ms / DAY_MS;
+        let used = stored.filter(|quota| quota.day == day).map_or(0, |quota| quota.count);
+        Self { day, count: used.saturating_add(1) }
+    }
+
+    /// Returns whether the user may have created this many groups.
+    #[must_use]
+    pub const fn is_allowed(self) -> bool {
+        self.count <= GROUPS_PER_DAY_MAX
+    }
+}
+
 /// New values for a group's profile and rules. `None` keeps the stored value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupPatch {
@@ -83,9 +102,93 @@ pub enum GroupOp {
     Update(GroupPatch),
     /// Disbands the group. It takes no users.
     Disband,
+    /// Keeps members from writing.
+    Mute {
+        /// The duration. 0 ends a mute.
+        seconds: u32,
+    },
+    /// Removes the users if they are members, and keeps them from joining.
+    Ban,
+    /// Allows banned users to join again.
+    Unban,
+    /// Accepts an invitation. The actor is the only user.
+    Accept {
+        /// Whether the invitation offers the ownership.
+        is_ownership: bool,
+    },
+    /// Withdraws the invitations of the users. An actor who is the only listed user declines one.
+    DropInvitation,
+    /// Joins with a link. The actor is the only user.
+    Join {
+        /// The secret of the link.
+        secret: Text,
+    },
+    /// Creates a link, unless it exists. It takes no users.
+    CreateLink {
+        /// A random text.
+        secret: Text,
+        /// The lifetime.
+        seconds: u32,
+        /// The number of users who can join.
+        uses: u32,
+    },
+    /// Removes a link, if it exists. It takes no users.
+    RevokeLink {
+        /// The secret of the link.
+        secret: Text,
+    },
 }
 
-oneof!(GroupOp { 1 Create(1 patch), 2 Add, 3 Remove, 4 SetRole(1 role), 5 Update(1 patch), 6 Disband });
+oneof!(GroupOp {
+    1 Create(1 patch), 2 Add, 3 Remove, 4 SetRole(1 role), 5 Update(1 patch), 6 Disband, 7 Mute { 1 seconds }, 8 Ban,
+    9 Unban, 10 Accept { 1 is_ownership }, 11 DropInvitation, 12 Join { 1 secret },
+    13 CreateLink { 1 secret, 2 seconds, 3 uses }, 14 RevokeLink { 1 secret },
+});
+
+impl GroupOp {
+    /// Returns the feature level that has introduced the operation.
+    #[must_use]
+    pub const fn min_level(&self) -> u16 {
+        match self {
+            Self::Create(_) | Self::Add | Self::Remove | Self::SetRole(_) | Self::Update(_) | Self::Disband => {
+                FIRST_LEVEL
+            }
+            _ => 2,
+        }
+    }
+
+    /// Returns whether `actor` leaves, joins or answers an invitation. That needs no role, and works despite a mute.
+    #[must_use]
+    pub fn concerns_only_actor(&self, actor: &Actor, uids: &[Text]) -> bool {
+        matches!(self, Self::Remove | Self::Accept { .. } | Self::DropInvitation | Self::Join { .. })
+            && uids.iter().all(|uid| actor.is_user(uid))
+    }
+
+    /// Checks that the role of `actor`, who is a member, allows the operation on `uids`.
+    ///
+    /// # Errors
+    ///
+    /// Returns the outcome of the rejected command.
+    pub fn authorize(&self, actor: &Text, uids: &[Text], record: &ChannelRecord) -> Result<(), Outcome> {
+        let role = record.role_of(actor);
+        require(record.roles.is_some(), ErrorCode::RoleRequired)?;
+        if *self == Self::Remove && uids.contains(actor) {
+            let needs_owner = !record.flags.disband && record.list(ListKind::Members).count > 1;
+            require(role != Role::Owner || !needs_owner, ErrorCode::OwnerMustTransfer)?;
+            if uids.len() == 1 {
+                return Ok(());
+            }
+        }
+        let is_allowed = match self {
+            Self::Remove if role == Role::Owner => true,
+            Self::Remove | Self::Mute { .. } | Self::Ban => uids.iter().all(|uid| role.outranks(record.role_of(uid))),
+            Self::Create(_) | Self::SetRole(_) | Self::Disband => role == Role::Owner,
+            _ => role != Role::Member,
+        };
+        require(is_allowed, ErrorCode::RoleRequired)?;
+        if record.flags.ban { Err(Outcome::Refused(ReasonCode::BAN)) } else { Ok(()) }
+    }
+}
 
 /// Changes a group if the actor may do so (type 141).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,34 +206,20 @@ pub struct GroupCommand {
     pub last_seq: u64,
     /// Whether a group without a setting has the history `joined`. `false` if `last_seq` is 0.
     pub is_joined_default: bool,
+    /// `None` below feature level 2, where groups have no bans, mutes, invitations, links or notices.
+    pub admission: Option<AdmissionParams>,
 }
 
-message!(GroupCommand { 1 actor, 2 op, 3 edit, 4 hooks, 5 last_seq, 6 is_joined_default });
+message!(GroupCommand { 1 actor, 2 op, 3 edit, 4 hooks, 5 last_seq, 6 is_joined_default, 7 admission });
 
-fn require(condition: bool, code: ErrorCode) -> Result<(), Outcome> {
+pub(super) fn require(condition: bool, code: ErrorCode) -> Result<(), Outcome> {
     if condition { Ok(()) } else { Err(Outcome::Rejected(code)) }
 }
 
 impl GroupCommand {
-    /// Checks that the role of `actor`, who is a member, allows the operation.
-    fn authorize(&self, actor: &Text, record: &ChannelRecord) -> Result<(), Outcome> {
-        let role = record.role_of(actor);
-        let uids = &self.edit.uids;
-        require(record.roles.is_some(), ErrorCode::RoleRequired)?;
-        if self.op == GroupOp::Remove && uids.contains(actor) {
-            let needs_owner = !record.flags.disband && record.list(ListKind::Members).count > 1;
-            require(role != Role::Owner || !needs_owner, ErrorCode::OwnerMustTransfer)?;
-            if uids.len() == 1 {
-                return Ok(());
-            }
-        }
-        let admin_suffices = match self.op {
-            GroupOp::Add | GroupOp::Update(_) => true,
-            GroupOp::Remove => uids.iter().all(|uid| record.role_of(uid) == Role::Member),
-            GroupOp::Create(_) | GroupOp::SetRole(_) | GroupOp::Disband => false,
-        };
-        require(role == Role::Owner || (role == Role::Admin && admin_suffices), ErrorCode::RoleRequired)?;
-        if record.flags.ban { Err(Outcome::Refused(ReasonCode::BAN)) } else { Ok(()) }
+    /// Returns all users of the operation.
+    pub(super) fn uids(&self) -> Vec<Text> {
+        self.edit.uids.iter().chain(self.admission.iter().flat_map(|params| &params.other_uids)).cloned().collect()
     }
 
     /// Returns the record of a new group, or the outcome if nothing changes. `quota` includes this group.
@@ -138,7 +227,7 @@ impl GroupCommand {
         if stored.is_some() {
             return Err(Outcome::Done);
         }
-        require(quota.count <= GROUPS_PER_DAY_MAX, ErrorCode::TooManyGroups)?;
+        require(quota.is_allowed(), ErrorCode::TooManyGroups)?;
         let roles = GroupRoles { holders: vec![self.actor.login_uid().clone()], staged: Vec::new() };
         let mut record = ChannelRecord { roles: Some(Box::new(roles)), ..ChannelRecord::default() };
         record.flags.history = Some(HistoryVisibility::Joined);
@@ -157,8 +246,13 @@ impl GroupCommand {
             return Err(Outcome::Stale);
         }
         if let Actor::User(uid) = &self.actor {
+            let uids = self.uids();
+            // These operations must not tell an outsider whether the group exists, or in which state it is.
+            if self.op != GroupOp::Remove && self.op.concerns_only_actor(&self.actor, &uids) {
+                return Ok(record);
+            }
             require(is_member, ErrorCode::ChannelNotAccessible)?;
-            self.authorize(uid, &record)?;
+            self.op.authorize(uid, &uids, &record)?;
         }
         require(stored.is_some(), ErrorCode::ChannelNotFound)?;
         match (&self.op, &self.edit.uids[..]) {
@@ -181,18 +275,60 @@ impl GroupCommand {
     fn event(&self, old: &ChannelRecord, new: &ChannelRecord, edited: &[Text]) -> Option<MemberChange> {
         let (action, uids) = match self.op {
             _ if edited.is_empty() && old.roles == new.roles && old.flags.disband == new.flags.disband => return None,
-            GroupOp::Update(_) => return None,
             GroupOp::Create(_) => (MemberAction::Created, edited),
-            GroupOp::Add => (MemberAction::Added, edited),
-            GroupOp::Remove => (MemberAction::Removed, edited),
+            GroupOp::Add | GroupOp::Accept { is_ownership: false } | GroupOp::Join { .. } => {
+                (MemberAction::Added, edited)
+            }
+            GroupOp::Remove | GroupOp::Ban => (MemberAction::Removed, edited),
             GroupOp::Disband => (MemberAction::Disbanded, edited),
             GroupOp::SetRole(Role::Member) => (MemberAction::MadeMember, &self.edit.uids[..]),
-            GroupOp::SetRole(Role::Owner) => (MemberAction::MadeOwner, &self.edit.uids[..]),
+            GroupOp::SetRole(Role::Owner) | GroupOp::Accept { .. } => (MemberAction::MadeOwner, &self.edit.uids[..]),
             GroupOp::SetRole(Role::Admin) => (MemberAction::MadeAdmin, &self.edit.uids[..]),
+            _ => return None,
         };
         let channel = self.edit.channel.clone();
         let actor = self.actor.clone();
         Some(MemberChange { channel, actor, action, uids: uids.to_vec(), version: new.version })
+    }
+
+    /// Returns the notice of a user's change. `new_name` is the group's name if the command has changed it.
+    fn notice(&self, event: Option<&MemberChange>, new_name: Option<Text>) -> Option<Notice> {
+        let actor = self.actor.uid()?.clone();
+        let Some(MemberChange { action, uids, .. }) = event else {
+            return Some(Notice { action: NoticeAction::Renamed, actor, uids: Vec::new(), name: new_name? });
+        };
+        let others = Vec::from_iter(uids.iter().filter(|uid| **uid != actor).cloned());
+        let (action, uids) = match action {
+            MemberAction::Created => (NoticeAction::Created, others),
+            MemberAction::Added if others.is_empty() => (NoticeAction::Joined, others),
+            MemberAction::Added => (NoticeAction::Added, others),
+            MemberAction::Removed if others.is_empty() => (NoticeAction::Left, others),
+            MemberAction::Removed => (NoticeAction::Removed, uids.clone()),
+            MemberAction::Disbanded => (NoticeAction::Disbanded, Vec::new()),
+            MemberAction::MadeMember => (NoticeAction::MadeMember, uids.clone()),
+            MemberAction::MadeOwner => (NoticeAction::MadeOwner, uids.clone()),
+            MemberAction::MadeAdmin => (NoticeAction::MadeAdmin, uids.clone()),
+        };
+        Some(Notice { action, actor, uids, name: Text::EMPTY })
+    }
+
+    /// Changes the rules in `record`, and returns the new profile.
+    fn apply_patch(&self, patch: &GroupPatch, record: &mut ChannelRecord, profile: Profile) -> Profile {
+        record.is_announcement = patch.is_announcement.unwrap_or(record.is_announcement);
+        if record.flags.history.map_or(self.is_joined_default, |history| history == HistoryVisibility::Joined) {
+            record.floors.later_members = record.floors.later_members.max(self.last_seq);
+        }
+        record.flags.history = patch.history.or(record.flags.history);
+        patch.profile.applied_to(profile)
+    }
+
+    /// Applies the edit. A ban skips the users who are not members, because a removal writes to their slots.
+    fn apply_edit(&self, slot: SlotId, index: u64, record: ChannelRecord, rows: &ReadRows) -> ApplyResult {
+        if self.op != GroupOp::Ban {
+            return self.edit.apply(slot, index, record, rows);
+        }
+        let (edit, rows) = self.edit.without_unlisted(rows);
+        edit.apply(slot, index, record, &rows)
     }
 }
 
@@ -200,7 +336,8 @@ impl SlotCommand for Box<GroupCommand> {
     command_type!(141);
 
     fn min_level(&self) -> u16 {
-        if self.last_seq > 0 || self.is_joined_default { 2 } else { self.edit.min_level() }
+        let has_new_fields = self.last_seq > 0 || self.is_joined_default || self.admission.is_some();
+        if has_new_fields { 2 } else { self.edit.min_level().max(self.op.min_level()) }
     }
 
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
@@ -211,38 +348,43 @@ impl SlotCommand for Box<GroupCommand> {
         [keys::group_profile(slot, &self.edit.channel), actor_key]
             .into_iter()
             .chain(self.edit.read_keys(slot))
+            .chain(self.admission.iter().flat_map(|params| GroupUsers::read_keys(slot, self, params)))
             .collect()
     }
 
-    fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
+    fn apply(&self, slot: SlotId, index: u64, mut rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
+        let mut users = self.admission.as_ref().map(|params| GroupUsers::take(self, params, &mut rows)).transpose()?;
         let [profile_row, actor_row, edit_rows @ ..] = rows else { return Err(CorruptRow) };
         let stored = decode::<ChannelRecord>(&edit_rows[0])?;
         let mut written = Vec::new();
         let changed = if let GroupOp::Create(_) = self.op {
-            let day = self.edit.now_ms / DAY_MS;
-            let used = decode::<GroupQuota>(actor_row)?.filter(|quota| quota.day == day).map_or(0, |quota| quota.count);
-            let quota = GroupQuota { day, count: used.saturating_add(1) };
+            let quota = GroupQuota::with_new_group(decode(actor_row)?, self.edit.now_ms);
             written.push(table::group_quota::put(slot, self.actor.login_uid(), &quota));
             self.create(stored.as_ref(), quota)
         } else {
             self.modify(stored.as_ref(), actor_row.is_some(), edit_rows)
         };
-        let mut record = match changed {
+        let admit = |mut record| users.as_mut().map_or(Ok(()), |users| users.apply(&mut record)).map(|()| record);
+        let mut record = match changed.and_then(admit) {
             Ok(record) => record,
             Err(outcome) => return Ok(ApplyResult::new(outcome, Vec::new())),
         };
+        let mut new_name = None;
         if let GroupOp::Create(patch) | GroupOp::Update(patch) = &self.op {
-            record.is_announcement = patch.is_announcement.unwrap_or(record.is_announcement);
-            if record.flags.history.map_or(self.is_joined_default, |history| history == HistoryVisibility::Joined) {
-                record.floors.later_members = record.floors.later_members.max(self.last_seq);
-            }
-            record.flags.history = patch.history.or(record.flags.history);
-            let profile = patch.profile.applied_to(decode(profile_row)?.unwrap_or_default());
+            let old: Profile = decode(profile_row)?.unwrap_or_default();
+            new_name = patch.profile.name.clone().filter(|name| *name != old.name);
+            let profile = self.apply_patch(patch, &mut record, old);
             written.push(table::group_profile::put(slot, &self.edit.channel, &profile));
         }
-        let mut result = self.edit.apply(slot, index, record, edit_rows);
-        if let Some(AppliedChange::Channel { record, delta, hook_tasks, .. }) = &mut result.applied_change {
-            if let Some(event) = self.event(&stored.unwrap_or_default(), record, &delta.uids) {
+        let mut result = self.apply_edit(slot, index, record, edit_rows);
+        if let Some(AppliedChange::Channel { record, delta, hook_tasks, has_notice, .. }) = &mut result.applied_change {
+            let event = self.event(&stored.unwrap_or_default(), record, &delta.uids);
+            if let Some(users) = users {
+                let notice = self.notice(event.as_ref(), new_name);
+                *has_notice = notice.is_some();
+                users.write((slot, index), notice.as_ref(), &mut result.written)?;
+            }
+            if let Some(event) = event {
                 let subject = TaskSubject::Members(Box::new(event));
                 *hook_tasks = self.hooks.enqueue((slot, index), FeedKind::Members, &subject, 1, &mut written);
             }

@@ -15,7 +15,10 @@
 //! It is stored in the user's slot, which the command cannot write. The command therefore stores the pending updates in
 //! an [`OutboxEntry`], and the slot leader sends them later.
 
+pub mod admission;
+pub mod group_users;
 pub mod groups;
+pub mod notices;
 pub mod profiles;
 pub mod send_ban;
 
@@ -256,6 +259,7 @@ pub(super) fn write_record(
         outbox_entry: None,
         obsolete_lists: Vec::new(),
         hook_tasks: Vec::new(),
+        has_notice: false,
     });
     ApplyResult { applied_change, ..ApplyResult::done(rows) }
 }
@@ -317,6 +321,14 @@ impl ListEdit {
         self.users(rows).all(|user| user.is_listed)
     }
 
+    /// Returns the edit without the users who are not on the list, and its rows.
+    pub(super) fn without_unlisted(&self, rows: &ReadRows) -> (Self, Vec<Option<Bytes>>) {
+        let (head, entries) = rows.split_at(1 + usize::from(self.successor.is_some()));
+        let uids = self.users(rows).filter(|user| user.is_listed).map(|user| user.uid.clone()).collect();
+        let rows = head.iter().chain(entries.iter().filter(|entry| entry.is_some())).cloned().collect();
+        (Self { uids, ..self.clone() }, rows)
+    }
+
     /// Takes the roles from the users who have left the member list of `record`. Returns `false` if the group needs
     /// another [`Self::successor`].
     fn update_roles(&self, record: &mut ChannelRecord, rows: &ReadRows) -> bool {
@@ -363,7 +375,8 @@ impl ListEdit {
         let add = self.op != ListOp::Remove;
         let mut changed = Vec::new();
         let mut obsolete_generations = Vec::new();
-        let new_row = add.then(|| ListEntryRow { since_ms: self.now_ms, floor: self.floor }.to_bytes());
+        let new_row =
+            add.then(|| ListEntryRow { since_ms: self.now_ms, floor: self.floor, muted_until_ms: 0 }.to_bytes());
         // Write only the entries that change: missing entries when adding, and existing entries when removing.
         for user in self.users(rows).filter(|user| self.op != ListOp::Replaced && user.is_listed != add) {
             // A member who stays on a replaced list keeps the entry.

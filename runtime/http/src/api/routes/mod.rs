@@ -106,6 +106,7 @@ fn select(with_search: bool, with_bench: bool) -> Vec<Route> {
         members::lookups::routes(),
         members::send_ban::routes(),
         members::groups::routes(),
+        members::admission::routes(),
         members::profiles::routes(),
         conversations::routes(),
         conversations::list::routes(),

@@ -2,14 +2,17 @@
 
 use super::{INVALID, Reply, Result, Rule, ensure, expect, require};
 use crate::model::execution::Model;
-use crate::model::state::{Deleted, Log, RetainedCount};
+use crate::model::state::{Deleted, Log, RetainedCount, Updates};
 use std::collections::BTreeSet;
+use std::rc::Rc;
 use wukong_api::api::retention::{Deletion, DeletionStage, ReadLogStates, ReadRules, Selection, SetRule};
 use wukong_api::ids::access::has_backend_rights;
 use wukong_api::ids::channel::base_key;
 use wukong_api::ids::slot_of;
 use wukong_api::store::Record;
 use wukong_api::store::access::Action;
+use wukong_proto::Text;
+use wukong_proto::notices::Notice;
 
 /// Returns the seqs that a deletion has yet to delete, between `from` and `to`.
 fn selected(m: &Model<'_>, deletion: &Deletion, (from, to): (u64, u64)) -> Result<Vec<u64>> {
@@ -44,6 +47,52 @@ fn selected(m: &Model<'_>, deletion: &Deletion, (from, to): (u64, u64)) -> Resul
     Ok(records.map(|(_, record)| record.seq).filter(|seq| (from..=to).contains(seq)).collect())
 }
 
+/// Returns the notices between `from` and `to` that name the user whom a deletion erases, each with that user.
+fn named_notices(m: &Model<'_>, deletion: &Deletion, (from, to): (u64, u64)) -> Vec<(Record, Text)> {
+    let Selection::User(uid) = &deletion.selection else { return Vec::new() };
+    let key = &deletion.channel;
+    let log = m.get::<Log>(key);
+    let names_user = |notice: Notice| notice.users().any(|named| named == uid);
+    let records = log.iter().map(|stored| &stored.record).filter(|record| (from..=to).contains(&record.seq));
+    let mut named = Vec::from_iter(records.filter(|record| record.notice().is_some_and(names_user)));
+    if !named.is_empty() {
+        let deleted = m.get::<Deleted>(key);
+        let updates = m.get::<Updates>(key);
+        named.retain(|record| !deleted.contains(&record.seq) && names_user(current_notice(record, &updates)));
+    }
+    named.into_iter().map(|record| (record.clone(), uid.clone())).collect()
+}
+
+fn current_notice(record: &Record, updates: &Updates) -> Notice {
+    let edit = updates.get(&record.seq).and_then(|update| update.edits.last());
+    Notice::parse(edit.map_or(&record.payload, |(_, payload)| payload)).unwrap_or_default()
+}
+
+/// Removes the erased user from the notices that a step has passed. Returns their number.
+fn edit_notices(m: &Model<'_>, deletion: &Deletion, next: Option<&Deletion>) -> u64 {
+    let mut named = named_notices(m, deletion, (deletion.progress.from, deletion.progress.to));
+    match next {
+        Some(next) => {
+            named.retain(|(record, _)| record.seq < next.progress.from || next.progress.stage != DeletionStage::Scan)
+        }
+        None => named.truncate(m.choose(named.len().min(2) + 1)),
+    }
+    let count = named.len() as u64;
+    if !deletion.dry_run && count > 0 {
+        m.update(&deletion.channel, move |updates: &mut Updates| {
+            for (record, uid) in &named {
+                let notice = current_notice(record, updates);
+                if notice.users().any(|named| named == uid) {
+                    let update = Rc::make_mut(updates.entry(record.seq).or_default());
+                    update.edits.push((Text::EMPTY, notice.without(uid).to_payload()));
+                    update.is_moderated = true;
+                }
+            }
+        });
+    }
+    count
+}
+
 /// Checks the first step, which determines the range so that a delayed step cannot delete newer messages.
 fn start(m: &Model<'_>, deletion: &Deletion, reply: &Reply<'_, Deletion>) -> Result {
     let Deletion { channel: key, actor, selection, .. } = deletion;
@@ -64,6 +113,7 @@ fn start(m: &Model<'_>, deletion: &Deletion, reply: &Reply<'_, Deletion>) -> Res
     ensure(next.progress.from >= from, format_args!("a first seq of {from} or more"))?;
     let skipped_to = if next.is_done() { next.progress.to } else { next.progress.from - 1 };
     let is_explicit = matches!(selection, Selection::Explicit { .. });
+    ensure(named_notices(m, deletion, (from, skipped_to)).is_empty(), format_args!("that the notices are scanned"))?;
     ensure(is_explicit || selected(m, deletion, (from, skipped_to))?.is_empty(), format_args!("a first seq of {from}"))
 }
 
@@ -75,6 +125,7 @@ impl Rule for Deletion {
             _ => return Ok(()),
         }
         let mut seqs = selected(m, self, (self.progress.from, self.progress.to))?;
+        let edited = edit_notices(m, self, reply.0);
         let deleted_at = |seq: &u64| m.h.requests.deleted.get(&self.channel)?.get(seq).copied();
         match (reply.0, &self.selection) {
             // A rule keeps the messages that are still being delivered, and a step can end after any page.
@@ -92,7 +143,8 @@ impl Rule for Deletion {
                 let may_be_retry = m.oracle.faults.is_disrupted(m.call().started, m.call().ended);
                 let is_retried = |seq: &u64| may_be_retry && deleted_at(seq).is_some_and(|at| at <= m.call().ended);
                 seqs.retain(|seq| is_last_step || is_explicit || *seq < next.progress.from || is_retried(seq));
-                let count = next.count - self.count;
+                ensure(may_be_retry || next.count >= self.count + edited, format_args!("{edited} edited notices"))?;
+                let count = (next.count - self.count).saturating_sub(edited);
                 let is_retry = count < seqs.len() as u64 && may_be_retry;
                 ensure(is_retry || count == seqs.len() as u64, format_args!("the deletion of {seqs:?}"))?;
                 if is_retry && !self.dry_run {

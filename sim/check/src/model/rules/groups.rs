@@ -1,5 +1,7 @@
 //! Groups that their users manage, and profiles (docs/guide/groups.md).
 
+use super::group_changes::GroupChange;
+use super::lists::Admission;
 use super::{Reply, Result, Rule, expect, limit, require};
 use crate::model::execution::Model;
 use crate::model::state::{Channel, Log, Usage};
@@ -53,7 +55,11 @@ impl Rule for CreateGroup {
         limit(self.request_id.len(), 64)?;
         check_invitations(m, &self.owner, &self.uids)?;
         let key = group_key(&self.owner, &self.request_id, m.h.slots);
-        reply.expect("the group", Clone::clone, key.clone())?;
+        reply.expect("the group", |created| created.channel.clone(), key.clone())?;
+        let uids = Vec::from_iter(BTreeSet::from_iter(self.uids.iter().chain([&self.owner])));
+        let actor = &Actor::from_login_uid(self.owner.clone());
+        let invited = reply.0.map(|created| &created.invited[..]);
+        let change = GroupChange { m, actor, key: &key, uids: &uids, is_at_level_2: m.is_at_level_2(), invited };
         let admission = m.admission(&key);
         m.modify(&key, |group: &mut Channel| {
             if group.exists {
@@ -66,7 +72,8 @@ impl Rule for CreateGroup {
             group.exists = true;
             group.flags.history = Some(HistoryVisibility::Joined);
             group.holders = vec![self.owner.clone()];
-            m.add_members(&key, group, &Vec::from_iter(self.uids.iter().chain([&self.owner])), admission);
+            change.add(group, admission)?;
+            change.report(&GroupOp::Create(self.patch.clone()), &Channel::default(), group);
             patch_group(group, &self.patch)
         })
     }
@@ -83,7 +90,7 @@ impl Model<'_> {
         !self.h.requests.has_upgrade || self.either()
     }
 
-    fn require_member(&self, viewer: &Actor, key: &ChannelKey) -> Result {
+    pub(super) fn require_member(&self, viewer: &Actor, key: &ChannelKey) -> Result {
         Ok(require(self.authorize(viewer, key, Action::KeepConversation).is_ok(), ErrorCode::ChannelNotAccessible)?)
     }
 }
@@ -101,28 +108,16 @@ fn check_role(request: &ChangeGroup, group: &Channel, actor: &Text, uids: &[&Tex
         }
     }
     let is_for_admins = match request.op {
-        GroupOp::Add | GroupOp::Update(_) => true,
-        GroupOp::Remove => uids.iter().all(|uid| group.role_of(uid) == Role::Member),
-        _ => false,
+        GroupOp::Remove | GroupOp::Mute { .. } | GroupOp::Ban => {
+            uids.iter().all(|uid| group.role_of(uid) == Role::Member)
+        }
+        GroupOp::SetRole(_) | GroupOp::Disband => false,
+        _ => true,
     };
+    let restricts_actor = matches!(request.op, GroupOp::Mute { .. } | GroupOp::Ban) && uids.contains(&actor);
+    require(!restricts_actor, ErrorCode::RoleRequired)?;
     require(role == Role::Owner || (role == Role::Admin && is_for_admins), ErrorCode::RoleRequired)?;
     Ok(require(!group.flags.ban, ReasonCode::BAN)?)
-}
-
-fn set_role(group: &mut Channel, uid: &Text, role: Role) -> Result {
-    require(group.members.contains_key(uid), ErrorCode::MemberNotFound)?;
-    if group.role_of(uid) == role {
-        return Ok(());
-    }
-    let keeps_owner = group.holders.first().is_some_and(|owner| owner != uid);
-    require(role == Role::Owner || keeps_owner, ErrorCode::OwnerMustTransfer)?;
-    group.holders.retain(|holder| holder != uid);
-    match role {
-        Role::Member => {}
-        Role::Owner => group.holders.insert(0, uid.clone()),
-        Role::Admin => group.holders.push(uid.clone()),
-    }
-    Ok(require(group.holders.len() <= 21, ErrorCode::TooManyAdmins)?)
 }
 
 /// Rejects a transfer of the ownership to a member who cannot use it.
@@ -136,19 +131,21 @@ fn check_new_owner(m: &Model<'_>, ChangeGroup { actor, channel: key, .. }: &Chan
 }
 
 impl Rule for ChangeGroup {
-    fn apply(&self, m: &Model<'_>, _: Reply<'_, Self>) -> Result {
+    fn apply(&self, m: &Model<'_>, reply: Reply<'_, Self>) -> Result {
         let Self { actor, channel: key, op, .. } = self;
         limit(self.uids.len(), 100)?;
         let uids = Vec::from_iter(BTreeSet::from_iter(&self.uids));
+        let is_for_actor =
+            matches!(op, GroupOp::Remove | GroupOp::DropInvitation | GroupOp::Accept { .. } | GroupOp::Join { .. })
+                && uids == [actor.login_uid()];
         if let Some(actor) = actor.uid() {
-            if matches!(op, GroupOp::Add | GroupOp::Update(_)) {
+            if matches!(op, GroupOp::Add | GroupOp::Update(_) | GroupOp::Join { .. }) {
                 check_invitations(m, actor, &self.uids)?;
             }
             let is_promotion = matches!(op, GroupOp::SetRole(Role::Owner | Role::Admin)) && uids != [actor];
             require(!is_promotion || !m.user(uids[0]).denied.contains(actor), ErrorCode::UserNotReachable)?;
-            let is_leaving = *op == GroupOp::Remove && uids == [actor];
             require(
-                is_leaving || !m.derive(|m| m.get::<Channel>(key).denied.contains(actor)),
+                is_for_actor || !m.derive(|m| m.is_muted(&m.get::<Channel>(key), actor)),
                 ReasonCode::IN_BLACKLIST,
             )?;
         }
@@ -158,33 +155,58 @@ impl Rule for ChangeGroup {
         let shows_history = matches!(op, GroupOp::Update(GroupPatch { history: Some(HistoryVisibility::All), .. }));
         let keeps_hidden = shows_history && !actor.is_backend() && m.is_at_level_2();
         let hidden_to = if keeps_hidden { m.get::<Log>(key).len() as u64 } else { 0 };
-        let admission = (*op == GroupOp::Add).then(|| m.admission(key));
+        let may_admit = matches!(op, GroupOp::Add | GroupOp::Accept { .. } | GroupOp::Join { .. });
+        let admission = may_admit.then(|| m.admission(key));
+        let is_at_level_2 = op.min_level() >= 2 || m.is_at_level_2();
+        let invited = reply.0.map(|invited| &invited.0[..]);
+        let change = GroupChange { m, actor, key, uids: &uids, is_at_level_2, invited };
         m.modify(key, |group: &mut Channel| {
-            actor.uid().map_or(Ok(()), |actor| check_role(self, group, actor, &uids))?;
-            require(group.exists, ErrorCode::ChannelNotFound)?;
-            let works_after_end = matches!(op, GroupOp::Remove | GroupOp::Disband);
-            require(!group.flags.disband || works_after_end, ErrorCode::ChannelDisbanded)?;
-            let count = group.members.len();
-            group.has_had_members |= *op != GroupOp::Remove;
-            match (op, admission) {
-                (_, Some(admission)) => m.add_members(key, group, &uids, admission),
-                (GroupOp::Remove, _) => {
-                    let are_members = uids.iter().all(|uid| group.members.contains_key(*uid));
-                    require(are_members || actor.is_backend(), ErrorCode::MemberNotFound)?;
-                    m.remove_members(key, group, &uids);
-                }
-                (GroupOp::SetRole(role), _) => set_role(group, uids[0], *role)?,
-                (GroupOp::Update(patch), _) => {
-                    if group.flags.history.unwrap_or(m.default_history()) == HistoryVisibility::Joined {
-                        group.later_floor = group.later_floor.max(hidden_to);
-                    }
-                    patch_group(group, patch)?;
-                }
-                _ => group.flags.disband = true,
+            let old = group.clone();
+            if !is_for_actor || *op == GroupOp::Remove {
+                actor.uid().map_or(Ok(()), |actor| check_role(self, group, actor, &uids))?;
+                require(group.exists, ErrorCode::ChannelNotFound)?;
+                let works_after_end = matches!(op, GroupOp::Remove | GroupOp::Disband);
+                require(!group.flags.disband || works_after_end, ErrorCode::ChannelDisbanded)?;
             }
-            Ok(require(actor.is_backend() || group.members.len() <= count.max(500), ErrorCode::GroupFull)?)
+            group.has_had_members |= matches!(op, GroupOp::Add);
+            apply_op(&change, op, group, admission, hidden_to)?;
+            change.report(op, &old, group);
+            Ok(())
         })
     }
+}
+
+/// `hidden_to` is the last seq that stays hidden from later members if the history was `joined`.
+fn apply_op(
+    change: &GroupChange<'_>,
+    op: &GroupOp,
+    group: &mut Channel,
+    admission: Option<Admission>,
+    hidden_to: u64,
+) -> Result {
+    match (op, admission) {
+        (GroupOp::Accept { is_ownership }, Some(admission)) => change.accept(group, *is_ownership, admission)?,
+        (GroupOp::Join { secret }, Some(admission)) => change.join(group, secret, admission)?,
+        (_, Some(admission)) => change.add(group, admission)?,
+        (GroupOp::Remove | GroupOp::Ban, _) => change.remove(group, *op == GroupOp::Ban)?,
+        (GroupOp::SetRole(role), _) => change.set_role(group, *role)?,
+        (GroupOp::Mute { seconds }, _) => change.mute(group, *seconds)?,
+        (GroupOp::CreateLink { secret, seconds, uses }, _) => change.create_link(group, secret, *seconds, *uses)?,
+        (GroupOp::RevokeLink { secret }, _) => group.links.retain(|link| link.secret != *secret),
+        (GroupOp::DropInvitation, _) => group.offers.retain(|uid, _| !change.uids.contains(&uid)),
+        (GroupOp::Unban, _) => {
+            let named = group.users.iter_mut().filter(|(uid, _)| change.uids.contains(uid));
+            named.for_each(|(_, user)| user.is_banned = false);
+        }
+        (GroupOp::Update(patch), _) => {
+            if group.flags.history.unwrap_or(change.m.default_history()) == HistoryVisibility::Joined {
+                group.later_floor = group.later_floor.max(hidden_to);
+            }
+            patch_group(group, patch)?;
+        }
+        _ => group.flags.disband = true,
+    }
+    Ok(())
 }
 
 impl Rule for ReadMembers {

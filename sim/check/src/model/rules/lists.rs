@@ -45,7 +45,14 @@ impl Channel {
 #[derive(Clone, Copy)]
 pub(super) struct Admission {
     last_seq: u64,
-    member: Member,
+    floor: u64,
+    call: Option<usize>,
+}
+
+impl Admission {
+    fn member(self) -> Member {
+        Member { floor: self.floor, added_by: self.call, ..Member::default() }
+    }
 }
 
 impl Model<'_> {
@@ -61,7 +68,7 @@ impl Model<'_> {
             let hides_history = channel.flags.history.unwrap_or(m.default_history()) == HistoryVisibility::Joined;
             if hides_history || has_ended { last_seq } else { channel.floor.max(channel.later_floor) }
         });
-        Admission { last_seq, member: Member { floor, added_by: self.h.requests.calls.element_offset(self.call()) } }
+        Admission { last_seq, floor, call: self.h.requests.calls.element_offset(self.call()) }
     }
 
     /// Adds members. The existing messages count as read for them.
@@ -69,7 +76,7 @@ impl Model<'_> {
         channel.has_had_members = true;
         for uid in uids {
             if !channel.members.contains_key(*uid) {
-                channel.members.insert((*uid).clone(), admission.member);
+                channel.members.insert((*uid).clone(), admission.member());
                 self.join(uid, key, admission.last_seq, true);
             }
         }
@@ -77,7 +84,7 @@ impl Model<'_> {
 
     /// Returns whether `uid` is neither banned nor muted, and could therefore manage the group `key`.
     pub(super) fn can_own(&self, uid: &Text, key: &ChannelKey) -> bool {
-        self.derive(|m| m.check_bans(uid).is_ok() && !m.get::<Channel>(key).denied.contains(uid))
+        self.derive(|m| m.check_bans(uid).is_ok() && !m.is_muted(&m.get::<Channel>(key), uid))
     }
 
     /// Returns the oldest admin, or else the oldest member, for whom `is_eligible` holds.
@@ -135,7 +142,7 @@ impl Model<'_> {
         channel.members.retain(|uid, _| uids.contains(&uid));
         channel.holders.retain(|uid| uids.contains(&uid));
         for uid in uids {
-            channel.members.entry((*uid).clone()).or_insert(admission.member);
+            channel.members.entry((*uid).clone()).or_insert_with(|| admission.member());
             self.join(uid, key, admission.last_seq, false);
         }
     }

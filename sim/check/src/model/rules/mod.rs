@@ -5,11 +5,13 @@
 
 pub(super) mod access;
 mod admin;
+mod consent;
 mod conversation_lists;
 pub(super) mod conversations;
 mod deletions;
 mod directory;
 mod files;
+mod group_changes;
 mod groups;
 mod lists;
 pub(super) mod messages;
@@ -135,6 +137,7 @@ wukong_api::with_api_requests!(dispatch);
 pub(super) fn counts_attempts(request: &ApiRequest) -> bool {
     match request {
         ApiRequest::Send(send) => send.client_msg_no.is_empty(),
+        ApiRequest::ChangeGroup(change) => !change.actor.is_backend(),
         ApiRequest::SetChannel(set) => !set.flags.keep_send_ban,
         ApiRequest::SetSendBan(set) => set.expected_version.is_none(),
         _ => matches!(request, ApiRequest::SendBatch(_) | ApiRequest::CreateFile(_) | ApiRequest::CreateGroup(_)),

@@ -3,10 +3,13 @@
 use super::profiles::{parse_patch, profiles_of};
 use crate::api::routes::page_size;
 use crate::api::routes::prelude::*;
-use wukong_api::api::{ChangeGroup, CreateGroup, GroupOp, MemberPage, ReadMembers, Role, UserChannels};
+use wukong_api::api::{
+    ChangeGroup, CreateGroup, CreatedGroup, GroupOp, Invited, MemberPage, ReadMembers, Role, UserChannels,
+};
 use wukong_api::ids::{ChannelKey, channel_type};
-use wukong_types::ChannelRef;
-use wukong_types::members::groups::{GroupMember, GroupMembersResponse, ListGroupsResponse};
+use wukong_types::members::groups::{
+    CreateGroupResponse, GroupMember, GroupMembersResponse, InvitedResponse, ListGroupsResponse,
+};
 
 /// Maximum number of a user's channels, of any type, that one page of `/group/list` examines.
 const SCANNED_MAX: u32 = 1_000;
@@ -24,44 +27,66 @@ pub fn routes() -> Vec<Route> {
     }
 }
 
-async fn change_group(api: &Api, actor: Actor, group: ChannelParam, op: GroupOp, uids: Vec<Text>) -> HandlerResult {
-    call_ok(api, ChangeGroup { actor, channel: group.into_key(), op, uids }).await
+pub(super) async fn change_group(
+    api: &Api,
+    actor: Actor,
+    channel: ChannelKey,
+    op: GroupOp,
+    uids: Vec<Text>,
+) -> HandlerResult {
+    call_shard(api, ChangeGroup { actor, channel, op, uids }).await?;
+    Ok(ok())
 }
 
-async fn create_group(api: ApiState, Call { subject, body, .. }: Call<op::CreateGroup>) -> HandlerResult<ChannelRef> {
+async fn change_or_invite(api: &Api, request: ChangeGroup) -> HandlerResult<InvitedResponse> {
+    let Invited(uids) = call_shard(api, request).await?;
+    Ok(Json::new(&InvitedResponse { status: 200, invited: uids.iter().map(Text::to_string).collect() }))
+}
+
+async fn create_group(
+    api: ApiState,
+    Call { subject, body, .. }: Call<op::CreateGroup>,
+) -> HandlerResult<CreateGroupResponse> {
     let patch = parse_patch(body.profile)?;
     let request = CreateGroup { owner: subject.login_uid.0, request_id: body.request_id.0, uids: body.uids.0, patch };
-    let group = call_shard(&api, request).await?;
-    Ok(Json::new(&ChannelRef { channel_id: group.id.to_string(), channel_type: group.kind }))
+    let CreatedGroup { channel, invited } = call_shard(&api, request).await?;
+    let invited = invited.iter().map(Text::to_string).collect();
+    Ok(Json::new(&CreateGroupResponse { channel_id: channel.id.to_string(), channel_type: channel.kind, invited }))
 }
 
-async fn add_group_members(api: ApiState, Call { subject, body, .. }: Call<op::AddGroupMembers>) -> HandlerResult {
-    change_group(&api, subject.actor, body.channel, GroupOp::Add, body.uids.0).await
+async fn add_group_members(
+    api: ApiState,
+    Call { subject, body, .. }: Call<op::AddGroupMembers>,
+) -> HandlerResult<InvitedResponse> {
+    let channel = body.channel.into_key();
+    change_or_invite(&api, ChangeGroup { actor: subject.actor, channel, op: GroupOp::Add, uids: body.uids.0 }).await
 }
 
 async fn remove_group_members(
     api: ApiState,
     Call { subject, body, .. }: Call<op::RemoveGroupMembers>,
 ) -> HandlerResult {
-    change_group(&api, subject.actor, body.channel, GroupOp::Remove, body.uids.0).await
+    change_group(&api, subject.actor, body.channel.into_key(), GroupOp::Remove, body.uids.0).await
 }
 
 async fn leave_group(api: ApiState, Call { subject, body, .. }: Call<op::LeaveGroup>) -> HandlerResult {
-    change_group(&api, subject.actor(), body.channel, GroupOp::Remove, vec![subject.login_uid.0]).await
+    change_group(&api, subject.actor(), body.channel.into_key(), GroupOp::Remove, vec![subject.login_uid.0]).await
 }
 
-async fn set_role(api: ApiState, Call { subject, body, .. }: Call<op::SetRole>) -> HandlerResult {
+async fn set_role(api: ApiState, Call { subject, body, .. }: Call<op::SetRole>) -> HandlerResult<InvitedResponse> {
     let role = match body.role {
         Some(0) => Role::Member,
         Some(1) => Role::Owner,
         Some(2) => Role::Admin,
         _ => return Err(HttpError::new("role is required and must be 0 (member), 1 (owner) or 2 (admin)")),
     };
-    change_group(&api, subject.actor, body.channel, GroupOp::SetRole(role), vec![body.member_uid.0]).await
+    let channel = body.channel.into_key();
+    let uids = vec![body.member_uid.0];
+    change_or_invite(&api, ChangeGroup { actor: subject.actor, channel, op: GroupOp::SetRole(role), uids }).await
 }
 
 async fn disband_group(api: ApiState, Call { subject, body, .. }: Call<op::DisbandGroup>) -> HandlerResult {
-    change_group(&api, subject.actor, body.channel, GroupOp::Disband, Vec::new()).await
+    change_group(&api, subject.actor, body.channel.into_key(), GroupOp::Disband, Vec::new()).await
 }
 
 async fn list_group_members(

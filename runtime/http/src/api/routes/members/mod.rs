@@ -2,6 +2,7 @@
 //!
 //! The routes use upstream's names for these lists: subscribers, blacklist and whitelist.
 
+pub(super) mod admission;
 pub(super) mod groups;
 pub(super) mod lookups;
 pub(super) mod profiles;

@@ -160,7 +160,8 @@ async fn set_profile(
             return call_ok(&api, SetUserProfile { uid: channel.id, patch: patch.profile, by_backend: true }).await;
         }
         let request = ChangeGroup { actor: subject.actor, channel, op: GroupOp::Update(patch), uids: Vec::new() };
-        return call_ok(&api, request).await;
+        call_shard(&api, request).await?;
+        return Ok(ok());
     }
     match subject.actor {
         Actor::User(uid) if body.channel_type == 0 && !has_rules => {
