@@ -185,7 +185,6 @@ define_responses! {
     Terms(TermPage),
     Candidates(Vec<(Text, Profile)>),
     Privacy(Privacy),
-    IsInviter(IsInviter),
     GroupWithInvitations(Box<(ChannelKey, Vec<Text>)>),
     Consent(Consent),
     GroupPreview(Option<Box<GroupPreview>>),

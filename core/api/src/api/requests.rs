@@ -205,7 +205,6 @@ requests! { self:
     RecordLogin -> Option<LoginError> = read_slot(Key(&self.uid), NO_MESSAGES), level 2;
     // A user must be able to hide while disk space is low.
     ChangePrivacy -> Privacy = cleanup(Key(&self.uid)), level 2;
-    CheckInviter(Box<CheckInviter>) -> IsInviter = read_slot(Key(&self.uid), NO_MESSAGES), level 2;
     RequestConsent(Box<RequestConsent>) -> Consent = write(Key(&self.uid)).reading_slot(), level 2;
     PreviewGroup(Box<PreviewGroup>) -> Option<Box<GroupPreview>> = read_slot(Key(&self.channel.id), NO_MESSAGES), level 2;
     ListInvitations -> Vec<GroupPreview> = read_slot(Key(&self.uid), NO_MESSAGES), level 2;

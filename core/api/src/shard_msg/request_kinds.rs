@@ -183,7 +183,7 @@ request_kinds! {
             // Other requests rely on the order in which the leader starts forwarded calls.
             is_valid: matches!(subcall.request, ApiRequest::RecordReceipt(_) | ApiRequest::ReadChannel(_))
                 || matches!(subcall.request, ApiRequest::ScanDirectory(_) | ApiRequest::ReadCandidates(_))
-                || matches!(subcall.request, ApiRequest::CheckInviter(_)),
+                || matches!(subcall.request, ApiRequest::RequestConsent(_) | ApiRequest::PreviewGroup(_)),
         }
         Self::Event(job) => {
             reply_to: job.reply_to,

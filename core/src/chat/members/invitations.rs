@@ -6,6 +6,7 @@ use crate::call::step::Step;
 use crate::call::{CallEnv, Execute, StepResult, check_outcome, respond};
 use crate::chat::notifications::blocks::DenyList;
 use crate::chat::users::contacts::is_contact;
+use crate::chat::users::directory::is_known;
 use crate::error::{ErrorCode, Refusal};
 use crate::ids::channel::person_key;
 use crate::tables::users::contacts::{ConsentCommand, GROUP_CHANGE_TIMEOUT_MS, GroupReservation, ListedInvitation};
@@ -22,8 +23,13 @@ impl Execute for RequestConsent {
         if env.ctx.is_system_uid(&self.uid) && self.subject != ConsentSubject::Return {
             return respond(Consent::Given);
         }
-        let inviter = self.inviter.clone();
-        is_contact(env, self.uid.clone(), &inviter, move |env, is_contact| decide(env, self, is_contact))
+        is_known(env, self.uid.clone(), move |env, is_known: bool| {
+            if !is_known {
+                return Err(Refusal::CodedForUser(ErrorCode::UserNotFound, self.uid));
+            }
+            let inviter = self.inviter.clone();
+            is_contact(env, self.uid.clone(), &inviter, move |env, is_contact| decide(env, self, is_contact))
+        })
     }
 }
 

@@ -1,15 +1,13 @@
 //! The API call that changes a user's privacy settings, and the checks that enforce them (http-api 6.14).
 
 use super::contacts::is_contact;
-use crate::api::{ChangePrivacy, CheckInviter, IsInviter, OnlineVisibility, Privacy, PrivacyPatch};
+use crate::api::{ChangePrivacy, OnlineVisibility, Privacy, PrivacyPatch};
 use crate::call::step::Step;
 use crate::call::{CallEnv, Execute, StepResult, respond, wait};
 use crate::error::Refusal;
-use crate::ids::{ChannelKey, channel, channel_type};
 use crate::shard_msg::Invalidation;
 use crate::slot::SlotWaiter;
 use crate::tables::users::directory::DirectoryCommand;
-use crate::tables::users::logouts::hash;
 use crate::tables::{Command, table};
 use wukong_proto::Text;
 
@@ -63,35 +61,8 @@ pub(crate) fn shows_status(
     next: impl Step<bool>,
 ) -> StepResult {
     match privacy.online {
-        OnlineVisibility::Contacts => {
-            let other = viewer.clone();
-            is_contact(env, uid.clone(), viewer, move |env, is_contact| {
-                if is_contact { next(env, true) } else { is_invited_partner(env, uid, other, next) }
-            })
-        }
+        OnlineVisibility::Contacts => is_contact(env, uid, viewer, next),
         OnlineVisibility::All => next(env, true),
         OnlineVisibility::Hidden => next(env, false),
-    }
-}
-
-/// Passes to `next` whether `viewer` has a direct chat with `uid`, and was added to a group by `uid`. Like a direct
-/// message, such an addition shows that `uid` has chosen to talk to `viewer`.
-fn is_invited_partner(env: &mut CallEnv<'_>, uid: Text, viewer: Text, next: impl Step<bool>) -> StepResult {
-    let slot = env.led_slot_of(&uid)?;
-    let chat = ChannelKey { id: channel::compose(&uid, &viewer), kind: channel_type::PERSON };
-    env.load(table::membership::get(slot, &uid, &chat)).while_leading(slot).then(move |env, membership| {
-        if membership.is_none() || env.ctx.feature_level() < 2 {
-            return next(env, false);
-        }
-        let check = env.call_at_leader(env.slot_of(&viewer), CheckInviter { uid: viewer, inviter: uid });
-        check.then(move |env, IsInviter(is_inviter)| next(env, is_inviter))
-    })
-}
-
-impl Execute for CheckInviter {
-    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
-        let slot = env.led_slot_of(&self.uid)?;
-        let row = env.load(table::contact::get(slot, &self.uid, hash(&self.inviter)));
-        row.while_leading(slot).then(|_, row| respond(IsInviter(row.is_some())))
     }
 }

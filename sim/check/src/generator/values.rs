@@ -160,7 +160,7 @@ impl Source<'_> {
             (_, "reported_uid") => any_user.into(),
             // The change then races the other requests of its burst.
             ("ChangeList", "Add" | "Remove") => self.pick(&[user, any_user]).into(),
-            ("CheckInviter", "inviter") => any_user.into(),
+            (_, "inviter") => any_user.into(),
             (_, "uids" | "Add" | "Remove" | "Set" | "subscribers" | "mentioned" | "announcers") => any_user.into(),
             ("CheckFile" | "RemoveFile", "id") => self.any_file(|_, _| true).unwrap_or_else(|| "chat-file".into()),
             ("AppendEvent", "channel_id") => sent.channel_id.to_string(),

@@ -126,23 +126,3 @@ impl Validate for ChangePrivacy {
         check_uid(&self.uid)
     }
 }
-
-/// Asks the slot of `uid` whether `inviter` has added that user to a group as a non-contact, or has sent an invitation
-/// that the user has accepted.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CheckInviter {
-    /// The added user.
-    pub uid: Text,
-    /// The user who may have added `uid`.
-    pub inviter: Text,
-}
-
-impl Validate for CheckInviter {
-    fn check(&self) -> CheckResult {
-        check_uid(&self.uid).and(check_uid(&self.inviter))
-    }
-}
-
-/// The response to [`CheckInviter`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct IsInviter(pub bool);

@@ -7,7 +7,7 @@ use crate::model::execution::Model;
 use crate::model::state::{Channel, HasLoggedIn, Log};
 use std::collections::BTreeSet;
 use wukong_api::api::{
-    ApiRequest, ChangePrivacy, CheckInviter, OnlineVisibility, Privacy, Profile, ProfileView, ReadCandidates,
+    ApiRequest, ChangePrivacy, OnlineVisibility, Privacy, Profile, ProfileView, ReadCandidates,
     RecordLogin, RequestSpec, ScanDirectory, SearchDirectory,
 };
 use wukong_api::error::{ErrorCode, LoginError};
@@ -79,7 +79,7 @@ impl Model<'_> {
     }
 
     /// Returns whether `uid` has written to `other` directly. A deleted message may or may not count.
-    fn has_sent_to(&self, uid: &Text, other: &Text) -> bool {
+    pub(super) fn has_written_to(&self, uid: &Text, other: &Text) -> bool {
         let key = ChannelKey { id: compose(uid, other), kind: channel_type::PERSON };
         let log = self.get::<Log>(&key);
         let own = Vec::from_iter(log.iter().map(|stored| &stored.record).filter(|record| record.from_uid == *uid));
@@ -87,23 +87,11 @@ impl Model<'_> {
         !own.is_empty() && (own.iter().all(|record| !deleted.contains(record.seq)) || self.either())
     }
 
-    /// Returns whether `inviter` has tried to add `uid` to a group.
-    fn may_have_added(&self, inviter: &Text, uid: &Text) -> bool {
-        let mut earlier = self.h.requests.calls.iter().take_while(|call| call.started <= self.context.window.1);
-        earlier.any(|call| match &call.request {
-            ApiRequest::CreateGroup(create) => create.owner == *inviter && create.uids.contains(uid),
-            ApiRequest::ChangeGroup(change) => change.actor.is_user(inviter) && change.uids.contains(uid),
-            _ => false,
-        })
-    }
-
     fn shows_status(&self, uid: &Text, viewer: &Text) -> bool {
         !kind::is_visitor(viewer)
             && self.reach(viewer, uid, false).is_ok()
             && match self.privacy(uid).online {
-                OnlineVisibility::Contacts => {
-                    self.has_sent_to(uid, viewer) || (self.may_have_added(uid, viewer) && self.either())
-                }
+                OnlineVisibility::Contacts => self.is_contact(uid, viewer),
                 OnlineVisibility::All => true,
                 OnlineVisibility::Hidden => false,
             }
@@ -192,12 +180,5 @@ impl Rule for ReadCandidates {
     fn apply(&self, m: &Model<'_>, _: Reply<'_, Self>) -> Result {
         limit(self.uids.len(), 100)?;
         Ok(require(self.slot.0 < m.h.slots, INVALID)?)
-    }
-}
-
-impl Rule for CheckInviter {
-    fn apply(&self, m: &Model<'_>, reply: Reply<'_, Self>) -> Result {
-        let is_possible = !reply.get()?.0 || m.may_have_added(&self.inviter, &self.uid);
-        ensure(is_possible, format_args!("that {} has not added {}", self.inviter, self.uid))
     }
 }
