@@ -54,7 +54,7 @@ cluster:
 readReceipts: true
 clientApi:
   addr: $(addr 5400 $n)
-  features: [profiles, groups, blocking, online, pins, reports]
+  features: [profiles, groups, blocking, online, pins, reports, account]
   reactions: ["👍", "❤️", "😂", "😮", "😢", "🎉"]
 demo:
   addr: $(addr 5172 $n)

@@ -653,6 +653,10 @@ impl Shard {
             }
             AppliedChange::TokensCleared(uid, flags) => users.on_tokens_cleared(ctx, slot, index, &uid, flags),
             AppliedChange::Logout(logout) => users.on_logout(ctx, slot, index, &logout),
+            AppliedChange::LoginsRevoked(uid, flags, logouts) => {
+                let kick = Kick::for_logout(ctx, flags, *logouts);
+                users.revoke(ctx, slot, index, &uid, &kick);
+            }
             AppliedChange::Erasure(channel) => channels.on_messages_erased(&channel),
             AppliedChange::HookTasks(changed) => self.feeds.on_tasks_changed(ctx, slot, changed),
             AppliedChange::HookBatches(batches) => self.feeds.on_batches_added(ctx, slot, &batches),

@@ -35,6 +35,7 @@ use wukong_api::tables::reports::{AddReport, RemoveReport};
 use wukong_api::tables::retention::{RetentionCommand, SweepRows};
 use wukong_api::tables::singletons::UpdatePresenceWatermarks;
 use wukong_api::tables::users::UserCommand;
+use wukong_api::tables::users::account::{DeletionCommand, RevokeLogins};
 use wukong_api::tables::users::contacts::{ConsentCommand, GroupReservation, ListedInvitation};
 use wukong_api::tables::users::directory::{DirectoryCommand, IndexProgress, NameTerms};
 use wukong_api::tables::users::logouts::{Logout, RecordLogout};
@@ -85,8 +86,8 @@ fn command(s: &Sampler<'_>) -> Command {
         Profile { 0 },
         Group { 0: Box::new(group_command(s)) },
         Targets { 0: variants!(s, TargetCommand {
-            Add { uid, registration, nonce }, Remove { user, device_id, id }, Claim { id, claim, previous, expired },
-            Reserve { uid, id, nonce },
+            Add { uid, registration, nonce, token }, Remove { user, device_id, id },
+            Claim { id, claim, previous, expired }, Reserve { uid, id, nonce },
         }) },
         Notifications { 0: variants!(s, QueueCommand {
             Add { conversations, due_ms }, Finish { attempt, next_ms, retry_ms },
@@ -122,6 +123,8 @@ fn command(s: &Sampler<'_>) -> Command {
                 new: Some(build!(s, ListedInvitation { channel, inviter, at_ms })), is_contact,
             },
         }) },
+        RevokeLogins { 0: Box::new(build!(s, RevokeLogins { uid, jwts, flags, targets, now_ms })) },
+        AccountDeletion { 0: variants!(s, DeletionCommand { Start { uid, now_ms }, Finish { uid, index } }) },
     }}
 }
 
@@ -176,7 +179,7 @@ fn list_command(s: &Sampler<'_>) -> ListCommand {
 
 fn user_command(s: &Sampler<'_>) -> UserCommand {
     variants! { s, UserCommand {
-        UpsertDevice { uid, flag, device: build!(s, Device { token, level }) },
+        UpsertDevice { uid, flag, device: build!(s, Device { token, level }), records_replacement },
         AddParticipants { participants },
         ClearTokens { uid, flags },
         UpdateMemberships { channel, version, membership_change, uids },

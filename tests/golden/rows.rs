@@ -39,6 +39,7 @@ use wukong_api::tables::pins::{MessagePin, PinList};
 use wukong_api::tables::reactions::{Reaction, ReactionCounts};
 use wukong_api::tables::receipts::{CountRange, ReadCounts, ReceiptRow};
 use wukong_api::tables::settings::SettingRow;
+use wukong_api::tables::users::account::PendingDeletion;
 use wukong_api::tables::users::contacts::{ContactRow, GroupReservation, InvitationList, ListedInvitation};
 use wukong_api::tables::users::directory::{DirectoryEntry, IndexProgress, TermRow};
 use wukong_api::tables::users::logouts::{Logout, Logouts, hash};
@@ -245,7 +246,11 @@ fn add_meta_rows(suite: &mut Suite) {
         "topology": keys::singleton(SLOT, table::TOPOLOGY) => topology();
         "target": keys::singleton(SLOT, table::TARGET) => s.value::<SlotTarget>();
         "node-levels": keys::singleton(SLOT, table::NODE_LEVELS) => NodeLevels(s.value());
-        "logouts": keys::logouts(SLOT, [6; 16]) => Logouts(vec![build!(s, Logout { device_flag, at_ms })]);
+        "logouts": keys::logouts(SLOT, [6; 16])
+            => Logouts { latest: vec![build!(s, Logout { device_flag, at_ms })], jwts: Vec::new() };
+        "revoked-jwts": keys::logouts(SLOT, [7; 16]) => build!(s, Logouts { latest: Vec::new(), jwts });
+        "replaced-token": revocations::key(SLOT, "v") => Revocations(vec![(Revocation::ReplacedToken(1), 2)]);
+        "pending-deletion": keys::pending_deletion(SLOT, "u") => s.value::<PendingDeletion>();
         "revocations": revocations::key(SLOT, "u") => Revocations(vec![
             (Revocation::Ban, 1),
             (Revocation::VisitorToken, 2),
@@ -256,7 +261,9 @@ fn add_meta_rows(suite: &mut Suite) {
         "setting": keys::setting(SLOT, "group", b"key") => SettingRow(s.value());
         "message-update": keys::message_update(SLOT, 6, 7) => s.value::<UpdateRow>();
         "user-targets": keys::user_targets(SLOT, hash("u"))
-            => build!(s, UserTargets { uid: "u".into(), registrations, reserved });
+            => build!(s, UserTargets { uid: "u".into(), registrations, reserved, tokens: Vec::new() });
+        "user-target-tokens": keys::user_targets(SLOT, hash("u"))
+            => build!(s, UserTargets { uid: "u".into(), registrations: Vec::new(), reserved: Vec::new(), tokens });
         "target-claim": keys::target_claim(SLOT, [6; 16]) => s.value::<TargetClaim>();
         "notification-state": keys::notification_state(SLOT, "u", &channel()) => s.value::<NotificationState>();
         "notification-queue": s.value::<DueNotification>().key(SLOT) => s.value::<DueNotification>();

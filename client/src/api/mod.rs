@@ -3,6 +3,7 @@
 //!
 //! This module contains the HTTP transport and the error type. The methods for individual routes are in `calls.rs`.
 
+mod account;
 mod admission;
 mod calls;
 mod decode;

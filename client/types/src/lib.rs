@@ -9,6 +9,7 @@
 #![forbid(unsafe_code)]
 #![allow(missing_docs, reason = "the OpenAPI document does not describe names that explain themselves")]
 
+pub mod account;
 pub mod backup;
 pub mod bench;
 pub mod clock;

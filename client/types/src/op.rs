@@ -19,6 +19,7 @@ macro_rules! features {
 }
 
 features! {
+    account,
     backup,
     bench,
     clock,

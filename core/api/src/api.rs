@@ -190,6 +190,8 @@ define_responses! {
     GroupPreview(Option<Box<GroupPreview>>),
     Invitations(Vec<GroupPreview>),
     Moderation(Box<ModerationPage>),
+    Logins(Vec<account::DeviceLogin>),
+    AccountDeletions(Vec<(Text, account::PendingDeletion)>),
 }
 
 fn page_size(page: &MessagePage) -> usize {

@@ -16,7 +16,7 @@ use crate::pools::Handler;
 use crate::router::Router;
 use crate::shard_msg::{ConnectEvent, ConnectVerdict, Notification, SessionCredential};
 use crate::store::lists::ChannelFlags;
-use crate::tables::users::logouts::Logout;
+use crate::tables::users::logouts::Logouts;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -31,8 +31,8 @@ const KICKED_TEXT: &str = "login in other device";
 pub struct Kick {
     /// The device flags of the connections to kick. `None` kicks all connections.
     pub flags: Option<Vec<u8>>,
-    /// Also kicks the connections whose JWT this logout revokes, whatever their device flag.
-    pub logout: Option<Logout>,
+    /// Also kicks the connections whose JWT is revoked here, whatever their device flag.
+    pub logouts: Logouts,
     /// If `true`, also kicks all anonymous connections.
     pub anonymous: bool,
     /// The reason text in the DISCONNECT frame.
@@ -45,7 +45,7 @@ impl Kick {
     /// Kicks all connections of a banned user.
     pub const BAN: Self = Self {
         flags: None,
-        logout: None,
+        logouts: Logouts::NONE,
         anonymous: false,
         text: "this user was banned",
         close_delay: limits::BAN_CLOSE_DELAY,
@@ -53,7 +53,7 @@ impl Kick {
     /// Kicks the anonymous connections of a visitor.
     pub const ANONYMOUS: Self = Self {
         flags: Some(Vec::new()),
-        logout: None,
+        logouts: Logouts::NONE,
         anonymous: true,
         text: "this visitor now needs a token",
         close_delay: Duration::ZERO,
@@ -62,10 +62,10 @@ impl Kick {
     /// The DISCONNECT text for a device that the backend signs out.
     pub const SIGNED_OUT_TEXT: &str = "this device was signed out";
 
-    /// Kicks the devices with these flags, and the connections whose JWT `logout` revokes.
-    pub fn for_logout(ctx: &Router, flags: Vec<u8>, logout: Option<Logout>) -> Self {
+    /// Kicks the devices with these flags, and the connections whose JWT `logouts` revokes.
+    pub fn for_logout(ctx: &Router, flags: Vec<u8>, logouts: Logouts) -> Self {
         let close_delay = ctx.config.timeouts.kick_close;
-        Self { flags: Some(flags), logout, anonymous: false, text: Self::SIGNED_OUT_TEXT, close_delay }
+        Self { flags: Some(flags), logouts, anonymous: false, text: Self::SIGNED_OUT_TEXT, close_delay }
     }
 
     /// Returns the kick that follows a new token, if any. A master token kicks the connections with its device flag.
@@ -74,7 +74,7 @@ impl Kick {
         let anonymous = kind::is_visitor(uid) && ctx.config.token_source() == TokenSource::Stored;
         (is_master || anonymous).then(|| Self {
             flags: Some(is_master.then_some(flag).into_iter().collect()),
-            logout: None,
+            logouts: Logouts::NONE,
             anonymous,
             text: "the token of this device was replaced",
             close_delay: ctx.config.timeouts.token_kick_close,
@@ -84,9 +84,7 @@ impl Kick {
     fn applies_to(&self, entry: &PresenceEntry) -> bool {
         let is_revoked = entry.credential.as_deref().is_some_and(|credential| match *credential {
             SessionCredential::Anonymous => self.anonymous,
-            SessionCredential::Jwt { issued_ms, device_flag, .. } => {
-                self.logout.is_some_and(|logout| logout.revokes(issued_ms, device_flag))
-            }
+            SessionCredential::Jwt { issued_ms, device_flag, .. } => self.logouts.revokes(issued_ms, device_flag),
         });
         is_revoked || self.flags.as_ref().is_none_or(|flags| flags.contains(&entry.device_flag))
     }

@@ -58,13 +58,14 @@ impl ResyncedLogin {
             Revocation::Ban => Some(Kick::BAN),
             Revocation::VisitorToken => Kick::for_token(ctx, uid, 0, false),
             Revocation::MasterToken(flag) => Kick::for_token(ctx, uid, flag, true),
-            Revocation::Logout(flag) => Some(Kick::for_logout(ctx, vec![flag], None)),
+            Revocation::Logout(flag) => Some(Kick::for_logout(ctx, vec![flag], Logouts::NONE)),
+            Revocation::ReplacedToken(_) => None,
         });
-        let credential_kicks = logouts?.unwrap_or_default().0.into_iter().map(|logout| match self.credential {
+        let credential_kick = logouts?.map(|logouts| match self.credential {
             Some(SessionCredential::Anonymous) => Kick::ANONYMOUS,
-            _ => Kick::for_logout(ctx, Vec::new(), Some(logout)),
+            _ => Kick::for_logout(ctx, Vec::new(), logouts),
         });
-        Ok(kicks.chain(credential_kicks).collect())
+        Ok(kicks.chain(credential_kick).collect())
     }
 }
 
@@ -148,14 +149,14 @@ impl Users {
         let Some(SlotPresence { proposed_logouts, .. }) = self.presence_by_slot.get_mut(&slot) else { return };
         let position = proposed_logouts.iter().position(|(proposed, _)| proposed == command);
         if let Some((_, uid)) = position.and_then(|position| proposed_logouts.remove(position)) {
-            let kick = Kick::for_logout(ctx, Vec::new(), Some(command.logout));
+            let kick = Kick::for_logout(ctx, Vec::new(), Logouts { latest: vec![command.logout], ..Logouts::NONE });
             self.revoke(ctx, slot, index, &uid, &kick);
         }
     }
 
     /// Revokes the connections of the devices whose tokens the entry `index` of `slot` has cleared.
     pub fn on_tokens_cleared(&mut self, ctx: &mut Router, slot: SlotId, index: u64, uid: &Text, flags: Vec<u8>) {
-        let kick = Kick::for_logout(ctx, flags, None);
+        let kick = Kick::for_logout(ctx, flags, Logouts::NONE);
         self.revoke(ctx, slot, index, uid, &kick);
     }
 

@@ -1,6 +1,7 @@
 //! Integration tests of the sans-IO core. Shards run in memory, and each test controls the time, the disk and the
 //! network.
 
+mod account;
 mod admission;
 mod anonymous_visitors;
 mod chat;

@@ -232,7 +232,7 @@ fn only_one_of_two_concurrent_users_gets_an_address() {
 fn removal_of_an_address_cancels_its_unfinished_registration() {
     let id = NotificationTarget::default().id();
     let reserve = |nonce| TargetCommand::Reserve { uid: "ann".into(), id, nonce };
-    let add = |nonce| TargetCommand::Add { uid: "ann".into(), registration: Box::default(), nonce };
+    let add = |nonce| TargetCommand::Add { uid: "ann".into(), registration: Box::default(), nonce, token: None };
     let remove = TargetCommand::Remove { user: hash("ann"), device_id: "".into(), id: Some(id) };
     let mut rows = [None, None];
     let outcomes = [reserve(1), remove, reserve(2), add(1), add(2)].map(|command| {

@@ -7,7 +7,7 @@ use wukong_http::api::client::{ChangeWindows, ClientApiOptions, ClientFeature};
 
 pub(super) const CLIENT_FEATURE: Format<ClientFeature> = Format("FEATURE", |text| {
     let known = ClientFeature::ALL.into_iter().find(|feature| feature.name() == text);
-    known.context("expected profiles, groups, blocking, online, pins or reports")
+    known.context("expected account, profiles, groups, blocking, online, pins or reports")
 });
 
 impl Settings {
@@ -39,6 +39,7 @@ impl Settings {
                 reactions: self.client_api_reactions.clone(),
                 features: self.client_api_features.clone(),
                 jwt_profiles: self.client_api_jwt_profiles,
+                account_deletion: self.client_api_account_deletion,
                 windows: ChangeWindows { edit: self.client_api_edit_window, recall: self.client_api_recall_window },
             })),
         }

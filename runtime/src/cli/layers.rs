@@ -34,7 +34,7 @@ const CONTAINER_ENV_PATTERNS: &[&str] = &["_SERVICE_HOST", "_SERVICE_PORT", "_PO
 /// The defaults with `messenger: true`: every feature that needs no other service.
 const MESSENGER_DEFAULTS: [(&str, &[&str]); 6] = [
     ("clientApi.addr", &["127.0.0.1:5400"]),
-    ("clientApi.features", &["profiles", "groups", "blocking", "online", "pins", "reports"]),
+    ("clientApi.features", &["profiles", "groups", "blocking", "online", "pins", "reports", "account"]),
     ("clientApi.reactions", &["👍", "❤️", "😂", "😮", "😢", "🎉"]),
     ("directory.on", &["true"]),
     ("readReceipts", &["true"]),

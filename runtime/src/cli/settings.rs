@@ -170,11 +170,15 @@ settings! {
         /// Reactions that users may set through the client API. Interceptors do not see reactions.
         client_api_reactions: Vec<String> = "clientApi.reactions", text("EMOJI"), example("+1,heart"),
             unset("users cannot react");
-        /// Optional client API features: profiles, groups, blocking, online, pins and reports (docs/guide/groups.md).
+        /// Optional client API features: account, profiles, groups, blocking, online, pins and reports
+        /// (docs/guide/client-api.md).
         client_api_features: Vec<ClientFeature> = "clientApi.features", CLIENT_FEATURE, example("profiles,groups"),
             unset("none");
         /// Take a user's name and avatar from the JWT claims name and picture, so that users cannot choose them.
         client_api_jwt_profiles: bool = "clientApi.jwtProfiles", BOOL, default(false);
+        /// Let users delete their own account, which also erases their direct chats for the other side. Needs account
+        /// in clientApi.features (docs/guide/account.md).
+        client_api_account_deletion: bool = "clientApi.accountDeletion", BOOL, default(false);
         /// Maximum sustained requests per second from one user to this node, with a burst of five times as many. 0
         /// means unlimited.
         client_api_requests_per_user: u32 = "clientApi.requestsPerUser", NUMBER, default(20);

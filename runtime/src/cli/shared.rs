@@ -36,6 +36,7 @@ impl Settings {
             ("clientApi.reactions", format_set(&self.client_api_reactions)),
             ("clientApi.features", format_set(self.client_api_features.iter().map(|feature| feature.name()))),
             ("clientApi.jwtProfiles", self.client_api_jwt_profiles.to_string()),
+            ("clientApi.accountDeletion", self.client_api_account_deletion.to_string()),
             ("retention.pruneDelay", format!("{}ms", self.retention_prune_delay.as_millis())),
             ("search.on", self.search.to_string()),
             ("directory.on", self.directory.to_string()),

@@ -87,6 +87,12 @@ pub(super) fn notifications_metric(notifier: Option<&Notifier>) -> Metric {
         .with_series(["result"], rows.map(|(name, n)| ([name.to_owned()], n)))
 }
 
+/// Returns the gauge of the deleted accounts that wait for their erasure.
+pub(super) fn account_deletions_metric(pending: u64) -> Metric {
+    let help = "Deleted accounts in the slots that this node leads whose erasure has not finished; up to 256 per slot.";
+    Metric::gauge("wukongim_account_deletions_pending", help).with_value(pending)
+}
+
 /// Returns the counter of dropped log lines.
 pub(super) fn dropped_log_lines_metric() -> Metric {
     let help = "Log lines dropped because the disk was full or the process that reads the log had exited or stalled.";

@@ -230,6 +230,7 @@ pub(super) async fn start(
     let stored_data = StoredData { storage: Arc::downgrade(&storage), search: search.clone() };
     let retention = Retention::new(shards_handle.clone(), SLOTS, config.shards, stored_data);
     hub.runtime().spawn(retention.clone().run_periodically(config.retention.interval));
+    hub.runtime().spawn(retention.clone().erase_deleted_accounts());
     let notifier_files = file_budget.hooks * config.notifications.file_descriptors() / hook_files.max(1);
     webhook::start(&hub, &config.webhooks, file_budget.hooks - notifier_files, config.shards, &config.data_dir)
         .await
@@ -381,6 +382,7 @@ pub(super) async fn start(
         let storage = storage.clone();
         let peers = peers();
         let jwt = jwt.clone();
+        let retention = retention.clone();
         Box::new(move || {
             let mut metrics = metrics::storage_metrics(&storage);
             metrics.extend(peers.iter().flat_map(metrics::peer_metrics));
@@ -388,6 +390,7 @@ pub(super) async fn start(
             metrics.push(metrics::dropped_log_lines_metric());
             metrics.push(metrics::restore_epoch_metric(restore_history.epoch));
             metrics.push(metrics::notifications_metric(notifier.as_deref()));
+            metrics.push(metrics::account_deletions_metric(retention.pending_account_deletions()));
             metrics
         })
     };

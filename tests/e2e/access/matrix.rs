@@ -1,6 +1,6 @@
 //! Calls every route that acts on behalf of a user, for every channel type and every role of the user.
 
-use super::routes::{DIRECTORY_ROUTES, Effect, GROUP_ROUTES, ROUTES, Route, UNRELATED_ROUTES};
+use super::routes::{ACCOUNT_ROUTES, DIRECTORY_ROUTES, Effect, GROUP_ROUTES, ROUTES, Route, UNRELATED_ROUTES};
 use super::{channel_body, payload, post};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -259,6 +259,7 @@ fn matrix_covers_every_route_that_takes_a_user() {
         .chain(UNRELATED_ROUTES)
         .chain(DIRECTORY_ROUTES)
         .chain(GROUP_ROUTES)
+        .chain(ACCOUNT_ROUTES)
         .map(str::to_owned)
         .collect();
     assert_eq!(taking_user, covered, "add each route that takes a user to tests/e2e/access/routes.rs");

@@ -67,6 +67,10 @@ pub const GROUP_ROUTES: [&str; 26] = [
 /// The routes that `tests/e2e/client_api/directory.rs` tests. They concern no channel.
 pub const DIRECTORY_ROUTES: [&str; 2] = ["POST /directory/search", "POST /user/privacy"];
 
+/// The routes that `tests/e2e/client_api/account.rs` tests. An export reads like `/channel/messagesync`.
+pub const ACCOUNT_ROUTES: [&str; 4] =
+    ["POST /account/devices", "POST /account/devices/end", "POST /account/export", "POST /account/delete"];
+
 /// The effect of a request, which determines its expected result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {

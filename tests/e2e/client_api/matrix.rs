@@ -236,6 +236,7 @@ fn every_route_serves_only_authorized_callers() {
     let paths = paths.chain(super::groups::ROUTES.map(|route| route.0)).chain(super::pins::ROUTES);
     let paths = paths.chain(super::reports::ROUTES);
     let paths = paths.chain(super::directory::ROUTES);
+    let paths = paths.chain(super::account::ROUTES);
     let mut tested: BTreeSet<_> = paths.map(|path| ("POST".to_owned(), path.to_owned())).collect();
     // A link needs no token. `files.rs` tests which links work.
     tested.insert(("GET".to_owned(), "/file/{file_id}".to_owned()));

@@ -1,5 +1,6 @@
 //! Tests the client API, which apps call with their user's own token (http-api 22).
 
+mod account;
 mod consent;
 mod directory;
 mod exposure;

@@ -499,6 +499,8 @@ pub const OTHER_ROUTES: &[CompatEntry] = &[
         Better(""),
         "tests/e2e/client_api/reports.rs",
     ),
+    entry("8.8", "`POST /account/devices`, `/account/devices/end`", Better(""), "tests/e2e/client_api/account.rs"),
+    entry("8.8", "`POST /account/export`, `/account/delete`", Better(""), "tests/e2e/client_api/account.rs"),
     entry(
         "2.7",
         "`peer_channel_id` selects the `channel_id` of v3 for person messages",

@@ -11,7 +11,8 @@ use wukong_tests::support::{Api, Cluster, Options, Server, TIMEOUT, wait_for};
 
 /// The POST routes that are not logged, because they read, add data, or change what a later call can change back. The
 /// other routes must leave a line, so a new route needs a decision.
-const UNLOGGED_ROUTES: &str = "/backup/begin /backup/end /backup/read /channel /channel/blacklist_remove \
+const UNLOGGED_ROUTES: &str = "/account/devices /account/export \
+    /backup/begin /backup/end /backup/read /channel /channel/blacklist_remove \
     /channel/messagesync /channel/messagesyncbatch /channel/messageupdates /channel/pins /channel/reactions \
     /channel/receipts /channel/subscriber_add /channel/whitelist_add /conversation/channels /conversation/list \
     /conversation/retry /conversation/sync /conversation/syncByChannels /conversation/unread /conversations/activate \

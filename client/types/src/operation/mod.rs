@@ -227,11 +227,14 @@ pub enum ClientFeature {
     Pins,
     /// Reporting messages and users.
     Reports,
+    /// Listing and ending one's own devices, and exporting one's own data.
+    Account,
 }
 
 impl ClientFeature {
     /// All features.
-    pub const ALL: [Self; 6] = [Self::Profiles, Self::Groups, Self::Blocking, Self::Online, Self::Pins, Self::Reports];
+    pub const ALL: [Self; 7] =
+        [Self::Profiles, Self::Groups, Self::Blocking, Self::Online, Self::Pins, Self::Reports, Self::Account];
 
     /// Returns the name in the setting `clientApi.features`.
     #[must_use]
@@ -243,6 +246,7 @@ impl ClientFeature {
             Self::Online => "online",
             Self::Pins => "pins",
             Self::Reports => "reports",
+            Self::Account => "account",
         }
     }
 }

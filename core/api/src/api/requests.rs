@@ -12,7 +12,7 @@
 use super::RetryPolicy::{InOrder, Never};
 use super::Target::{Channel, ClusterSlot, Key, Shard, Slot, TempChannel};
 use super::spec::{NO_MESSAGES, cleanup, is_blank, local, read_log, read_slot, removal, write};
-use super::{auth::*, hooks::*, notifications::*, retention::*, *};
+use super::{account::*, auth::*, hooks::*, notifications::*, retention::*, *};
 use crate::limits::{CALL_READS_BYTES, PAYLOAD_MAX, SYNC_BYTES_MAX};
 use wukong_base::error::LoginError;
 use wukong_base::ids::{SlotId, channel};
@@ -209,6 +209,13 @@ requests! { self:
     PreviewGroup(Box<PreviewGroup>) -> Option<Box<GroupPreview>> = read_slot(Key(&self.channel.id), NO_MESSAGES), level 2;
     ListInvitations -> Vec<GroupPreview> = read_slot(Key(&self.uid), NO_MESSAGES), level 2;
     ReadModeration(Box<ReadModeration>) -> ModerationPage = read_slot(Key(&self.channel.id), NO_MESSAGES), level 2;
+    ListLogins -> Vec<DeviceLogin> = read_slot(Key(&self.uid), NO_MESSAGES), level 2;
+    EndDevice(Box<EndDevice>) -> () = cleanup(Key(&self.uid)), level 2;
+    RegisterTargetAsUser(Box<RegisterTargetAsUser>) -> () = self.register.properties(), level 2;
+    DeleteAccount -> () = removal(Key(&self.uid)), level 2;
+    ListAccountDeletions -> Vec<(Text, PendingDeletion)> = local(Slot(self.slot)), level 2;
+    ReadAccountDeletion -> Vec<(Text, PendingDeletion)> = read_slot(Key(&self.uid), NO_MESSAGES), level 2;
+    FinishAccountDeletion -> () = removal(Key(&self.uid)), level 2;
 }
 
 /// Returns the slot of the user of the first item.

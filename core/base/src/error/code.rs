@@ -81,6 +81,8 @@ error_codes! {
     LinkNotFound = 404, "link_not_found", "the link is wrong, expired, used up or revoked; ask for a new one";
     TooManyLinks = 409, "too_many_links", "a group can have 20 links; revoke one first";
     TooManyBans = 409, "too_many_bans", "users can ban 5000 users from a group; lift a ban first";
+    DeviceNotFound = 404, "device_not_found",
+        "the device has no connection and no push registration; list the devices again, or end all of them";
 }
 
 impl From<ErrorCode> for super::Refusal {

@@ -213,9 +213,9 @@ fn select_devices(
         messages.retain(|message| is_wanted(env, settings, message.seq == state.mentioned_seq));
         let mut devices = Vec::new();
         let revocations = revocations.unwrap_or_default();
-        for registration in targets.unwrap_or_default().registrations {
+        for (registration, token) in targets.unwrap_or_default().with_tokens() {
             let done_seq = state.done_seq_of(registration.target.id());
-            if !registration.is_active(&revocations, now_ms) {
+            if !registration.is_active(token, &revocations, now_ms) {
                 attempt.ended.push(registration.version());
             } else if let Some(message) = messages.iter().find(|message| message.seq > done_seq) {
                 let is_mention = message.seq == state.mentioned_seq;

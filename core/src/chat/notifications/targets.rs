@@ -6,6 +6,7 @@
 //! have the same target, even if calls overlap or fail between two steps. The loser of a race gets `Busy`.
 
 use super::limits;
+use crate::api::account::{LoginToken, RegisterTargetAsUser};
 use crate::api::notifications::{RegisterTarget, UnregisterTarget};
 use crate::call::rows::Scan;
 use crate::call::{CallEnv, Execute, StepResult, respond};
@@ -20,34 +21,44 @@ use wukong_proto::Text;
 
 impl Execute for RegisterTarget {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
-        let Self { uid, target, login_index } = self;
-        let slot = env.led_slot_of(&target.address)?;
-        let id = target.id();
-        let home = env.slot_of(&uid);
-        let user = hash(&uid);
-        // IDs are random, so the following rows are a sample. Deleting its expired rows bounds their share.
-        let following = keys::table_after(slot, table::TARGET_CLAIM, Some(&keys::target_claim(slot, id)));
-        let rows = (table::target_claim::get(slot, id), Scan::new(following, limits::TARGET_SAMPLE_ROWS));
-        env.load(rows).while_leading(slot).then(move |env, (row, sample)| {
-            let now_ms = env.ctx.steady_ms();
-            let mut expired = sample.parse(table::target_claim::Rows)?;
-            expired.retain(|(_, row)| row.expires_ms <= now_ms);
-            let expires_ms = now_ms + limits::TARGET_LIFETIME_MS;
-            let mut commands = VecDeque::new();
-            let nonce = now_ms.rotate_left(22) ^ env.call;
-            let previous = row.as_ref().map_or(0, |old| old.nonce);
-            commands.push_back((home, TargetCommand::Reserve { uid: uid.clone(), id, nonce }));
-            if let Some(old) = row.filter(|old| old.user != user) {
-                let removal = TargetCommand::Remove { user: old.user, device_id: Text::EMPTY, id: Some(id) };
-                commands.push_back((SlotId(old.slot % env.ctx.config.slots), removal));
-            }
-            let claim = Box::new(TargetClaim { slot: home.0, user, nonce, expires_ms });
-            commands.push_back((slot, TargetCommand::Claim { id, claim, previous, expired }));
-            let registration = Box::new(Registration { target, index: login_index.unwrap_or(u64::MAX), expires_ms });
-            commands.push_back((home, TargetCommand::Add { uid, registration, nonce }));
-            propose_in_order(env, commands)
-        })
+        register(env, self, None)
     }
+}
+
+impl Execute for RegisterTargetAsUser {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
+        register(env, self.register, Some(self.token))
+    }
+}
+
+fn register(env: &mut CallEnv<'_>, request: RegisterTarget, token: Option<LoginToken>) -> StepResult {
+    let RegisterTarget { uid, target, login_index } = request;
+    let slot = env.led_slot_of(&target.address)?;
+    let id = target.id();
+    let home = env.slot_of(&uid);
+    let user = hash(&uid);
+    // IDs are random, so the following rows are a sample. Deleting its expired rows bounds their share.
+    let following = keys::table_after(slot, table::TARGET_CLAIM, Some(&keys::target_claim(slot, id)));
+    let rows = (table::target_claim::get(slot, id), Scan::new(following, limits::TARGET_SAMPLE_ROWS));
+    env.load(rows).while_leading(slot).then(move |env, (row, sample)| {
+        let now_ms = env.ctx.steady_ms();
+        let mut expired = sample.parse(table::target_claim::Rows)?;
+        expired.retain(|(_, row)| row.expires_ms <= now_ms);
+        let expires_ms = now_ms + limits::TARGET_LIFETIME_MS;
+        let mut commands = VecDeque::new();
+        let nonce = now_ms.rotate_left(22) ^ env.call;
+        let previous = row.as_ref().map_or(0, |old| old.nonce);
+        commands.push_back((home, TargetCommand::Reserve { uid: uid.clone(), id, nonce }));
+        if let Some(old) = row.filter(|old| old.user != user) {
+            let removal = TargetCommand::Remove { user: old.user, device_id: Text::EMPTY, id: Some(id) };
+            commands.push_back((SlotId(old.slot % env.ctx.config.slots), removal));
+        }
+        let claim = Box::new(TargetClaim { slot: home.0, user, nonce, expires_ms });
+        commands.push_back((slot, TargetCommand::Claim { id, claim, previous, expired }));
+        let registration = Box::new(Registration { target, index: login_index.unwrap_or(u64::MAX), expires_ms });
+        commands.push_back((home, TargetCommand::Add { uid, registration, nonce, token }));
+        propose_in_order(env, commands)
+    })
 }
 
 fn propose_in_order(env: &mut CallEnv<'_>, mut commands: VecDeque<(SlotId, TargetCommand)>) -> StepResult {

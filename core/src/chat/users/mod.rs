@@ -4,6 +4,7 @@
 //! A *device flag* is the type of a device (0 app, 1 web, 2 PC). A user has one login token per device flag. To *kick*
 //! a connection means to send it a DISCONNECT and then close it.
 
+mod account;
 mod auth;
 pub(crate) mod contacts;
 pub(crate) mod directory;
@@ -32,9 +33,10 @@ impl Execute for SetToken {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
         // Level 1 is a master device. Any other value is stored as 0 (slave).
         let device = Device { token: self.token.clone(), level: u8::from(self.device_level == 1) };
+        let records_replacement = env.ctx.feature_level() >= 2;
         let command =
-            Command::User(UserCommand::UpsertDevice { uid: self.uid.clone(), flag: self.device_flag, device });
-        env.propose(env.slot_of(&self.uid), command)?.then(move |env, _| {
+            UserCommand::UpsertDevice { uid: self.uid.clone(), flag: self.device_flag, device, records_replacement };
+        env.propose(env.slot_of(&self.uid), Command::User(command))?.then(move |env, _| {
             if Kick::for_token(env.ctx, &self.uid, self.device_flag, self.device_level == 1).is_none() {
                 return respond(());
             }

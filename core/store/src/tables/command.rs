@@ -202,6 +202,8 @@ pub enum AppliedChange {
     TokensCleared(Text, Vec<u8>),
     /// JWTs of a user were revoked.
     Logout(super::users::logouts::RecordLogout),
+    /// A device of this user was ended. Holds the device flags that were logged out, and all revoked JWTs.
+    LoginsRevoked(Text, Vec<u8>, Box<super::users::logouts::Logouts>),
     /// The system accounts changed.
     System,
     /// The cluster state changed.

@@ -147,6 +147,10 @@ commands! {
     Notices(members::notices::CompleteNotices),
     /// Records a user's contact, or a group to which the user is added or invited.
     Consent(users::contacts::ConsentCommand),
+    /// Revokes the tokens of one device of a user.
+    RevokeLogins(Box<users::account::RevokeLogins>),
+    /// Starts or finishes the deletion of an account.
+    AccountDeletion(users::account::DeletionCommand),
 }
 
 const CREATED_ONCE: &str = "a fixed participant gets the row only with the channel's first message";
@@ -388,7 +392,7 @@ tables! {
         REPLACEMENTS = 0x6f, "logs with replaced payloads",
             replacements(generation: Generation) -> Replacements, owner: Channel
             .kept("the cursors of the replicas refer to its count");
-        /// The times of each user's forced logouts, which revoke earlier JWTs.
+        /// The times of each user's forced logouts, which revoke earlier JWTs, and single revoked JWTs.
         LOGOUTS = 0x70, "forced logouts", logouts(user: UidHash) -> users::logouts::Logouts, owner: User
             .kept("revoked JWTs must stay invalid")
             .loss("Revoked JWTs may be accepted again until they expire. Replace the signing key");
@@ -485,6 +489,11 @@ tables! {
         /// The notices that are yet to be appended, by the index of the command that caused them.
         PENDING_NOTICE = 0x8f, "pending notices",
             pending_notice(channel: Channel, index: U64) -> members::notices::Notice, owner: System;
+        /// The deleted accounts whose erasure has not finished.
+        PENDING_DELETION = 0xa0, "pending account deletions",
+            pending_deletion(uid: UidTail) -> users::account::PendingDeletion, owner: User
+            .removed_by("the last step of the deletion, because an interrupted erasure must be repeated")
+            .loss("Deleted accounts may keep their data. Erase them with /user/erase");
     }
     Index in Slot {
         /// Maps a channel, a `client_msg_no` and a sender to a message.

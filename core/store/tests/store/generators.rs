@@ -39,8 +39,8 @@ use wukong_store::tables::messages::events::{AppendEvent, EventCommand, EventTar
 use wukong_store::tables::messages::update_hooks::UpdateHookParams;
 use wukong_store::tables::messages::updates::{DeleteCommand, UpdateCommand};
 use wukong_store::tables::notifications::{
-    BatchCommand, DueNotification, NewMessages, NotificationAttempt, NotificationTarget, QueueCommand, TargetClaim,
-    TargetCommand,
+    BatchCommand, DueNotification, LoginToken, NewMessages, NotificationAttempt, NotificationTarget, QueueCommand,
+    TargetClaim, TargetCommand,
 };
 use wukong_store::tables::pins::{MessagePin, SetPin};
 use wukong_store::tables::reactions::SetReaction;
@@ -50,9 +50,10 @@ use wukong_store::tables::retention::{RetentionCommand, SweepRows};
 use wukong_store::tables::settings::ChangeSettings;
 use wukong_store::tables::singletons::UpdatePresenceWatermarks;
 use wukong_store::tables::users::UserCommand;
+use wukong_store::tables::users::account::{DeletionCommand, RevokeLogins};
 use wukong_store::tables::users::contacts::{ConsentCommand, GroupReservation, ListedInvitation};
 use wukong_store::tables::users::directory::{DirectoryCommand, IndexProgress, NameTerms};
-use wukong_store::tables::users::logouts::{Logout, RecordLogout};
+use wukong_store::tables::users::logouts::{JwtId, Logout, RecordLogout};
 use wukong_store::tables::users::privacy::{OnlineVisibility, PrivacyPatch};
 use wukong_store::topology::{SlotTarget, Topology};
 use wukong_store::updates::EditId;
@@ -327,7 +328,7 @@ fn user_commands(p: &Parts) -> Vec<Command> {
     let (channel, uid, membership_change) = (|| p.channel.clone(), || p.uid.clone(), membership_change(p));
     let device = Device { token: p.text.clone(), level: flag.into() };
     let commands = [
-        UserCommand::UpsertDevice { uid: uid(), flag: p.flags[1].into(), device },
+        UserCommand::UpsertDevice { uid: uid(), flag: p.flags[1].into(), device, records_replacement: to % 2 == 0 },
         UserCommand::ClearTokens { uid: uid(), flags: vec![0, 1, 2] },
         UserCommand::AddParticipants { participants: vec![(uid(), channel()); 2] },
         UserCommand::UpdateMemberships { channel: channel(), version, membership_change, uids: p.uids.clone() },
@@ -387,8 +388,19 @@ fn notification_commands(p: &Parts) -> Vec<Command> {
         Box::new(NotificationAttempt { entry, seq, backoff_ms: 0, needs_retry: p.flags[0], completed, ended });
     let claim = TargetClaim { slot: 0, user: id, nonce: due_ms, expires_ms: seq };
     let expired = vec![(id, claim.clone())];
+    let jwt = JwtId { issued_ms: seq, device_flag: None };
+    let token = p.flags[1].then_some(if p.flags[0] { LoginToken::Jwt(jwt) } else { LoginToken::Stored });
     vec![
-        Command::Targets(TargetCommand::Add { uid: uid(), registration: Box::default(), nonce: 1 }),
+        Command::Targets(TargetCommand::Add { uid: uid(), registration: Box::default(), nonce: 1, token }),
+        Command::RevokeLogins(Box::new(RevokeLogins {
+            uid: uid(),
+            jwts: vec![jwt],
+            flags: vec![0, 1],
+            targets: vec![id],
+            now_ms: due_ms,
+        })),
+        Command::AccountDeletion(DeletionCommand::Start { uid: uid(), now_ms: due_ms }),
+        Command::AccountDeletion(DeletionCommand::Finish { uid: uid(), index: seq }),
         Command::Targets(TargetCommand::Reserve { uid: uid(), id: NotificationTarget::default().id(), nonce: 1 }),
         Command::Targets(TargetCommand::Remove { user: id, device_id: p.text.clone(), id: p.flags[0].then_some(id) }),
         Command::Targets(TargetCommand::Claim { id, claim: Box::new(claim), previous: next_ms, expired }),

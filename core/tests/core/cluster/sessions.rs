@@ -7,6 +7,7 @@ use wukong_core::CloseReason;
 use wukong_core::api::auth::{Authenticate, Credential, JwtClaims, RenewalResult};
 use wukong_core::api::{ApiRequest, ApiResponse};
 use wukong_core::error::LoginError;
+use wukong_core::store::Family;
 use wukong_proto::ReasonCode;
 
 /// Logs Ann in on a follower, with a JWT that is valid for 20 s. Returns the leader, her node and the third node.
@@ -56,6 +57,27 @@ fn connection_that_missed_its_kick_cannot_send_after_the_partition() {
     c.heal();
     c.advance(5 * SECOND);
     assert_eq!(c.log_rows(leader), []);
+}
+
+#[test]
+fn next_leader_closes_an_ended_device_whose_kick_was_lost() {
+    let (mut c, [leader, owner, third]) = cluster_with_ann();
+    // The leader fails after its followers have stored the revocation, and before it learns of that.
+    let entries = |c: &mut Cluster| c.node(third).disk.0.keys().filter(|(family, _)| *family == Family::Raft).count();
+    let before = entries(&mut c);
+    assert_eq!(c.node(leader).call_on_shard(0, crate::account::end("dev1").into()), None);
+    for n in [leader, owner, third].into_iter().cycle().take(30) {
+        c.node(n).run_until_idle();
+        if entries(&mut c) > before {
+            break;
+        }
+        c.forward_frames(n);
+    }
+    c.crash(leader);
+    assert_eq!(c.node(owner).closed.get(&1), None);
+    c.wait_for_leader();
+    c.advance(6 * SECOND);
+    assert_eq!(c.node(owner).closed.get(&1), Some(&CloseReason::Kicked));
 }
 
 /// Cuts the link to the node of an anonymous visitor, or lets that node's leader fail. Returns the nanoseconds after

@@ -115,6 +115,8 @@ pub struct Api {
     client_features: Vec<client::ClientFeature>,
     /// Limits the concurrent searches of the directory to [`DIRECTORY_SEARCHES_MAX`].
     directory_searches: tokio::sync::Semaphore,
+    /// Whether the caller may delete an account. The backend always may.
+    allows_account_deletion: bool,
     body_budget: BodyBudget,
     response_budget: ResponseBudget,
     /// The OpenAPI document as JSON text. It is built on the first request for it.
@@ -272,6 +274,7 @@ impl Api {
             allowed_reactions: Vec::new(),
             client_features: client::ClientFeature::ALL.into(),
             directory_searches: tokio::sync::Semaphore::new(DIRECTORY_SEARCHES_MAX),
+            allows_account_deletion: true,
             body_budget,
             response_budget: ResponseBudget::default(),
             openapi: OnceLock::new(),

@@ -8,6 +8,7 @@
 //! This module persists no state. A deletion that a crash interrupts must be repeated from the beginning. Messages that
 //! were deleted before the crash stay deleted.
 
+mod accounts;
 mod compact;
 mod erase;
 mod limits;
@@ -20,6 +21,7 @@ mod user_messages;
 pub use node_data::{NodeData, Residue, Subject};
 
 use crate::pacing::Throttle;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -84,6 +86,7 @@ pub struct Retention {
     /// Held during a pass, so that only one pass runs at a time.
     pass_lock: tokio::sync::Mutex<()>,
     last_pass: Mutex<Option<PassStats>>,
+    pending_account_deletions: AtomicU64,
 }
 
 impl Retention {
@@ -101,6 +104,7 @@ impl Retention {
             throttle: Throttle::new(),
             pass_lock: tokio::sync::Mutex::default(),
             last_pass: Mutex::default(),
+            pending_account_deletions: AtomicU64::new(0),
         })
     }
 

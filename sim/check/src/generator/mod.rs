@@ -75,6 +75,9 @@ const WEIGHTS: &[(&str, u32)] = &[
     ("SearchDirectory", 10),
     ("ChangePrivacy", 6),
     ("ReadProfile", 6),
+    ("RegisterTargetAsUser", 6),
+    ("EndDevice", 4),
+    ("DeleteAccount", 1),
     ("Disband", 1),
 ];
 
@@ -281,6 +284,16 @@ impl Pools {
         match request {
             ApiRequest::SetToken(r) if is_connected(&r.uid) => r.uid = other_user,
             ApiRequest::QuitDevices(r) if is_connected(&r.uid) => r.uid = other_user,
+            ApiRequest::EndDevice(r) if is_connected(&r.uid) => r.uid = other_user,
+            ApiRequest::DeleteAccount(r) if is_connected(&r.uid) => r.uid = other_user,
+            ApiRequest::FinishAccountDeletion(r) => r.index = 0,
+            ApiRequest::RegisterTargetAsUser(r) => {
+                let target = &mut r.register.target;
+                target.device_flag = r.token.jwt().map_or(target.device_flag.or(Some(0)), |jwt| jwt.device_flag);
+                if rng.chance(700) {
+                    r.register.uid = other_user;
+                }
+            }
             ApiRequest::SetChannel(r) if is_connected(&r.channel.id) && (r.flags.ban || r.flags.disband) => {
                 r.channel.id = other_user;
             }

@@ -53,6 +53,7 @@ impl Source<'_> {
             // The server sets this field for a request that a device sends on its connection.
             "conn" if self.request == "MarkReadAsUser" => 0,
             "cursor" | "after" => 100,
+            "issued_ms" => 200,
             "sweep" | "expected_version" | "mute_until" | "only_channel" => 300,
             "author_rule" | "notify" => 750,
             _ => 500,

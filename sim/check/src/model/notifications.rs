@@ -1,12 +1,13 @@
 //! Checks that every registered device is notified of the messages that its user has not read, and only once.
 
-use super::state::{Channel, Conversation, Deleted, Log, Settings, Targets, Updates};
+use super::rules::notifications::registration_of;
+use super::state::{Channel, Conversation, Deleted, Log, Settings, Updates};
 use super::{Oracle, Window};
 use crate::history::Violation;
 use crate::history::requests::{CallOutcome, RequestCall, StoredMessage};
 use std::collections::{BTreeMap, BTreeSet};
+use wukong_api::api::NotifyLevel;
 use wukong_api::api::notifications::{NotificationAttempt, NotificationTarget, PreparedNotification};
-use wukong_api::api::{ApiRequest, NotifyLevel};
 use wukong_api::ids::{ChannelKey, kind};
 use wukong_proto::Text;
 use wukong_proto::mentions::Mentions;
@@ -54,7 +55,7 @@ fn is_due(
             && (settings.notify == NotifyLevel::All || (is_mention && settings.notify == NotifyLevel::Mentions))
     };
     let is_unread = |log: &Log| log.iter().skip(seq as usize).all(|later| later.record.from_uid != *uid);
-    oracle.always(window, |m| m.get::<Targets>(uid).contains(target))
+    oracle.always(window, |m| m.is_registered(uid, target))
         && oracle.always(window, |m| m.is_recipient(uid, key, seq) && m.get::<Channel>(key).members.len() <= 500)
         && oracle.always(window, |m| is_wanted(&m.get((uid, key))))
         && oracle.always(window, |m| !m.user(uid).denied.contains(&record.from_uid))
@@ -108,12 +109,9 @@ pub(super) fn check(oracle: &Oracle<'_>) -> Result<u64, Violation> {
     if !h.requests.is_complete || h.exempts("NOTIFY: clock jump", h.has_clock_jump(u64::MAX)) {
         return Ok(0);
     }
-    let devices = Vec::from_iter(h.requests.calls.iter().filter_map(|call| match &call.request {
-        ApiRequest::RegisterTarget(register) if call.outcome() == CallOutcome::Succeeded => {
-            Some((&register.uid, &register.target))
-        }
-        _ => None,
-    }));
+    let succeeded = h.requests.calls.iter().filter(|call| call.outcome() == CallOutcome::Succeeded);
+    let registrations = succeeded.filter_map(|call| registration_of(&call.request));
+    let devices = Vec::from_iter(registrations.map(|register| (&register.uid, &register.target)));
     let mut notified = BTreeSet::new();
     for (key, stored) in oracle.messages.values() {
         let record = &stored.record;

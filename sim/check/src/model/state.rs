@@ -5,6 +5,7 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
+use wukong_api::api::account::{JwtId, LoginToken};
 use wukong_api::api::notifications::NotificationTarget;
 use wukong_api::api::{NotifyLevel, Profile, Role};
 use wukong_api::ids::ChannelKey;
@@ -173,6 +174,22 @@ pub(super) struct Credentials {
     pub tokens: BTreeMap<u8, Text>,
     /// The device types that were ever logged out. `None` stands for all.
     pub logouts: BTreeSet<Option<u8>>,
+    /// The JWTs of the devices that were ended. The workload has too few JWTs to reach the limit.
+    pub revoked_jwts: BTreeSet<JwtId>,
+}
+
+impl Credentials {
+    /// Returns whether a generated JWT is revoked. It was issued at the time 0 or in the far future.
+    pub fn revokes(&self, jwt: JwtId) -> bool {
+        let applies = |logout: &Option<u8>| logout.zip(jwt.device_flag).is_none_or(|(a, b)| a == b);
+        self.revoked_jwts.contains(&jwt) || (jwt.issued_ms == 0 && self.logouts.iter().any(applies))
+    }
+}
+
+/// Whether a deleted account waits for its erasure, by uid.
+#[derive(Clone, Default, PartialEq)]
+pub(super) struct Deletion {
+    pub is_pending: bool,
 }
 
 /// Whether the directory has recorded a login of a user, by uid.
@@ -187,8 +204,8 @@ pub(super) struct Usage {
 }
 
 /// The devices that get a user's notifications in the order of their addresses, by uid. The workload has too few
-/// devices to reach the limit.
-pub(super) type Targets = Vec<NotificationTarget>;
+/// devices to reach the limit. Each device comes with the token of its registration, unless the backend has made it.
+pub(super) type Targets = Vec<(NotificationTarget, Option<LoginToken>)>;
 
 /// The system accounts. The table has one row.
 pub(super) type SystemAccounts = BTreeSet<Text>;

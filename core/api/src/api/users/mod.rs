@@ -1,5 +1,6 @@
 //! API requests about users: login tokens, connections and system accounts.
 
+pub mod account;
 pub mod auth;
 mod directory;
 

@@ -9,7 +9,10 @@ mod targets;
 
 pub use batches::{BATCH_CONVERSATIONS_MAX, BatchCommand, NotificationBatch};
 pub use queue::{DueNotification, NewMessages, NotificationAttempt, NotificationState, QueueCommand};
-pub use targets::{NotificationTarget, Platform, Registration, TargetClaim, TargetCommand, TargetId, UserTargets};
+pub(super) use targets::remove_targets;
+pub use targets::{
+    LoginToken, NotificationTarget, Platform, Registration, TargetClaim, TargetCommand, TargetId, UserTargets,
+};
 
 /// Maximum number of targets per user. A further one replaces the one that was renewed least recently.
 pub const TARGETS_MAX: usize = 10;

@@ -2,12 +2,13 @@
 
 use super::TARGETS_MAX;
 use crate::keys::{self, table};
+use crate::levels::FIRST_LEVEL;
 use crate::lists::ChannelRecord;
 use crate::rows::codec::{command_type, enumeration, message, oneof, row};
 use crate::rows::{CorruptRow, RowFormat};
 use crate::tables::attributes::decode;
 use crate::tables::command::{ApplyResult, Outcome, ReadRows, SlotCommand};
-use crate::tables::users::logouts::hash;
+use crate::tables::users::logouts::{JwtId, Logouts, hash};
 use crate::tables::users::revocations::{Revocation, Revocations};
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -65,6 +66,25 @@ impl NotificationTarget {
     }
 }
 
+/// The token with which a device has logged in or registered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LoginToken {
+    /// The token that all devices of the type share, or any other token that is not a JWT.
+    Stored,
+    /// A JWT.
+    Jwt(JwtId),
+}
+
+oneof!(LoginToken { 1 Stored, 2 Jwt(1 jwt) });
+
+impl LoginToken {
+    /// Returns the JWT, or `None` for another kind of token.
+    #[must_use]
+    pub const fn jwt(self) -> Option<JwtId> {
+        if let Self::Jwt(jwt) = self { Some(jwt) } else { None }
+    }
+}
+
 /// A target of a user.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Registration {
@@ -79,14 +99,17 @@ pub struct Registration {
 message!(Registration { 1 target, 2 index, 3 expires_ms });
 
 impl Registration {
-    /// Returns whether the registration has neither expired nor been revoked.
+    /// Returns whether the registration, which was made with `token`, has neither expired nor been revoked.
     #[must_use]
-    pub fn is_active(&self, revocations: &Revocations, now_ms: u64) -> bool {
+    pub fn is_active(&self, token: Option<LoginToken>, revocations: &Revocations, now_ms: u64) -> bool {
         let mut later = revocations.0.iter().filter(|(_, index)| *index > self.index);
         let is_revoked = later.any(|(revocation, _)| match *revocation {
             Revocation::Ban | Revocation::VisitorToken => true,
             Revocation::MasterToken(flag) => self.target.device_flag == Some(flag),
             Revocation::Logout(flag) => self.target.device_flag.is_none_or(|own| own == flag),
+            Revocation::ReplacedToken(flag) => {
+                token == Some(LoginToken::Stored) && self.target.device_flag == Some(flag)
+            }
         });
         !is_revoked && now_ms < self.expires_ms
     }
@@ -107,17 +130,34 @@ pub struct UserTargets {
     pub registrations: Vec<Registration>,
     /// The target and the nonce of each unfinished registration, newest first.
     pub reserved: Vec<(TargetId, u64)>,
+    /// The token of each registration, except those that the backend has made or that date from feature level 1.
+    pub tokens: Vec<(TargetId, LoginToken)>,
 }
 
-row!(UserTargets { 1 uid, 2 registrations, 3 reserved });
+row!(UserTargets { 1 uid, 2 registrations, 3 reserved, 4 tokens });
+
+impl UserTargets {
+    /// Returns the registrations, each with its token if that is known.
+    pub fn with_tokens(self) -> impl Iterator<Item = (Registration, Option<LoginToken>)> {
+        self.registrations.into_iter().map(move |registration| {
+            let entry = self.tokens.iter().find(|(id, _)| *id == registration.target.id());
+            (registration, entry.map(|(_, token)| *token))
+        })
+    }
+
+    fn remove_unused_tokens(&mut self) {
+        self.tokens.retain(|(id, _)| self.registrations.iter().any(|registration| registration.target.id() == *id));
+    }
+}
 
 /// Returns a [`UserTargets`] row after `remove` has changed it, or `None` if it is then empty.
-pub(super) fn remove_targets(
+pub(crate) fn remove_targets(
     row: &Option<Bytes>,
     remove: impl FnOnce(&mut UserTargets),
 ) -> Result<Option<Bytes>, CorruptRow> {
     let mut row: UserTargets = decode(row)?.unwrap_or_default();
     remove(&mut row);
+    row.remove_unused_tokens();
     Ok((!row.registrations.is_empty() || !row.reserved.is_empty()).then(|| row.to_bytes()))
 }
 
@@ -148,6 +188,8 @@ pub enum TargetCommand {
         registration: Box<Registration>,
         /// The nonce of the reservation.
         nonce: u64,
+        /// The user's token, if it is known. A revoked JWT ends the registration at once. Needs feature level 2.
+        token: Option<LoginToken>,
     },
     /// Removes the registrations with this device or address, and the reservations of the address (type 161).
     Remove {
@@ -181,7 +223,7 @@ pub enum TargetCommand {
 }
 
 oneof!(TargetCommand {
-    160 Add { 1 uid, 2 registration, 3 nonce },
+    160 Add { 1 uid, 2 registration, 3 nonce, 4 token },
     161 Remove { 1 user, 2 device_id, 3 id },
     162 Claim { 1 id, 2 claim, 3 previous, 4 expired },
     165 Reserve { 1 uid, 2 id, 3 nonce },
@@ -190,8 +232,16 @@ oneof!(TargetCommand {
 impl SlotCommand for TargetCommand {
     command_type!();
 
+    fn min_level(&self) -> u16 {
+        if matches!(self, Self::Add { token: Some(_), .. }) { 2 } else { FIRST_LEVEL }
+    }
+
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         match self {
+            Self::Add { uid, token: Some(_), .. } => {
+                let user = hash(uid);
+                vec![keys::user_targets(slot, user), keys::record(slot, &person_key(uid)), keys::logouts(slot, user)]
+            }
             Self::Add { uid, .. } | Self::Reserve { uid, .. } => {
                 vec![keys::user_targets(slot, hash(uid)), keys::record(slot, &person_key(uid))]
             }
@@ -216,7 +266,7 @@ impl SlotCommand for TargetCommand {
                 row.reserved.truncate(TARGETS_MAX);
                 vec![table::user_targets::put(slot, hash(uid), &UserTargets { uid: uid.clone(), ..row })]
             }
-            Self::Add { uid, registration, nonce } => {
+            Self::Add { uid, registration, nonce, token } => {
                 let mut row = decode::<UserTargets>(&rows[0])?.unwrap_or_default();
                 let new = &registration.target;
                 let reservation = (new.id(), *nonce);
@@ -226,8 +276,13 @@ impl SlotCommand for TargetCommand {
                 row.reserved.retain(|other| *other != reservation);
                 let mut all = row.registrations;
                 all.retain(|old| old.target.device_id != new.device_id && old.target.address != new.address);
-                all.push(Registration { index: registration.index.min(index), ..(**registration).clone() });
+                if !is_revoked(*token, rows.get(2))? {
+                    all.push(Registration { index: registration.index.min(index), ..(**registration).clone() });
+                }
                 row.registrations = all.split_off(all.len().saturating_sub(TARGETS_MAX));
+                row.tokens.retain(|(id, _)| *id != new.id());
+                row.tokens.extend(token.map(|token| (new.id(), token)));
+                row.remove_unused_tokens();
                 vec![table::user_targets::put(slot, hash(uid), &row)]
             }
             Self::Remove { user, device_id, id } => {
@@ -253,4 +308,10 @@ impl SlotCommand for TargetCommand {
             }
         }))
     }
+}
+
+/// Returns whether `token` is a JWT that the user's [`Logouts`] row revokes.
+fn is_revoked(token: Option<LoginToken>, logouts: Option<&Option<Bytes>>) -> Result<bool, CorruptRow> {
+    let (Some(jwt), Some(logouts)) = (token.and_then(LoginToken::jwt), logouts) else { return Ok(false) };
+    Ok(decode::<Logouts>(logouts)?.is_some_and(|logouts| logouts.revokes(jwt.issued_ms, jwt.device_flag)))
 }

@@ -8,6 +8,7 @@
 //! the user, and it is unrelated to slot commands. A [`CmdMsgCursor`] is the seq up to which the user has acknowledged
 //! the command messages of a channel.
 
+pub mod account;
 pub mod contacts;
 pub mod directory;
 pub mod logouts;
@@ -16,6 +17,7 @@ pub mod revocations;
 
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows, SlotCommand, WrittenRow};
 use crate::keys;
+use crate::levels::FIRST_LEVEL;
 use crate::lists::{ChannelRecord, CmdMsgCursor, MembershipChange, UnackedCmdMsgs};
 use crate::rows::codec::{command_type, oneof};
 use crate::rows::{CorruptRow, Device, Membership, RowFormat};
@@ -41,6 +43,8 @@ pub enum UserCommand {
         flag: u8,
         /// The new token and level.
         device: Device,
+        /// Whether a different token causes a [`Revocation::ReplacedToken`]. Needs feature level 2.
+        records_replacement: bool,
     },
     /// Writes the [`Membership`] rows of users whom a channel's id names (type 63, semantics 6.2.7). All messages of
     /// the channel are unread. A row that already has a version is not changed.
@@ -101,7 +105,7 @@ pub enum UserCommand {
 }
 
 oneof!(UserCommand {
-    1 UpsertDevice { 1 uid, 2 flag, 3 device },
+    1 UpsertDevice { 1 uid, 2 flag, 3 device, 4 records_replacement },
     2 ClearTokens { 1 uid, 2 flags },
     20 UpdateMemberships { 1 channel, 2 version, 3 membership_change, 4 uids },
     63 AddParticipants { 1 participants },
@@ -113,11 +117,16 @@ oneof!(UserCommand {
 impl SlotCommand for UserCommand {
     command_type!();
 
+    fn min_level(&self) -> u16 {
+        if matches!(self, Self::UpsertDevice { records_replacement: true, .. }) { 2 } else { FIRST_LEVEL }
+    }
+
     fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         match self {
-            Self::UpsertDevice { uid, flag, device } => {
+            Self::UpsertDevice { uid, flag, device, records_replacement } => {
                 let mut keys = vec![keys::record(slot, &person_key(uid)), keys::device(slot, uid, *flag)];
-                keys.extend(token_revocation(uid, *flag, device).map(|_| revocations::key(slot, uid)));
+                let may_revoke = *records_replacement || token_revocation(uid, *flag, device).is_some();
+                keys.extend(may_revoke.then(|| revocations::key(slot, uid)));
                 keys
             }
             Self::AddParticipants { participants } => {
@@ -144,14 +153,18 @@ impl SlotCommand for UserCommand {
     fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
         let row = |i: usize| rows.get(i).and_then(Option::as_ref);
         Ok(match self {
-            Self::UpsertDevice { uid, flag, device } => {
+            Self::UpsertDevice { uid, flag, device, records_replacement } => {
                 let flags = row(0).map(ChannelRecord::decode).transpose()?.unwrap_or_default().flags;
                 if flags.ban || flags.disband {
                     let reason = if flags.ban { ReasonCode::BAN } else { ReasonCode::DISBAND };
                     return Ok(ApplyResult::new(Outcome::Refused(reason), Vec::new()));
                 }
                 let mut written = vec![(keys::device(slot, uid, *flag), Some(device.to_bytes()))];
-                if let Some(revocation) = token_revocation(uid, *flag, device) {
+                // A new token must also repair a corrupt row.
+                let differs = |old: &Bytes| !Device::decode(old).is_ok_and(|old| old.token == device.token);
+                let is_replaced = *records_replacement && row(1).is_some_and(differs);
+                let replacement = is_replaced.then_some(Revocation::ReplacedToken(*flag));
+                if let Some(revocation) = token_revocation(uid, *flag, device).or(replacement) {
                     written.push(revocations::record((slot, uid), row(2), index, [revocation])?);
                 }
                 let change = AppliedChange::Token { uid: uid.clone(), flag: *flag, is_master: device.level == 1 };

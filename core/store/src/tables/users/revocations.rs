@@ -27,6 +27,9 @@ pub enum Revocation {
     MasterToken(u8),
     /// The device with this flag was logged out.
     Logout(u8),
+    /// The token of the device with this flag was replaced by a different one with the level slave. This closes no
+    /// connection, but ends the push registrations that were made with the previous token.
+    ReplacedToken(u8),
 }
 
 /// The revocations of a user with their log indexes, oldest first. Each [`Revocation`] occurs at most once.
@@ -48,5 +51,5 @@ pub(crate) fn record(
     Ok((key(slot, uid), Some(row.to_bytes())))
 }
 
-oneof!(Revocation { 1 Ban, 2 VisitorToken, 3 MasterToken(1 flag), 4 Logout(1 flag) });
+oneof!(Revocation { 1 Ban, 2 VisitorToken, 3 MasterToken(1 flag), 4 Logout(1 flag), 5 ReplacedToken(1 flag) });
 row!(Revocations(1 entries));

@@ -14,7 +14,8 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::OwnedSemaphorePermit;
-use wukong_api::api::auth::looks_like_jwt;
+use wukong_api::api::account::{JwtId, LoginToken};
+use wukong_api::api::auth::{JwtClaims, looks_like_jwt};
 use wukong_api::api::retention::ReadAppliedIndex;
 use wukong_api::error::{LoginError, Refusal};
 use wukong_api::ids::slot_of;
@@ -31,6 +32,8 @@ const DEVICE_FLAG_DEFAULT: u8 = 1;
 pub(in crate::api) struct LoginScope {
     /// The only device type for which the token is valid. `None` if every logout revokes it.
     pub device_flag: Option<u8>,
+    /// The token.
+    pub token: LoginToken,
     /// The applied index of the user's slot from before the last check of the token.
     pub index: u64,
 }
@@ -127,12 +130,20 @@ impl ClientApi {
     /// Returns the scope of an authenticated request. The caller must authenticate the request again afterwards.
     pub(super) async fn login_scope(&self, head: &Parts, uid: &str) -> Result<LoginScope, HttpError> {
         let Credentials { token, device_flag, .. } = Credentials::parse(&head.headers)?;
-        let device_flag = match self.manager.user_auth.jwt.as_ref().filter(|_| looks_like_jwt(&token)) {
-            Some(jwt) => jwt.verify(&token, Some(uid)).await.ok().flatten().and_then(|jwt| jwt.claims.device_flag),
-            None => Some(device_flag),
+        let verified = match self.manager.user_auth.jwt.as_ref().filter(|_| looks_like_jwt(&token)) {
+            // A stored token can have the form of a JWT.
+            Some(jwt) => jwt.verify(&token, Some(uid)).await.ok(),
+            None => None,
+        };
+        let (device_flag, token) = match verified {
+            Some(jwt) => {
+                let JwtClaims { issued_ms, device_flag, .. } = jwt.ok_or(Refusal::Busy)?.claims;
+                (device_flag, LoginToken::Jwt(JwtId { issued_ms, device_flag }))
+            }
+            None => (Some(device_flag), LoginToken::Stored),
         };
         let index = call_shard(&self.api, ReadAppliedIndex { slot: slot_of(uid, SLOTS) }).await?;
-        Ok(LoginScope { device_flag, index })
+        Ok(LoginScope { device_flag, token, index })
     }
 
     /// Waits for a permit if `address` sends many wrong tokens. Bearer tokens and correctly signed JWTs need none.

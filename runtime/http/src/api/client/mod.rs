@@ -71,6 +71,8 @@ pub struct ClientApiOptions {
     pub features: Vec<ClientFeature>,
     /// Whether a user's name and avatar come from the JWT instead of the request.
     pub jwt_profiles: bool,
+    /// Whether users may delete their own account.
+    pub account_deletion: bool,
     /// The time limits for changes of messages.
     pub windows: ChangeWindows,
 }
@@ -148,6 +150,7 @@ pub fn router(manager: Arc<Api>, options: &ClientApiOptions) -> Router {
         change_windows: options.windows,
         allowed_reactions: options.reactions.clone(),
         client_features: options.features.clone(),
+        allows_account_deletion: options.account_deletion,
         body_budget: BodyBudget::with_sizes(limits::BODY_BYTES_MAX, limits::BODIES_BYTES_MAX),
         response_budget: ResponseBudget::for_client_api(),
         ..Api::new(core, Authenticator::default(), manager.node_id, addresses, Box::new(Vec::new))

@@ -1,6 +1,7 @@
 //! The routes (http-api 3) and the helpers shared by the handlers. Each submodule lists one group of routes in its
 //! `routes` function. The name of a handler is its operation id, so it must be unique.
 
+mod account;
 mod backup;
 mod bench;
 mod clock;
@@ -116,6 +117,7 @@ fn select(with_search: bool, with_bench: bool) -> Vec<Route> {
         reactions::routes(),
         pins::routes(),
         reports::routes(),
+        account::routes(),
         users::routes(),
         users::sessions::routes(),
         users::connections::routes(),

@@ -6,6 +6,7 @@ use crate::api::client::LoginScope;
 use crate::api::route::TokenData;
 use axum::Extension;
 use bytes::Bytes;
+use wukong_api::api::account::RegisterTargetAsUser;
 use wukong_api::api::notifications::{ListMentions, NotificationTarget, Platform, RegisterTarget, UnregisterTarget};
 use wukong_hooks::notifications::subscription_keys;
 use wukong_types::notifications::{
@@ -76,7 +77,11 @@ async fn register_device(
 ) -> HandlerResult {
     let device_flag = login.map_or(subject.device_flag, |login| login.device_flag);
     let target = parse_target(&api, body, device_flag)?;
-    call_ok(&api, RegisterTarget { uid: subject.uid.0, target, login_index: login.map(|login| login.index) }).await
+    let register = RegisterTarget { uid: subject.uid.0, target, login_index: login.map(|login| login.index) };
+    match login.filter(|_| api.core.feature_level() >= 2) {
+        Some(login) => call_ok(&api, RegisterTargetAsUser { register, token: login.token }).await,
+        None => call_ok(&api, register).await,
+    }
 }
 
 async fn unregister_device(api: ApiState, Call { subject, body, .. }: Call<op::UnregisterDevice>) -> HandlerResult {

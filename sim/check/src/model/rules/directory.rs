@@ -7,8 +7,8 @@ use crate::model::execution::Model;
 use crate::model::state::{Channel, HasLoggedIn, Log};
 use std::collections::BTreeSet;
 use wukong_api::api::{
-    ApiRequest, ChangePrivacy, OnlineVisibility, Privacy, Profile, ProfileView, ReadCandidates,
-    RecordLogin, RequestSpec, ScanDirectory, SearchDirectory,
+    ApiRequest, ChangePrivacy, OnlineVisibility, Privacy, Profile, ProfileView, ReadCandidates, RecordLogin,
+    RequestSpec, ScanDirectory, SearchDirectory,
 };
 use wukong_api::error::{ErrorCode, LoginError};
 use wukong_api::ids::channel::compose;

@@ -4,6 +4,7 @@
 //! and the conversion of channel IDs from the server's code.
 
 pub(super) mod access;
+mod account;
 mod admin;
 mod consent;
 mod conversation_lists;
@@ -15,7 +16,7 @@ mod group_changes;
 mod groups;
 mod lists;
 pub(super) mod messages;
-mod notifications;
+pub(super) mod notifications;
 mod reactions;
 pub(super) mod reports;
 pub(super) mod send;
@@ -173,7 +174,10 @@ pub(super) fn effective_outcome(h: &History, call: &RequestCall) -> CallOutcome 
         // an upload may have been charged to the quota.
         (
             CallOutcome::Unavailable,
-            ApiRequest::RegisterTarget(_) | ApiRequest::Delete(_) | ApiRequest::CreateFile(_),
+            ApiRequest::RegisterTarget(_)
+            | ApiRequest::RegisterTargetAsUser(_)
+            | ApiRequest::Delete(_)
+            | ApiRequest::CreateFile(_),
         ) => CallOutcome::Unknown,
         // A sweep is retried like a read, so an earlier attempt may have revoked the file.
         (CallOutcome::Unavailable, ApiRequest::CheckFile(check)) if check.sweep.is_some() => CallOutcome::Unknown,

@@ -4,13 +4,13 @@
 
 use super::messages::Message;
 use super::{Failure, Reply, Result, Rule, ensure, expect, require};
-use crate::history::requests::RequestCall;
 use crate::model::execution::Model;
-use crate::model::state::{Channel, Conversation, Settings, Targets};
+use crate::model::state::{Channel, Conversation, Credentials, Settings, Targets};
 use std::collections::BTreeSet;
+use wukong_api::api::account::{LoginToken, RegisterTargetAsUser};
 use wukong_api::api::notifications::{
-    DeviceNotification, DueNotification, ListMentions, PrepareNotification, PrepareNotifications, ReadNotifiedMembers,
-    RegisterTarget, UnregisterTarget,
+    DeviceNotification, DueNotification, ListMentions, NotificationTarget, PrepareNotification, PrepareNotifications,
+    ReadNotifiedMembers, RegisterTarget, UnregisterTarget,
 };
 use wukong_api::api::{ApiRequest, Role};
 use wukong_api::ids::{ChannelKey, kind};
@@ -21,7 +21,12 @@ use wukong_proto::{Actor, ReasonCode, Text};
 impl Model<'_> {
     /// Removes a user's registrations for whose device type `selects` returns `true`. `None` means any type.
     pub(super) fn end_registrations(&self, uid: &Text, selects: impl Fn(Option<u8>) -> bool + 'static) {
-        self.update(uid, move |targets: &mut Targets| targets.retain(|target| !selects(target.device_flag)));
+        self.update(uid, move |targets: &mut Targets| targets.retain(|(target, _)| !selects(target.device_flag)));
+    }
+
+    /// Returns whether `target` gets the notifications of `uid`.
+    pub fn is_registered(&self, uid: &Text, target: &NotificationTarget) -> bool {
+        self.get::<Targets>(uid).iter().any(|(registered, _)| registered == target)
     }
 
     /// Returns whether a message may have mentioned `uid`. Only the backend, owner and admins can mention all.
@@ -47,30 +52,49 @@ impl Model<'_> {
     }
 }
 
+/// Returns the registration that `request` makes, if any.
+pub fn registration_of(request: &ApiRequest) -> Option<&RegisterTarget> {
+    match request {
+        ApiRequest::RegisterTarget(register) => Some(register),
+        ApiRequest::RegisterTargetAsUser(as_user) => Some(&as_user.register),
+        _ => None,
+    }
+}
+
+/// A registration with a revoked JWT ends at once, like one that overlaps a logout.
+fn register(m: &Model<'_>, request: &RegisterTarget, token: Option<LoginToken>) -> Result {
+    require(!m.user(&request.uid).flags.ban, ReasonCode::BAN)?;
+    let is_revoked = token.and_then(LoginToken::jwt).is_some_and(|jwt| m.get::<Credentials>(&request.uid).revokes(jwt));
+    let all = m.h.requests.calls.iter().filter_map(|call| registration_of(&call.request));
+    let same_address = all.filter(|other| other.target.address == request.target.address);
+    for uid in BTreeSet::from_iter(same_address.map(|other| &other.uid)) {
+        let is_own = *uid == request.uid;
+        let new = request.target.clone();
+        m.update(uid, move |targets: &mut Targets| {
+            targets.retain(|(old, _)| old.address != new.address && !(is_own && old.device_id == new.device_id));
+            targets.extend((is_own && !is_revoked).then(|| (new.clone(), token)));
+            targets.sort_by(|(a, _), (b, _)| a.address.cmp(&b.address));
+        });
+    }
+    Ok(())
+}
+
 impl Rule for RegisterTarget {
     fn apply(&self, m: &Model<'_>, _: Reply<'_, Self>) -> Result {
-        require(!m.user(&self.uid).flags.ban, ReasonCode::BAN)?;
-        let other_user = |call: &RequestCall| match &call.request {
-            ApiRequest::RegisterTarget(other) if other.target.address == self.target.address => Some(other.uid.clone()),
-            _ => None,
-        };
-        for uid in BTreeSet::from_iter(m.h.requests.calls.iter().filter_map(other_user)) {
-            let is_own = uid == self.uid;
-            let new = self.target.clone();
-            m.update(&uid, move |targets: &mut Targets| {
-                targets.retain(|old| old.address != new.address && !(is_own && old.device_id == new.device_id));
-                targets.extend(is_own.then(|| new.clone()));
-                targets.sort_by(|a, b| a.address.cmp(&b.address));
-            });
-        }
-        Ok(())
+        register(m, self, None)
+    }
+}
+
+impl Rule for RegisterTargetAsUser {
+    fn apply(&self, m: &Model<'_>, _: Reply<'_, Self>) -> Result {
+        register(m, &self.register, Some(self.token))
     }
 }
 
 impl Rule for UnregisterTarget {
     fn apply(&self, m: &Model<'_>, _: Reply<'_, Self>) -> Result {
         let device_id = self.device_id.clone();
-        m.update(&self.uid, move |targets: &mut Targets| targets.retain(|target| target.device_id != device_id));
+        m.update(&self.uid, move |targets: &mut Targets| targets.retain(|(target, _)| target.device_id != device_id));
         Ok(())
     }
 }
@@ -79,7 +103,7 @@ impl Rule for UnregisterTarget {
 fn check_device(m: &Model<'_>, entry: &DueNotification, device: &DeviceNotification) -> Result {
     let DueNotification { uid, channel: key, .. } = entry;
     let DeviceNotification { registration, message: record, is_mention } = device;
-    ensure(m.get::<Targets>(uid).contains(&registration.target), format_args!("that the device is gone"))?;
+    ensure(m.is_registered(uid, &registration.target), format_args!("that the device is gone"))?;
     let unread = m.noteworthy(uid, key);
     let message = unread.iter().find(|message| message.seq == record.seq);
     let message = message.ok_or_else(|| Failure::Mismatch("that the message is read or hidden".to_owned()))?;

@@ -3,7 +3,8 @@
 use super::{Reply, Result, Rule, expect, limit, require};
 use crate::history::requests::PREFIX;
 use crate::model::execution::Model;
-use crate::model::state::{Credentials, SystemAccounts};
+use crate::model::state::{Credentials, SystemAccounts, Targets};
+use wukong_api::api::account::{JwtId, LoginToken};
 use wukong_api::api::auth::{Authenticate, Credential};
 use wukong_api::api::{ChangeSystemUids, QuitDevices, SetToken, SystemUids};
 use wukong_api::error::{JwtError, LoginError};
@@ -22,6 +23,11 @@ impl Rule for SetToken {
             m.end_registrations(&uid, move |flag| flag == Some(device_flag));
         } else if kind::is_visitor(&uid) {
             m.end_registrations(&uid, |_| true);
+        } else if m.get::<Credentials>(&uid).tokens.get(&device_flag).is_some_and(|old| *old != token) {
+            m.update(&uid, move |targets: &mut Targets| {
+                targets
+                    .retain(|(old, token)| old.device_flag != Some(device_flag) || *token != Some(LoginToken::Stored));
+            });
         }
         m.update(&uid, move |credentials: &mut Credentials| _ = credentials.tokens.insert(device_flag, token.clone()));
         Ok(())
@@ -45,16 +51,16 @@ impl Rule for QuitDevices {
 /// The times in the generated claims are 0 or in the far future, so the results do not depend on the clocks.
 impl Rule for Authenticate {
     fn apply(&self, m: &Model<'_>, reply: Reply<'_, Self>) -> Result {
-        let Credentials { tokens, logouts } = &*m.get(&self.uid);
+        let credentials = m.get::<Credentials>(&self.uid);
         let error = match &self.credential {
             Credential::Stored { token, device_flag } => {
-                (tokens.get(device_flag) != Some(token)).then_some(LoginError::WrongToken)
+                (credentials.tokens.get(device_flag) != Some(token)).then_some(LoginError::WrongToken)
             }
             Credential::Jwt(claims) if claims.expires_ms == 0 => Some(LoginError::Jwt(JwtError::Expired)),
             Credential::Jwt(claims) if claims.not_before_ms > 0 => Some(LoginError::Jwt(JwtError::NotYetValid)),
             Credential::Jwt(claims) => {
-                let applies = |logout: &Option<u8>| logout.zip(claims.device_flag).is_none_or(|(a, b)| a == b);
-                (claims.issued_ms == 0 && logouts.iter().any(applies)).then_some(LoginError::Jwt(JwtError::Revoked))
+                let jwt = JwtId { issued_ms: claims.issued_ms, device_flag: claims.device_flag };
+                credentials.revokes(jwt).then_some(LoginError::Jwt(JwtError::Revoked))
             }
         };
         // Only a caller with a valid credential learns of a ban.

@@ -103,7 +103,7 @@ pub(in crate::api::routes) fn to_profile(channel: &ChannelKey, profile: &wukong_
 }
 
 /// Returns the profiles of those `channels` that `viewer` may read.
-pub(super) async fn profiles_of(api: &Api, viewer: &Actor, channels: &[ChannelKey]) -> Result<Vec<Profile>, HttpError> {
+pub async fn profiles_of(api: &Api, viewer: &Actor, channels: &[ChannelKey]) -> Result<Vec<Profile>, HttpError> {
     let views = read_views(api, viewer, channels).await?;
     let shows_online = api.client_features.contains(&ClientFeature::Online);
     let online = if shows_online { online_users(api, &views).await? } else { BTreeSet::new() };
@@ -187,10 +187,15 @@ async fn list_blocked_users(
     api: ApiState,
     Call { subject, .. }: Call<op::ListBlockedUsers>,
 ) -> HandlerResult<UidsResponse> {
-    let channel = person_key(&subject.login_uid.0);
+    Ok(Json::new(&UidsResponse { uids: blocked_users(&api, &subject.login_uid.0).await? }))
+}
+
+/// Returns the users whom `uid` has blocked.
+pub async fn blocked_users(api: &Api, uid: &Text) -> Result<Vec<String>, Refusal> {
+    let channel = person_key(uid);
     let limit = BlockUsers::BLOCKED_MAX;
-    let page = call_shard(&api, ReadList { channel, list: ListKind::Denied, after: Text::EMPTY, limit }).await?;
-    Ok(Json::new(&UidsResponse { uids: page.entries.iter().map(|entry| entry.uid.to_string()).collect() }))
+    let page = call_shard(api, ReadList { channel, list: ListKind::Denied, after: Text::EMPTY, limit }).await?;
+    Ok(page.entries.iter().map(|entry| entry.uid.to_string()).collect())
 }
 
 async fn list_online_users(

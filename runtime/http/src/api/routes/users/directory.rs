@@ -51,11 +51,16 @@ async fn change_privacy(
         online: body.online.as_deref().map(parse_visibility).transpose()?,
         hides_receipts: body.hide_receipts,
     };
-    let privacy = call_shard(&api, ChangePrivacy { uid: subject.login_uid.0, patch }).await?;
-    Ok(Json::new(&PrivacySettings {
+    Ok(Json::new(&patch_privacy(&api, subject.login_uid.0, patch).await?))
+}
+
+/// Applies `patch`, and returns all privacy settings of the user. An empty patch only reads them.
+pub async fn patch_privacy(api: &Api, uid: Text, patch: PrivacyPatch) -> Result<PrivacySettings, HttpError> {
+    let privacy = call_shard(api, ChangePrivacy { uid, patch }).await?;
+    Ok(PrivacySettings {
         unlisted: privacy.is_unlisted,
         require_invitations: privacy.requires_invitations,
         online: visibility_name(privacy.online).to_owned(),
         hide_receipts: privacy.hides_receipts,
-    }))
+    })
 }

@@ -3,7 +3,7 @@
 use crate::api::routes::prelude::*;
 use crate::api::user_auth::describe_rejection;
 use wukong_api::api::Validate;
-use wukong_api::api::auth::{JwtClaims, RenewSession, RenewalResult};
+use wukong_api::api::auth::{Authenticate, Credential, JwtClaims, RenewSession, RenewalResult};
 use wukong_api::error::{JwtError, LoginError, Refusal};
 use wukong_types::users::RenewSessionResponse;
 
@@ -28,6 +28,13 @@ async fn renew_session(
     request.check()?;
     let verified = verifier.verify(&request.token, Some(&request.uid)).await.map_err(rejection)?;
     request.claims = verified.ok_or(Refusal::Busy)?.claims;
+    // The holder of two JWTs could otherwise keep a connection open with the revoked one.
+    let credential = Credential::Jwt(request.claims);
+    if let Some(LoginError::Jwt(error)) =
+        call_shard(&api, Authenticate { uid: request.uid.clone(), credential }).await?
+    {
+        return Err(rejection(error));
+    }
     match call_shard(&api, request).await? {
         RenewalResult::Rejected(error) => Err(rejection(error)),
         result => Ok(Json::new(&RenewSessionResponse { renewed: result == RenewalResult::Renewed })),
