@@ -538,5 +538,21 @@ await test(
   () => ({ features: ["profiles", "groups"] }),
 );
 
+await test("a user exports all pages and ends a device", async (client) => {
+  const { account } = client;
+  await client.notifications.register("old", { platform: "ios", token: "0123" });
+  assert.equal((await account.devices())[0].push.platform, "ios");
+  await assert.rejects(account.endDevice("old", 1), { code: "device_not_found" });
+
+  await sendNotes(client.uid, 201);
+  const counts = [];
+  for await (const page of account.export()) counts.push(page.messages.length);
+  assert.deepEqual(counts, [0, 200, 1]);
+
+  await assert.rejects(account.delete(client.uid), { code: "account_deletion_disabled" });
+  await account.endDevice("old");
+  await assert.rejects(account.endAllDevices(), { code: "token_revoked" });
+});
+
 // The SDK's timers never stop.
 process.exit();

@@ -9,7 +9,9 @@ use wukong_tests::support::{Options, Server, browser, jwt};
 /// `sdk` is the name of a package in `web/package.json`.
 fn run_with(sdk: &str) {
     let client_api = Port::claim();
-    let options = Options::default().arg(jwt::FLAG).arg(CHAT_FEATURES).arg("--web-push-contact=mailto:a@example.com");
+    let options = Options::default().arg(jwt::FLAG).arg(format!("{CHAT_FEATURES},account"));
+    let options =
+        options.arg("--web-push-contact=mailto:a@example.com").arg("--gorush-url=http://127.0.0.1:1/api/push");
     let server = Server::start(options.arg(format!("--client-api={}", addr(&client_api))));
     let params = json!({
         "sdk": sdk,

@@ -1,5 +1,6 @@
 // One user's chat session. Start reading here.
 
+import { Account } from "./account.js";
 import { ClientApi, toChannel } from "./api.js";
 import { Connection, type Sdk } from "./connection.js";
 import { type Channel, type Conversation, type Message, PERSON, newId } from "./conversation.js";
@@ -19,7 +20,7 @@ import { Token, requestToken } from "./token.js";
 
 const HINT_TOPICS = ["message_updates", "read_receipts", "reactions", "conversation_settings"];
 
-export type Feature = "profiles" | "groups" | "blocking" | "online" | "pins" | "reports";
+export type Feature = "profiles" | "groups" | "blocking" | "online" | "pins" | "reports" | "account";
 
 export interface Options {
   /** The WebSocket address, such as `wss://im.example.com:5210`. */
@@ -63,6 +64,7 @@ export class ChatClient {
   readonly files: Files;
   readonly notifications: Notifications;
   readonly reports: Reports;
+  readonly account: Account;
 
   private readonly connection: Connection;
   private readonly list: ConversationList;
@@ -93,6 +95,7 @@ export class ChatClient {
     this.files = new Files(this.api);
     this.notifications = new Notifications(this.api);
     this.reports = new Reports(this.api);
+    this.account = new Account(this.api);
     this.list = new ConversationList(this.api, this.sync, uid);
     this.connection = new Connection(sdk, wsUrl, uid, {
       token: () => this.loginToken(),
