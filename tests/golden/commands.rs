@@ -27,7 +27,7 @@ use wukong_api::tables::members::{ListCommand, ListEdit, ListOp};
 use wukong_api::tables::messages::events::{AppendEvent, EventCommand, EventTarget, LaneChange, LaneContent};
 use wukong_api::tables::messages::update_hooks::UpdateHookParams;
 use wukong_api::tables::messages::updates::{DeleteCommand, UpdateCommand};
-use wukong_api::tables::notifications::{BatchCommand, QueueCommand, TargetCommand};
+use wukong_api::tables::notifications::{AddGroupMentions, BatchCommand, QueueCommand, TargetCommand};
 use wukong_api::tables::pins::{MessagePin, SetPin};
 use wukong_api::tables::reactions::SetReaction;
 use wukong_api::tables::receipts::{AdvanceReceipt, ReceiptRow};
@@ -125,6 +125,7 @@ fn command(s: &Sampler<'_>) -> Command {
         }) },
         RevokeLogins { 0: Box::new(build!(s, RevokeLogins { uid, jwts, flags, targets, now_ms })) },
         AccountDeletion { 0: variants!(s, DeletionCommand { Start { uid, now_ms }, Finish { uid, index } }) },
+        GroupMentions { 0: build!(s, AddGroupMentions { channel, seqs }) },
     }}
 }
 

@@ -32,7 +32,7 @@ use wukong_api::tables::members::admission::{GroupAdmission, GroupUser, Invitati
 use wukong_api::tables::members::groups::GroupQuota;
 use wukong_api::tables::members::notices::Notice;
 use wukong_api::tables::members::profiles::Profile;
-use wukong_api::tables::notifications::{
+use wukong_api::tables::notifications::{GroupMentions, 
     DueNotification, NotificationBatch, NotificationState, TargetClaim, UserTargets,
 };
 use wukong_api::tables::pins::{MessagePin, PinList};
@@ -220,6 +220,7 @@ fn add_meta_rows(suite: &mut Suite) {
             => PinList { pins: vec![build!(s, MessagePin { message_id, pinned_at_ms })] };
         "report": keys::report(SLOT, 6, 7) => s.value::<Report>();
         "report-quota": keys::report_quota(SLOT, "u") => build!(s, ReportQuota { reports });
+        "group-mentions": keys::group_mentions(SLOT, &channel()) => GroupMentions { seqs: vec![6, 7] };
         "file": keys::file(SLOT, "f") => s.value::<FileRow>();
         "file-scan": keys::file_scan(SLOT, 6) => seqs();
         "upload-quota": keys::upload_quota(SLOT, "u") => s.value::<UploadQuota>();

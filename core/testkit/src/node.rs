@@ -117,6 +117,8 @@ pub struct Node<O> {
     pub syncs: u64,
     /// Number of rows written or deleted.
     pub rows_written: u64,
+    /// Total size of the write batches in bytes.
+    pub bytes_written: usize,
     /// Number of point reads and range scans started.
     pub queries: u64,
     /// Number of storage failures that the shards have reported.
@@ -168,6 +170,7 @@ impl<O: Observer> Node<O> {
             persists: 0,
             syncs: 0,
             rows_written: 0,
+            bytes_written: 0,
             queries: 0,
             store_failures: 0,
             queue_warnings: Vec::new(),
@@ -301,6 +304,7 @@ impl<O: Observer> Node<O> {
                 self.persists += 1;
                 self.syncs += u64::from(class == PersistClass::Sync);
                 self.rows_written += batch.iter().count() as u64;
+                self.bytes_written += batch.bytes();
                 if !self.hold_writes {
                     self.disk.write(&batch);
                 }

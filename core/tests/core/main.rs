@@ -22,6 +22,7 @@ mod feeds;
 mod flight;
 mod group_consent;
 mod group_notices;
+mod group_mentions;
 mod group_roles;
 mod groups;
 mod import;

@@ -8,7 +8,7 @@ use wukong_core::api::hooks::{HookPayload, HookResult};
 use wukong_core::api::notifications::*;
 use wukong_core::api::retention::{ReadAppliedIndex, RowSubject};
 use wukong_core::api::{
-    ApiResponse, BlockUsers, ChannelLocator, CursorMove, ListChange, MessageChange, NotifyLevel, QuitDevices,
+    ApiRequest, ApiResponse, BlockUsers, ChannelLocator, CursorMove, ListChange, MessageChange, NotifyLevel, QuitDevices,
     SendRequest, SetChannel, SetConversationSettings, SetToken, SettingsPatch, UpdateMessage,
 };
 use wukong_core::error::{Refusal, StoreFault};
@@ -21,13 +21,13 @@ use wukong_core::tables::users::logouts::hash;
 use wukong_core::tables::{Command, Outcome};
 use wukong_proto::{Actor, Flags, ReasonCode};
 
-const GROUP: Chat<'static> = ("g", 2);
+pub const GROUP: Chat<'static> = ("g", 2);
 const DELAY_MS: u32 = 5_000;
-const MENTION: &str = r#"{"mention":{"uids":["bob","eve"]}}"#;
-const MENTION_ALL: &str = r#"{"mention":{"all":1}}"#;
+pub const MENTION: &str = r#"{"mention":{"uids":["bob","eve"]}}"#;
+pub const MENTION_ALL: &str = r#"{"mention":{"all":1}}"#;
 
 /// Starts a node with a group, in which only bob has a device.
-fn node() -> Node {
+pub fn node() -> Node {
     let mut config = config(2);
     config.hooks.feeds.push(feed_config());
     (config.slots, config.hooks.batch_delay) = (4, Some(Duration::from_millis(20)));
@@ -43,24 +43,24 @@ fn register(uid: &str, device: &str) -> RegisterTarget {
     RegisterTarget { uid: uid.into(), target, login_index: None }
 }
 
-fn text(from: &str, payload: &'static str) -> SendRequest {
+pub fn text(from: &str, payload: &'static str) -> SendRequest {
     SendRequest { flags: Flags::RED_DOT, payload: payload.into(), check: true, ..message(from, GROUP) }
 }
 
 /// Sends a message, and serves the feed for 200 ms. Returns the message's id and the requests that have queued it.
-fn send(n: &mut Node, message: SendRequest) -> (i64, Vec<QueueNotifications>) {
+pub fn send(n: &mut Node, message: SendRequest) -> (i64, Vec<ApiRequest>) {
     let (sent, mut requests) = (n.request(message), Vec::new());
     assert_eq!(sent.reason, ReasonCode::SUCCESS);
     for _ in 0..10 {
         n.advance(SECOND / 50);
         while let Some((shard, id, call)) = n.hook_calls.pop_front() {
             let HookPayload::Notify { items, .. } = call.payload else { panic!("unexpected hook call") };
-            let mut recipients = Recipients::default();
+            let mut recipients = Recipients::new(2);
             for group in ChannelMessages::from_items(&items) {
                 recipients.insert(&group, &group.members_request().map(|read| n.request(read)).unwrap_or_default());
             }
             for request in recipients.into_requests(n.config.slots, DELAY_MS) {
-                n.request(request.clone());
+                assert_eq!(n.call(request.clone()), ApiResponse::Done);
                 requests.push(request);
             }
             n.feed_and_run(shard, Input::HookCompleted { id, result: HookResult::Accepted });
@@ -70,7 +70,7 @@ fn send(n: &mut Node, message: SendRequest) -> (i64, Vec<QueueNotifications>) {
 }
 
 /// Waits, and then runs the due attempts. The device `down` fails. Returns `uid/device:seq`, with `@` for a mention.
-fn notify_after(n: &mut Node, seconds: u64) -> String {
+pub fn notify_after(n: &mut Node, seconds: u64) -> String {
     n.idle_for_secs(seconds);
     let mut sent = Vec::new();
     for slot in (0..n.config.slots).map(SlotId) {
@@ -102,12 +102,12 @@ fn quit(n: &mut Node, flag: u8) {
     n.request(QuitDevices { uid: "bob".into(), flags: vec![flag] });
 }
 
-fn recall(n: &mut Node, message_id: i64) {
+pub fn recall(n: &mut Node, message_id: i64) {
     let locator = ChannelLocator::new(Actor::from_login_uid("ann"), "g", 2);
     n.request(UpdateMessage { locator, message_id, change: MessageChange::Recall, author_rule: None });
 }
 
-fn mentions(n: &mut Node, uid: &str) -> Vec<u64> {
+pub fn mentions(n: &mut Node, uid: &str) -> Vec<u64> {
     n.request(ListMentions { uid: uid.into() }).into_iter().map(|(_, seq)| seq).collect()
 }
 
@@ -122,7 +122,7 @@ fn newest_message_is_notified_once_after_the_delay_and_a_crash() {
     assert_eq!(row_count(&n, table::NOTIFICATION_STATE), 1, "neither the sender nor cat needs a row");
     let mut n = n.crash_and_restart();
     assert_eq!(notify_after(&mut n, 10), "bob/phone:2");
-    requests.into_iter().for_each(|request| n.request(request));
+    requests.into_iter().for_each(|request| assert_eq!(n.call(request), ApiResponse::Done));
     n.idle_for_secs(5);
     assert_eq!([table::NOTIFICATION_QUEUE, table::NOTIFICATION_BATCH].map(|table| row_count(&n, table)), [0; 2]);
 }
@@ -144,9 +144,10 @@ fn pages_list_each_entry_once_if_batches_are_full_or_numerous() {
     let mut n = node();
     let slot = slot_of("bob", n.config.slots);
     let (_, requests) = send(&mut n, text("ann", "1"));
+    let ApiRequest::QueueNotifications(first) = &requests[0] else { panic!("unexpected request") };
     let conversation = |number: usize| NewMessages {
         channel: key((&format!("g{number}"), 2)),
-        ..requests[0].conversations[0].clone()
+        ..first.conversations[0].clone()
     };
     let mut queued = 0;
     for count in [300, 1, 70].into_iter().chain([1; 40]).chain([300]) {

@@ -71,12 +71,24 @@ impl dyn ShardApi {
         request: R,
         timeout: Duration,
     ) -> impl Future<Output = Result<R::Response, Refusal>> + Send + use<R> {
-        let pending = self.call(request.into());
+        self.request_as(request.into(), timeout)
+    }
+
+    /// Like [`Self::request`], for a request of any type whose response is a `T`.
+    ///
+    /// # Errors
+    /// Fails like [`Self::request`].
+    pub fn request_as<T: ResponseData>(
+        &self,
+        request: ApiRequest,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<T, Refusal>> + Send + use<T> {
+        let pending = self.call(request);
         async move {
             match tokio::time::timeout(timeout, with_queued_wakeups(pending?)).await {
                 Ok(Ok(ApiResponse::Refused(refusal))) => Err(refusal),
-                Ok(Ok(response)) => R::Response::from_response(response).ok_or_else(|| {
-                    tracing::error!(request = std::any::type_name::<R>(), "shard response has the wrong type");
+                Ok(Ok(response)) => T::from_response(response).ok_or_else(|| {
+                    tracing::error!(expected = std::any::type_name::<T>(), "shard response has the wrong type");
                     // The request may have taken effect.
                     Refusal::Timeout
                 }),

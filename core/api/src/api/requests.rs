@@ -216,6 +216,12 @@ requests! { self:
     ListAccountDeletions -> Vec<(Text, PendingDeletion)> = local(Slot(self.slot)), level 2;
     ReadAccountDeletion -> Vec<(Text, PendingDeletion)> = read_slot(Key(&self.uid), NO_MESSAGES), level 2;
     FinishAccountDeletion -> () = removal(Key(&self.uid)), level 2;
+    RecordGroupMentions(Box<RecordGroupMentions>) -> () =
+        Properties { is_write: true, ..read_log(Key(&self.channel.id), NO_MESSAGES) }, level 2;
+    ReadGroupMentions(Box<ReadGroupMentions>) -> Vec<(ChannelKey, u64)> =
+        read_slot(Slot(self.slot), NO_MESSAGES), level 2;
+    QueueForTargets(Box<QueueForTargets>) -> () =
+        Properties { is_write: true, ..read_slot(Slot(self.queue.slot), NO_MESSAGES) }, level 2;
 }
 
 /// Returns the slot of the user of the first item.

@@ -183,7 +183,8 @@ request_kinds! {
             // Other requests rely on the order in which the leader starts forwarded calls.
             is_valid: matches!(subcall.request, ApiRequest::RecordReceipt(_) | ApiRequest::ReadChannel(_))
                 || matches!(subcall.request, ApiRequest::ScanDirectory(_) | ApiRequest::ReadCandidates(_))
-                || matches!(subcall.request, ApiRequest::RequestConsent(_) | ApiRequest::PreviewGroup(_)),
+                || matches!(subcall.request, ApiRequest::RequestConsent(_) | ApiRequest::PreviewGroup(_))
+                || matches!(subcall.request, ApiRequest::ReadGroupMentions(_) | ApiRequest::ChargeStoredBytes(_)),
         }
         Self::Event(job) => {
             reply_to: job.reply_to,

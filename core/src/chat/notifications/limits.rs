@@ -4,7 +4,7 @@ pub(crate) use crate::call::limits::*;
 
 /// Number of members above which only mentions cause push notifications.
 pub const NOTIFIED_MEMBERS_MAX: u64 = 500;
-/// Number of members above which a mention of all members is ignored. It writes one row per member.
+/// Number of members above which a mention of all members is ignored. It looks up the targets of each member.
 pub const MENTION_ALL_MEMBERS_MAX: u32 = 5_000;
 /// Maximum number of conversations that `/conversations/mentions` checks.
 pub const LISTED_MENTIONS_MAX: usize = 200;

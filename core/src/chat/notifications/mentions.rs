@@ -1,6 +1,7 @@
 //! Lists the conversations in which a user has an unread mention.
 
 use super::blocks::{DenyList, blockable_sender};
+use super::group_mentions::scan_groups;
 use super::limits;
 use super::prepare::{Candidates, newest_mention};
 use crate::api::notifications::ListMentions;
@@ -11,6 +12,7 @@ use crate::chat::conversations::user_scan::{ParallelReads, user_scan};
 use crate::ids::ChannelKey;
 use crate::ids::channel::person_key;
 use crate::shard_msg::ReadKind;
+use crate::store::Record;
 use crate::store::access::Action;
 use crate::store::keys::table;
 use alloc::collections::BTreeSet;
@@ -56,6 +58,14 @@ fn continue_scan(env: &mut CallEnv<'_>, uid: Text, next: Option<Bytes>, mut foun
         return scan_mentions(env, uid, next, found);
     }
     found.truncate(limits::LISTED_MENTIONS_MAX);
+    if env.ctx.feature_level() < 2 {
+        return start_checks(env, found);
+    }
+    scan_groups(env, uid, None, found, start_checks)
+}
+
+/// Checks the newest recorded mention of each conversation in `found`.
+fn start_checks(env: &mut CallEnv<'_>, mut found: Vec<Candidates>) -> StepResult {
     let share = limits::MENTIONS_FALLBACK_SCAN / found.len().max(1) as u64;
     for mention in &mut found {
         mention.done_seq = mention.seqs[0].saturating_sub(share + 1);
@@ -68,10 +78,10 @@ fn continue_scan(env: &mut CallEnv<'_>, uid: Text, next: Option<Bytes>, mut foun
 /// The recorded mention of one conversation, and its state in the channel.
 #[derive(Clone, Debug)]
 struct Mention {
-    /// Holds only the seq of the mention.
+    /// Holds the seqs of the recorded mentions, newest first. The other fields describe the newest one.
     candidates: Candidates,
     is_read: bool,
-    /// Whether the user may see the message, and it is not recalled.
+    /// Whether the user may see the message, and it is neither recalled nor the user's own.
     exists: bool,
     /// The sender of the message, if the user can block that sender.
     sender: Option<Text>,
@@ -84,7 +94,7 @@ fn check_mentions(env: &mut CallEnv<'_>, mut mentions: Vec<Mention>, mut reads: 
         let kind = match part % 2 {
             0 => newest_read(membership, seqs[0], 1, 0),
             _ => ReadKind::Find {
-                seqs: seqs.clone(),
+                seqs: vec![seqs[0]],
                 ids: Vec::new(),
                 client_msg_nos: Vec::new(),
                 from_uid: Text::EMPTY,
@@ -104,7 +114,7 @@ fn check_mentions(env: &mut CallEnv<'_>, mut mentions: Vec<Mention>, mut reads: 
         match part % 2 {
             0 => mention.is_read = seqs[0] <= read_position(uid, membership, &response),
             _ => {
-                let message = response.records.iter().find(|record| !record.is_recalled());
+                let message = response.records.iter().find(|record| !record.is_recalled() && record.from_uid != *uid);
                 mention.exists = message.is_some();
                 mention.sender = message.and_then(|message| blockable_sender(env, message)).cloned();
             }
@@ -134,14 +144,16 @@ fn replace_missing(env: &mut CallEnv<'_>, mut rest: Vec<Mention>, mut unread: Ve
     while let Some(Mention { candidates, exists, .. }) = rest.pop() {
         let uid = candidates.uid.clone();
         let channel = candidates.channel.clone();
-        let recorded_seq = candidates.seqs[0];
+        let recorded_seqs = candidates.seqs.clone();
         if !exists {
-            return candidates.read_unread(env, move |env, messages| {
-                unread.extend(newest_mention(&uid, recorded_seq, &messages).map(|seq| (channel, seq)));
+            return candidates.read_unread(env, move |env, mut messages: Vec<Record>| {
+                messages.retain(|message| message.from_uid != uid);
+                let newest = recorded_seqs.iter().filter_map(|seq| newest_mention(&uid, *seq, &messages)).max();
+                unread.extend(newest.map(|seq| (channel, seq)));
                 replace_missing(env, rest, unread)
             });
         }
-        unread.push((channel, recorded_seq));
+        unread.push((channel, recorded_seqs[0]));
     }
     respond(unread)
 }

@@ -3,7 +3,7 @@
 use super::limits;
 use crate::api::notifications::{
     DueNotification, FinishNotification, FinishNotifications, ListDueNotifications, NOTIFICATION_PAGE_MAX, NewMessages,
-    NotifiedMembers, QueueNotifications, ReadNotifiedMembers,
+    NotifiedMembers, QueueForTargets, QueueNotifications, ReadNotifiedMembers,
 };
 use crate::call::rows::{Page, RawGet, Scan};
 use crate::call::{CallEnv, Execute, StepResult, respond};
@@ -59,27 +59,42 @@ impl Execute for ReadNotifiedMembers {
 
 impl Execute for QueueNotifications {
     fn start(self, env: &mut CallEnv<'_>) -> StepResult {
-        let slot = env.led_slot(self.slot)?;
-        let targets =
-            Vec::from_iter(self.conversations.iter().map(|new| RawGet(keys::user_targets(slot, hash(&new.uid)))));
-        env.load(targets).while_leading(slot).then(move |env, targets| {
-            let needed = self.conversations.into_iter().zip(targets).filter_map(|(new, targets)| match targets {
-                Some(_) => Some(new),
-                None => (new.mentioned_seq > 0).then_some(NewMessages { last_seq: 0, ..new }),
-            });
-            let conversations = Vec::from_iter(needed);
-            let due_ms = env.ctx.steady_ms() + u64::from(self.delay_ms);
-            if conversations.is_empty() {
-                return respond(());
-            }
-            let command = if env.ctx.feature_level() >= 2 {
-                Command::NotificationBatch(BatchCommand::Add { conversations, due_ms })
-            } else {
-                Command::Notifications(QueueCommand::Add { conversations, due_ms })
-            };
-            env.propose(slot, command)?.then_respond(())
-        })
+        queue_messages(env, self, |new| (new.mentioned_seq > 0).then_some(NewMessages { last_seq: 0, ..new }))
     }
+}
+
+impl Execute for QueueForTargets {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
+        queue_messages(env, self.queue, |_| None)
+    }
+}
+
+/// Records the messages of `request`. `without_target` returns the part to record for a user who has no target.
+fn queue_messages(
+    env: &mut CallEnv<'_>,
+    request: QueueNotifications,
+    without_target: fn(NewMessages) -> Option<NewMessages>,
+) -> StepResult {
+    let QueueNotifications { slot, conversations, delay_ms } = request;
+    env.led_slot(slot)?;
+    let targets = Vec::from_iter(conversations.iter().map(|new| RawGet(keys::user_targets(slot, hash(&new.uid)))));
+    env.load(targets).while_leading(slot).then(move |env, targets| {
+        let needed = conversations.into_iter().zip(targets).filter_map(|(new, targets)| match targets {
+            Some(_) => Some(new),
+            None => without_target(new),
+        });
+        let conversations = Vec::from_iter(needed);
+        let due_ms = env.ctx.steady_ms() + u64::from(delay_ms);
+        if conversations.is_empty() {
+            return respond(());
+        }
+        let command = if env.ctx.feature_level() >= 2 {
+            Command::NotificationBatch(BatchCommand::Add { conversations, due_ms })
+        } else {
+            Command::Notifications(QueueCommand::Add { conversations, due_ms })
+        };
+        env.propose(slot, command)?.then_respond(())
+    })
 }
 
 impl Execute for ListDueNotifications {

@@ -151,6 +151,8 @@ commands! {
     RevokeLogins(Box<users::account::RevokeLogins>),
     /// Starts or finishes the deletion of an account.
     AccountDeletion(users::account::DeletionCommand),
+    /// Records mentions of all members of a group.
+    GroupMentions(notifications::AddGroupMentions),
 }
 
 const CREATED_ONCE: &str = "a fixed participant gets the row only with the channel's first message";
@@ -494,6 +496,10 @@ tables! {
             pending_deletion(uid: UidTail) -> users::account::PendingDeletion, owner: User
             .removed_by("the last step of the deletion, because an interrupted erasure must be repeated")
             .loss("Deleted accounts may keep their data. Erase them with /user/erase");
+        /// The newest messages of each group that mention all members.
+        GROUP_MENTIONS = 0x98, "groups with mentions of all",
+            group_mentions(channel: Channel) -> notifications::GroupMentions, owner: Channel
+            .seqs(|row, clamp| clamp.require(row.seqs.last().copied().unwrap_or(0)));
     }
     Index in Slot {
         /// Maps a channel, a `client_msg_no` and a sender to a message.

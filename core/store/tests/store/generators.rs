@@ -38,7 +38,7 @@ use wukong_store::tables::members::{ListCommand, ListEdit, ListOp};
 use wukong_store::tables::messages::events::{AppendEvent, EventCommand, EventTarget, LaneChange};
 use wukong_store::tables::messages::update_hooks::UpdateHookParams;
 use wukong_store::tables::messages::updates::{DeleteCommand, UpdateCommand};
-use wukong_store::tables::notifications::{
+use wukong_store::tables::notifications::{AddGroupMentions,
     BatchCommand, DueNotification, LoginToken, NewMessages, NotificationAttempt, NotificationTarget, QueueCommand,
     TargetClaim, TargetCommand,
 };
@@ -174,6 +174,7 @@ fn read_state_commands(p: &Parts) -> Vec<Command> {
         Command::Receipts(AdvanceReceipt { channel: channel(), uid: uid(), receipt }),
         Command::ConversationSettings(PatchSettings { uid: uid(), channel: channel(), patch }),
         Command::React(Box::new(SetReaction { channel: channel(), generation, seq, uid: uid(), emoji: uid(), now_ms })),
+        Command::GroupMentions(AddGroupMentions { channel: channel(), seqs: vec![seq] }),
         Command::Pin(Box::new(SetPin {
             channel: channel(),
             actor: Actor::from_login_uid(uid()),

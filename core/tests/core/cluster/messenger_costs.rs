@@ -122,7 +122,7 @@ fn take_feed_items(c: &mut Cluster) -> Vec<HookItem> {
 
 /// Does what the runtime does for the stored messages `items`. Returns the badge of each notification.
 fn notify(c: &mut Cluster, items: &[HookItem]) -> Vec<u64> {
-    let mut recipients = Recipients::default();
+    let mut recipients = Recipients::new(2);
     for group in ChannelMessages::from_items(items) {
         recipients.insert(&group, &group.members_request().map(|read| request(c, 0, read)).unwrap_or_default());
     }

@@ -43,7 +43,8 @@ impl Notifier {
 
     async fn queue_items(&self, items: &[HookItem]) -> Result<(), Refusal> {
         let groups = ChannelMessages::from_items(items);
-        let mut recipients = Recipients::default();
+        let new_list = || Recipients::new(self.core.feature_level());
+        let mut recipients = new_list();
         let mut lists =
             concurrent::stream(
                 &groups,
@@ -53,7 +54,7 @@ impl Notifier {
         while let Some((members, group)) = lists.next().await {
             recipients.insert(group, &members?);
             if recipients.count() >= FEED_RECIPIENTS_MAX {
-                self.queue_recipients(std::mem::take(&mut recipients)).await?;
+                self.queue_recipients(std::mem::replace(&mut recipients, new_list())).await?;
             }
         }
         self.queue_recipients(recipients).await
@@ -66,7 +67,7 @@ impl Notifier {
 
     async fn queue_recipients(&self, recipients: Recipients) -> Result<(), Refusal> {
         let requests = recipients.into_requests(SLOTS, self.delay_ms());
-        let results = concurrent::map(requests, SLOTS.into(), |request| self.core.request(request, TIMEOUT)).await;
+        let results = concurrent::map(requests, SLOTS.into(), |request| self.core.request_as::<()>(request, TIMEOUT)).await;
         results.into_iter().collect()
     }
 

@@ -300,6 +300,10 @@ impl Pools {
             ApiRequest::QueueNotifications(r) => {
                 r.conversations.iter_mut().for_each(|new| new.uid = unused_name.clone())
             }
+            ApiRequest::QueueForTargets(r) => {
+                r.queue.conversations.iter_mut().for_each(|new| new.uid = unused_name.clone())
+            }
+            ApiRequest::RecordGroupMentions(r) => r.channel.id = unused_name,
             ApiRequest::FinishNotification(r) => r.attempt.entry.uid = unused_name,
             ApiRequest::FinishNotifications(r) => r.attempts.iter_mut().for_each(|a| a.entry.uid = unused_name.clone()),
             ApiRequest::RequestConsent(r) => r.uid = unused_name,

@@ -13,7 +13,7 @@ use wukong_core::api::hooks::{HookCall, HookItem, HookPayload, HookResult};
 use wukong_core::api::notifications::{
     ChannelMessages, CountBadges, DueNotification, FinishNotification, FinishNotifications, ListDueNotifications,
     NotificationAttempt, NotifiedMembers, PrepareNotification, PrepareNotifications, PreparedNotification,
-    QueueNotifications, Recipients, feed_config,
+    Recipients, feed_config,
 };
 use wukong_core::api::{ApiRequest, ApiResponse};
 use wukong_core::config::{ChannelTypes, FeedConfig, HookConfig, Interceptor};
@@ -36,7 +36,7 @@ pub(super) struct FeedCall {
     incarnation: u64,
     id: HookId,
     groups: VecDeque<ChannelMessages>,
-    requests: Vec<QueueNotifications>,
+    requests: Vec<ApiRequest>,
 }
 
 impl<M: SimStateMachine> World<M> {
@@ -107,13 +107,13 @@ impl<M: SimStateMachine> World<M> {
     /// its first group.
     fn continue_feed_call(&mut self, mut call: FeedCall, members: Option<&NotifiedMembers>) {
         if let Some(members) = members {
-            let mut recipients = Recipients::default();
+            let mut recipients = Recipients::new(self.active_level());
             recipients.insert(&call.groups.pop_front().unwrap_or_default(), members);
             call.requests = recipients.into_requests(self.scenario.node.slots, DELAY_MS);
         }
         let request: ApiRequest = match (call.requests.pop(), call.groups.front().map(ChannelMessages::members_request))
         {
-            (Some(request), _) => request.into(),
+            (Some(request), _) => request,
             (None, Some(Some(request))) => request.into(),
             (None, Some(None)) => return self.continue_feed_call(call, Some(&NotifiedMembers::default())),
             (None, None) => return self.finish_feed_call(&call, HookResult::Accepted),
@@ -149,11 +149,12 @@ impl<M: SimStateMachine> World<M> {
             (ApiRequest::ListDueNotifications(_), Some(ApiResponse::DueNotifications(due))) if due.is_empty() => None,
             (ApiRequest::ListDueNotifications(list), _) => Some(list.slot),
             (ApiRequest::QueueNotifications(queue), _) => Some(queue.slot),
+            (ApiRequest::QueueForTargets(request), _) => Some(request.queue.slot),
             (ApiRequest::FinishNotification(_) | ApiRequest::FinishNotifications(_), _) => {
                 call.finished_attempts().first().map(|attempt| slot_of(&attempt.entry.uid, self.scenario.node.slots))
             }
             (ApiRequest::PrepareNotification(_) | ApiRequest::PrepareNotifications(_), _) => None,
-            (ApiRequest::ReadNotifiedMembers(_), _) => None,
+            (ApiRequest::ReadNotifiedMembers(_) | ApiRequest::RecordGroupMentions(_), _) => None,
             _ => return,
         };
         let slot = slot.filter(|slot| slot.0 < self.scenario.node.slots);

@@ -63,9 +63,10 @@ impl Job {
 
 /// Returns whether a failure of `request` gives the model more possible states. For a SEND, the disks show the outcome.
 fn multiplies_states(request: &ApiRequest) -> bool {
-    use ApiRequest::{FinishNotification, FinishNotifications, QueueNotifications, Send};
+    use ApiRequest::{FinishNotification, FinishNotifications, QueueForTargets, QueueNotifications, Send};
     let is_change = request.properties().retry_policy != RetryPolicy::AnyOrder;
-    is_change && !matches!(request, Send(_) | QueueNotifications(_) | FinishNotification(_) | FinishNotifications(_))
+    let is_queued = matches!(request, QueueNotifications(_) | QueueForTargets(_));
+    is_change && !is_queued && !matches!(request, Send(_) | FinishNotification(_) | FinishNotifications(_))
 }
 
 /// The state of the request workload.

@@ -3,14 +3,16 @@
 //! The runtime drives two durable stages, and the core makes the decisions of both:
 //!
 //! 1. A feed reports stored messages. Its receiver finds their recipients with [`ChannelMessages`], and accepts the
-//!    call once [`QueueNotifications`] has succeeded in all their slots.
+//!    call once all requests of [`Recipients::into_requests`] have succeeded.
 //! 2. Each node polls [`ListDueNotifications`]. For each entry, it sends what [`PrepareNotification`] returns, and then
 //!    calls [`FinishNotification`]. After a crash between the two, the notification is sent again. From feature level
 //!    2, [`PrepareNotifications`] and [`FinishNotifications`] do the same for a page of entries.
 
+mod group_mentions;
 mod pages;
 mod recipients;
 
+pub use group_mentions::{MENTIONED_GROUPS_MAX, QueueForTargets, ReadGroupMentions, RecordGroupMentions};
 pub use pages::{CountBadges, FinishNotifications, NOTIFICATION_PAGE_MAX, PrepareNotifications};
 pub use recipients::{ChannelMessages, NotifiedMembers, ReadNotifiedMembers, Recipients, feed_config};
 pub use wukong_store::tables::notifications::{

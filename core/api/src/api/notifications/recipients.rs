@@ -1,7 +1,8 @@
 //! Finds the users whom stored messages notify or mention. The work grows with the product of messages and members, so
 //! the receiver of the feed does it instead of a shard.
 
-use super::{NewMessages, QUEUED_MAX, QueueNotifications};
+use super::{NewMessages, QUEUED_MAX, QueueForTargets, QueueNotifications, RecordGroupMentions};
+use crate::api::ApiRequest;
 use crate::api::hooks::HookItem;
 use crate::api::spec::{CheckResult, Validate, check_stored_id, check_uid, invalid};
 use crate::config::{ChannelTypes, FeedConfig};
@@ -13,6 +14,7 @@ use wukong_base::ids::{ChannelKey, FeedKind, Receiver, SlotId, channel_type, kin
 use wukong_proto::Text;
 use wukong_proto::mentions::{MENTIONS_MAX, Mentions};
 use wukong_store::Record;
+use wukong_store::tables::notifications::GROUP_MENTIONS_MAX;
 
 /// Maximum number of users that one [`ReadNotifiedMembers`] looks up.
 const LOOKUPS_MAX: usize = 500;
@@ -105,25 +107,55 @@ impl ChannelMessages {
     }
 }
 
-/// The new messages by recipient and channel.
+/// The new messages of one recipient in one channel.
 #[derive(Clone, Debug, Default)]
-pub struct Recipients(BTreeMap<(Text, ChannelKey), NewMessages>);
+struct Conversation {
+    messages: NewMessages,
+    /// The newest mention that the group's row lacks, or 0.
+    personal_seq: u64,
+}
+
+/// The new messages by recipient and channel.
+#[derive(Clone, Debug)]
+pub struct Recipients {
+    conversations: BTreeMap<(Text, ChannelKey), Conversation>,
+    /// The seqs that mention all members, by group. `None` below feature level 2, where each member needs a row.
+    group_mentions: Option<BTreeMap<ChannelKey, BTreeSet<u64>>>,
+}
 
 impl Recipients {
+    /// Creates an empty list whose requests need at most `feature_level`.
+    #[must_use]
+    pub fn new(feature_level: u16) -> Self {
+        Self { conversations: BTreeMap::new(), group_mentions: (feature_level >= 2).then(BTreeMap::new) }
+    }
+
     /// Adds the recipients of the messages in `group`.
     pub fn insert(&mut self, group: &ChannelMessages, members: &NotifiedMembers) {
         let channel = &group.request.channel;
         let named = Vec::from_iter(kind::participants(channel).map(Text::from));
         let listed = BTreeSet::from_iter(members.uids.iter().chain(&named));
         let audiences = BTreeSet::from_iter(group.messages.iter().flat_map(|(record, _)| record.audience()));
+        let announces =
+            |record: &Record, mentions: &Mentions| mentions.all && members.announcers.contains(&announcer(record));
+        let mut shared_seqs = BTreeSet::new();
+        if let Some(group_mentions) = &mut self.group_mentions {
+            let for_all = group.messages.iter().filter(|(record, _)| record.audience().is_empty());
+            let for_all = for_all.filter(|(record, mentions)| announces(record, mentions));
+            shared_seqs.extend(for_all.map(|(record, _)| record.seq));
+            if !shared_seqs.is_empty() && !listed.is_empty() {
+                group_mentions.entry(channel.clone()).or_default().extend(&shared_seqs);
+            }
+        }
         for &uid in listed.union(&audiences).filter(|uid| check_uid(uid).is_ok()) {
             let is_listed = listed.contains(uid);
             let needs_mention = members.is_large && !named.contains(uid);
             let key = (uid.clone(), channel.clone());
-            let mut new = self.0.remove(&key).unwrap_or_default();
+            let Conversation { messages: mut new, mut personal_seq } =
+                self.conversations.remove(&key).unwrap_or_default();
             for (record, mentions) in group.messages.iter().filter(|(record, _)| record.from_uid != *uid) {
-                let mentions_all = mentions.all && members.announcers.contains(&announcer(record));
-                let is_mention = mentions_all || mentions.uids.contains(uid);
+                let is_named = mentions.uids.contains(uid);
+                let is_mention = is_named || announces(record, mentions);
                 let is_recipient = match record.audience() {
                     [] => is_listed && (is_mention || !needs_mention),
                     _ => record.is_visible_to(uid),
@@ -132,10 +164,13 @@ impl Recipients {
                     new.first_seq = if new.last_seq == 0 { record.seq } else { new.first_seq.min(record.seq) };
                     new.last_seq = new.last_seq.max(record.seq);
                     new.mentioned_seq = new.mentioned_seq.max(if is_mention { record.seq } else { 0 });
+                    let is_personal = is_named || (is_mention && !shared_seqs.contains(&record.seq));
+                    personal_seq = personal_seq.max(if is_personal { record.seq } else { 0 });
                 }
             }
             if new.last_seq > 0 {
-                self.0.insert(key, NewMessages { uid: uid.clone(), channel: channel.clone(), ..new });
+                let messages = NewMessages { uid: uid.clone(), channel: channel.clone(), ..new };
+                self.conversations.insert(key, Conversation { messages, personal_seq });
             }
         }
     }
@@ -143,17 +178,34 @@ impl Recipients {
     /// Returns the number of conversations.
     #[must_use]
     pub fn count(&self) -> usize {
-        self.0.len()
+        self.conversations.len()
     }
 
     /// Returns the requests for all recipients, which may run concurrently. `slots` is the number of slots.
     #[must_use]
-    pub fn into_requests(self, slots: u16, delay_ms: u32) -> Vec<QueueNotifications> {
-        let mut by_slot: BTreeMap<SlotId, Vec<NewMessages>> = BTreeMap::new();
-        for new in self.0.into_values() {
-            by_slot.entry(slot_of(&new.uid, slots)).or_default().push(new);
+    pub fn into_requests(self, slots: u16, delay_ms: u32) -> Vec<ApiRequest> {
+        // The flag is `true` for the entries that concern only users with a target.
+        let mut by_slot: BTreeMap<(SlotId, bool), Vec<NewMessages>> = BTreeMap::new();
+        for Conversation { messages, personal_seq } in self.conversations.into_values() {
+            let slot = slot_of(&messages.uid, slots);
+            let needs_target = messages.mentioned_seq > personal_seq;
+            if needs_target && personal_seq > 0 {
+                let mention = NewMessages { last_seq: 0, mentioned_seq: personal_seq, ..messages.clone() };
+                by_slot.entry((slot, false)).or_default().push(mention);
+            }
+            by_slot.entry((slot, needs_target)).or_default().push(messages);
         }
-        let chunks = by_slot.iter().flat_map(|(slot, all)| all.chunks(QUEUED_MAX).map(move |chunk| (*slot, chunk)));
-        chunks.map(|(slot, chunk)| QueueNotifications { slot, conversations: chunk.to_vec(), delay_ms }).collect()
+        let mut requests = Vec::new();
+        for ((slot, needs_target), all) in by_slot {
+            for chunk in all.chunks(QUEUED_MAX) {
+                let queue = QueueNotifications { slot, conversations: chunk.to_vec(), delay_ms };
+                requests.push(if needs_target { QueueForTargets { queue }.into() } else { queue.into() });
+            }
+        }
+        for (channel, seqs) in self.group_mentions.unwrap_or_default() {
+            let seqs = seqs.into_iter().rev().take(GROUP_MENTIONS_MAX).collect();
+            requests.push(RecordGroupMentions { channel, seqs }.into());
+        }
+        requests
     }
 }

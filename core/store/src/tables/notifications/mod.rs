@@ -4,10 +4,12 @@
 //! per conversation. It holds only seqs, so its content and its targets are decided at each *attempt* to send it.
 
 mod batches;
+mod mentions;
 mod queue;
 mod targets;
 
 pub use batches::{BATCH_CONVERSATIONS_MAX, BatchCommand, NotificationBatch};
+pub use mentions::{AddGroupMentions, GROUP_MENTIONS_MAX, GroupMentions};
 pub use queue::{DueNotification, NewMessages, NotificationAttempt, NotificationState, QueueCommand};
 pub(super) use targets::remove_targets;
 pub use targets::{

@@ -8,7 +8,8 @@ use wukong_api::api::hooks::{
     DropDeadLetter, ListChannels, ListDeadLetters, ReadDeadLetter, ReadHookState, ReplayChannel, RetryDeadLetter,
 };
 use wukong_api::api::notifications::{
-    FinishNotification, FinishNotifications, ListDueNotifications, QueueNotifications,
+    FinishNotification, FinishNotifications, ListDueNotifications, QueueForTargets, QueueNotifications,
+    RecordGroupMentions,
 };
 use wukong_api::api::retention::{
     EraseRows, FindUserLists, ReadAppliedIndex, ReadClock, ReadLocalStatus, ScanHookRows, ScanRetention, TruncateLog,
@@ -81,5 +82,6 @@ without_visible_effect!(OnlineStatus, CloseConn, RenewSession, ChangeCluster, Tr
 // The steps of maintenance loops. The model checks their effect in the requests that follow them.
 without_visible_effect!(ListChannels, ScanRetention, ScanHookRows, ScanFiles, ReadLocalStatus, ReadAppliedIndex);
 without_visible_effect!(QueueNotifications, ListDueNotifications, FinishNotification, FinishNotifications, TruncateLog);
+without_visible_effect!(QueueForTargets, RecordGroupMentions);
 // The generator produces only dry runs of an erasure, and imports that do not continue a log.
 without_visible_effect!(EraseRows, Import);

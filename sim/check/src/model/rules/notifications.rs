@@ -3,14 +3,14 @@
 //! These rules reject unexpected notifications. `model/notifications.rs` finds the missing ones.
 
 use super::messages::Message;
-use super::{Failure, Reply, Result, Rule, ensure, expect, require};
+use super::{Failure, INVALID, Reply, Result, Rule, ensure, expect, require};
 use crate::model::execution::Model;
 use crate::model::state::{Channel, Conversation, Credentials, Settings, Targets};
 use std::collections::BTreeSet;
 use wukong_api::api::account::{LoginToken, RegisterTargetAsUser};
 use wukong_api::api::notifications::{
     DeviceNotification, DueNotification, ListMentions, NotificationTarget, PrepareNotification, PrepareNotifications,
-    ReadNotifiedMembers, RegisterTarget, UnregisterTarget,
+    ReadGroupMentions, ReadNotifiedMembers, RegisterTarget, UnregisterTarget,
 };
 use wukong_api::api::{ApiRequest, Role};
 use wukong_api::ids::{ChannelKey, kind};
@@ -151,7 +151,8 @@ impl Rule for ListMentions {
             let newest_seq = m.h.requests.stored.get(key).and_then(|log| log.keys().next_back()).copied().unwrap_or(0);
             let is_certain = |message: &&Message| {
                 let was_outsider = |m: &Model<'_>| m.authorize_user(uid, key, Action::Receive).is_err();
-                Mentions::parse(&message.payload).uids.contains(uid)
+                let Mentions { all, uids } = Mentions::parse(&message.payload);
+                (uids.contains(uid) || (all && message.by_backend))
                     && message.update.edits.is_empty()
                     && message.seq + 50 >= newest_seq
                     && !m.could_since(message.stored.at, was_outsider)
@@ -159,6 +160,19 @@ impl Rule for ListMentions {
             };
             let newest = unread.iter().rfind(is_certain).map(|message| message.seq);
             ensure(seq >= newest, format_args!("a mention at seq {newest:?} of {}", key.id))
+        })
+    }
+}
+
+impl Rule for ReadGroupMentions {
+    fn apply(&self, m: &Model<'_>, reply: Reply<'_, Self>) -> Result {
+        require(self.slot.0 < m.h.slots, INVALID)?;
+        reply.get()?.iter().try_for_each(|(key, seq)| {
+            let is_requested = self.channels.iter().any(|(other, read_to)| other == key && seq > read_to);
+            let mut copies = m.h.requests.stored.get(key).and_then(|log| log.get(seq)).into_iter().flatten();
+            let is_for_all = copies
+                .any(|stored| stored.record.audience().is_empty() && Mentions::parse(&stored.record.payload).all);
+            ensure(is_requested && is_for_all, format_args!("no mention of all at seq {seq} of {}", key.id))
         })
     }
 }
