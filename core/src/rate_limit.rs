@@ -14,6 +14,11 @@ use crate::time::Instant;
 use core::time::Duration;
 use wukong_proto::Text;
 
+/// The period of the budget of stored bytes, in nanoseconds.
+const DAY_NS: u64 = 86_400_000_000_000;
+/// The bytes that a message or an edit stores besides its fields: the keys, the index rows and the log's framing.
+const STORED_OVERHEAD_BYTES: usize = 256;
+
 /// A user's rate limits, expressed as the time that each unit costs (one second divided by the rate). A cost of 0 means
 /// unlimited.
 #[derive(Clone, Copy, Debug)]
@@ -26,6 +31,8 @@ pub struct Quota {
     byte_ps: u64,
     /// Cost of one new chat in nanoseconds.
     new_chat_ns: u64,
+    /// The bytes that may be stored per day. 0 means unlimited.
+    daily_bytes: u64,
     /// How far in the future a bucket's refill time may be before the user is throttled. See [`RateLimiter`].
     burst: Duration,
 }
@@ -39,12 +46,13 @@ impl From<UserLimits> for Quota {
             message_ns: unit_cost(1_000_000_000, limits.messages.into()),
             byte_ps: unit_cost(1_000_000_000_000, limits.bytes),
             new_chat_ns: unit_cost(1_000_000_000, limits.new_chats.into()),
+            daily_bytes: limits.daily_bytes,
             burst: Duration::from_secs(limits.burst.into()),
         }
     }
 }
 
-/// Five token buckets, each stored as its *refill time*: the time at which the bucket is full again.
+/// Six token buckets, each stored as its *refill time*: the time at which the bucket is full again.
 ///
 /// Each use adds its cost to the refill time. The user is throttled while any refill time is more than `Quota::burst`
 /// in the future.
@@ -57,12 +65,14 @@ pub struct RateLimiter {
     logins: Instant,
     /// This bucket throttles no connection. See [`Self::try_add_request`].
     requests: Instant,
+    /// This bucket holds the bytes of one day, and throttles no connection. See [`Self::budget_wait_ms`].
+    stored: Instant,
 }
 
 impl RateLimiter {
     /// Returns the time at which all buckets are full again.
     pub fn refilled_at(self) -> Instant {
-        self.messages.max(self.bytes).max(self.new_chats).max(self.logins).max(self.requests)
+        self.messages.max(self.bytes).max(self.new_chats).max(self.logins).max(self.requests).max(self.stored)
     }
 
     /// Charges one request of a connection. Returns `false`, and charges nothing, if it exceeds the rate `per_second`.
@@ -100,6 +110,18 @@ impl RateLimiter {
         self.messages = Instant(self.messages.max(now).0.saturating_add(quota.recipients_ns.saturating_mul(units)));
     }
 
+    /// Charges `bytes` to the daily budget of stored bytes.
+    pub fn add_stored_bytes(&mut self, now: Instant, quota: Quota, bytes: u32) {
+        let cost = (u128::from(bytes) * u128::from(DAY_NS)).checked_div(quota.daily_bytes.into()).unwrap_or(0);
+        self.stored = Instant(self.stored.max(now).0.saturating_add(u64::try_from(cost).unwrap_or(u64::MAX)));
+    }
+
+    /// Returns the milliseconds until the stored bytes are within the daily budget again, or `None` if they are now.
+    pub fn budget_wait_ms(self, now: Instant) -> Option<u32> {
+        let wait_ns = self.stored.0.saturating_sub(now.0.saturating_add(DAY_NS));
+        (wait_ns > 0).then(|| u32::try_from(wait_ns.div_ceil(1_000_000)).unwrap_or(u32::MAX))
+    }
+
     /// Charges one new chat.
     pub fn add_new_chat(&mut self, now: Instant, quota: Quota) {
         self.new_chats = Instant(self.new_chats.max(now).0.saturating_add(quota.new_chat_ns));
@@ -128,4 +150,14 @@ pub fn throttle(ctx: &mut Router, uid: &Text, conn: ConnRef, until: Instant) {
     if !ctx.is_system_uid(uid) {
         ctx.notify(conn.shard, Notification::Throttle { conn, until });
     }
+}
+
+/// Returns whether users have a daily budget of stored bytes. Its shard messages need feature level 2.
+pub fn has_byte_budget(ctx: &Router) -> bool {
+    ctx.config.user_limits.daily_bytes > 0 && ctx.feature_level() >= 2
+}
+
+/// Returns the bytes to charge for a message or an edit whose fields have the size `field_bytes`.
+pub fn stored_size(field_bytes: usize) -> u32 {
+    u32::try_from(field_bytes + STORED_OVERHEAD_BYTES).unwrap_or(u32::MAX)
 }

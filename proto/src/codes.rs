@@ -213,6 +213,7 @@ reasons! {
     PROTOCOL_UPGRADE_REQUIRED = 27 "ProtocolUpgradeRequired";
     IDEMPOTENCY_CONFLICT = 28 "IdempotencyConflict";
     MESSAGE_SEQ_EXHAUSTED = 29 "MessageSeqExhausted";
+    STORAGE_QUOTA_EXCEEDED = 100 "StorageQuotaExceeded";
 }
 
 impl ReasonCode {

@@ -445,6 +445,8 @@ pub struct UserLimits {
     pub bytes: u64,
     /// The maximum number of new chats per second. A new chat is a channel whose first message is from this user.
     pub new_chats: u32,
+    /// The maximum bytes per day that the user's messages and edits store. One day's worth may be used at once.
+    pub daily_bytes: u64,
     /// The burst size in seconds: after an idle period, this many seconds' worth of each rate may be used at once.
     pub burst: u32,
     /// Whether users are untrusted. If `true`, more connections or logins do not raise a user's rates (semantics
@@ -453,11 +455,15 @@ pub struct UserLimits {
 }
 
 impl UserLimits {
+    /// No limits.
+    pub const NONE: Self = Self { messages: 0, bytes: 0, new_chats: 0, daily_bytes: 0, burst: 1, strict: false };
+
     /// The defaults for untrusted users.
     pub const STRICT: Self = Self {
         messages: limits::STRICT_MESSAGES_PER_SECOND,
         bytes: limits::STRICT_BYTES_PER_SECOND,
         new_chats: limits::STRICT_NEW_CHATS_PER_SECOND,
+        daily_bytes: limits::STRICT_DAILY_BYTES,
         burst: limits::USER_BURST_SECONDS,
         strict: true,
     };
@@ -488,6 +494,7 @@ impl Default for UserLimits {
             messages: limits::USER_MESSAGES_PER_SECOND,
             bytes: limits::USER_BYTES_PER_SECOND,
             new_chats: limits::USER_NEW_CHATS_PER_SECOND,
+            daily_bytes: 0,
             burst: limits::USER_BURST_SECONDS,
             strict: false,
         }

@@ -52,6 +52,8 @@ crate::counters! {
     send_ban_lookups,
     /// Commands and system messages of users that were rejected because they are not on the allow list.
     content_refusals,
+    /// Messages and edits that were rejected because their sender has exceeded `limits.dailyBytesPerUser`.
+    storage_quota_refusals,
     /// SENDACK frames that reported success.
     sendacks_success,
     /// SENDACK frames that reported an error.

@@ -49,6 +49,8 @@ pub const USER_MARK_READS_MAX: usize = 16;
 pub const NODE_MARK_READS_MAX: usize = 512;
 /// Minimum part of [`NODE_MARK_READS_MAX`] that a shard gets, so that a few users cannot use it up.
 pub const SHARD_MARK_READS_MIN: usize = 64;
+/// Number of batches in which one connection reports a whole daily budget of stored bytes.
+pub const BUDGET_REPORTS: u64 = 1_024;
 /// Number of usage reports per second from a connection that sends exactly at the rate limit.
 ///
 /// A connection reports its usage to the user authority whenever it has used 1/N of the per-second quota, where N is

@@ -9,6 +9,7 @@
 
 pub mod address;
 mod anonymous;
+mod byte_budget;
 pub mod chain;
 pub(crate) mod connect_chain;
 mod counters;
@@ -254,6 +255,7 @@ pub struct Conns {
     fragmented: UnauthenticatedConns,
     refused: RefusedConns,
     pings: PingCounts,
+    exceeded_budgets: byte_budget::ExceededBudgets,
     mark_reads: mark_read::PendingMarkReads,
     lagging_count: usize,
     retries: RetryScheduler,
@@ -291,6 +293,7 @@ impl Conns {
             fragmented: UnauthenticatedConns::default(),
             refused: RefusedConns::default(),
             pings: PingCounts::default(),
+            exceeded_budgets: byte_budget::ExceededBudgets::default(),
             mark_reads: mark_read::PendingMarkReads::default(),
             lagging_count: 0,
             retries: RetryScheduler::default(),
@@ -483,6 +486,7 @@ impl Conns {
         }
         conn.state = ConnState::Closing;
         conn.usage.flush_if_strict(ctx, id, &conn.uid);
+        byte_budget::report_stored_bytes(ctx, &conn.uid, &mut conn.usage.stored_bytes);
         self.retries.release(&mut conn.unacked);
         conn.lag = None;
         self.lagging_count -= usize::from(core::mem::take(&mut conn.lagging));

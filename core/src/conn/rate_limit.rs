@@ -7,6 +7,7 @@
 //! [`limits::RATE_LIMIT_PAUSE_MAX`]. After that, the owner handles frames up to and including the next SEND, and pauses
 //! again if the user is still over the limit. An untrusted user who is far over the limit gets no such SEND.
 
+use super::byte_budget::ExceededBudgets;
 use super::limits;
 use super::{ConnRun, ConnState, Conns};
 use crate::ctx::Ctx;
@@ -48,6 +49,8 @@ pub(super) struct UnreportedUsage {
     bytes: u32,
     /// The number of RECVACKs that matched no tracked RECV and were not charged.
     free_acks: u64,
+    /// The bytes for the daily budget, which has its own reports (`byte_budget.rs`).
+    pub stored_bytes: u32,
 }
 
 impl UnreportedUsage {
@@ -179,6 +182,7 @@ impl Conns {
 
     /// Clears all recorded usage after the limits have changed. Each pause ends the next time it is checked.
     pub fn reset_rate_limits(&mut self, now: Instant) {
+        self.exceeded_budgets = ExceededBudgets::default();
         for id in &self.sorted_ids {
             let Some(conn) = self.map.get_mut(id) else { continue };
             conn.usage = UnreportedUsage::default();

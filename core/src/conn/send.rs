@@ -165,7 +165,8 @@ impl Conns {
         };
         let Some(banned) = banned else { return Some(event) };
         match run_chain(ctx, banned, &mut event) {
-            StageResult::Route(leader) => ctx.forward(leader, event),
+            StageResult::Route(leader) if self.try_charge_budget(ctx, &event) => ctx.forward(leader, event),
+            StageResult::Route(_) => ack_unstored(ctx, &event, ReasonCode::STORAGE_QUOTA_EXCEEDED),
             StageResult::Wait(to) => {
                 if let Some(conn) = self.map.get_mut(&id) {
                     conn.waits_for_credit = true;

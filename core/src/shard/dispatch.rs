@@ -115,6 +115,8 @@ impl Shard {
                 Notification::RequestProbe { id, number } => ctx.on_request_probe(from, id, number),
                 Notification::RequestProbeReply { number, is_awaited } => ctx.on_probe_reply(from, number, is_awaited),
                 Notification::ThrottleEnded { conn } => conns.end_throttle(ctx.now.mono, conn.id),
+                Notification::StoredBytes { uid, bytes } => users.on_stored_bytes(ctx, from, &uid, bytes),
+                Notification::BudgetExceeded { uid, wait_ms } => conns.on_budget_exceeded(ctx.now.mono, &uid, wait_ms),
                 Notification::NewChat { conn, uid } => users.on_new_chat(ctx, &uid, conn),
                 Notification::FanOut { conn, uid, count } => users.on_fan_out(ctx, &uid, conn, count),
             },

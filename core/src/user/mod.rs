@@ -5,6 +5,7 @@
 
 mod arrivals;
 pub mod ban;
+mod byte_budget;
 pub(crate) mod chain;
 mod counters;
 pub mod jwt;

@@ -24,7 +24,7 @@ pub(super) struct RateLimiterCache {
     /// The keys of `by_uid`, ordered by the time at which the limiter has refilled and can be dropped.
     by_expiry: BTreeSet<(Instant, Text)>,
     /// The last time at which any user was charged. [`Self::store`] has no clock, so it uses this as the current time.
-    last_charge_at: Instant,
+    pub last_charge_at: Instant,
 }
 
 impl RateLimiterCache {

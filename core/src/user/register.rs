@@ -125,6 +125,7 @@ impl Users {
         }
         // The throttle must arrive first, because the verdict makes the owner decode the buffered frames.
         self.throttle_new_conn(ctx, index, conn);
+        self.report_exceeded_budget(ctx, index, [conn.shard]);
         send_verdict(ctx, conn, ConnectVerdict::Accepted { level, login_seq, applied_index, send_ban });
         ctx.finish_handler(call);
     }

@@ -15,7 +15,7 @@ use wukong_proto::ReasonCode;
 
 const OK: ReasonCode = ReasonCode::SUCCESS;
 const RATE_LIMIT: ReasonCode = ReasonCode::RATE_LIMIT;
-const UNLIMITED: UserLimits = UserLimits { messages: 0, bytes: 0, new_chats: 0, burst: 1, strict: false };
+const UNLIMITED: UserLimits = UserLimits::NONE;
 /// The number of users. User `u1` has connection 1, and so on.
 const USERS: u64 = 8;
 

@@ -262,7 +262,7 @@ fn large_deliveries_do_not_fill_the_inbox_of_a_slow_shard() {
 #[test]
 fn deliveries_cost_more_during_a_backlog() {
     for (count, is_throttled) in [(1, false), (12, true)] {
-        let mut n = node(1, UserLimits { messages: 25, bytes: 0, new_chats: 0, burst: 1, strict: true });
+        let mut n = node(1, UserLimits { messages: 25, strict: true, ..UserLimits::NONE });
         (30..45).for_each(|conn| n.connect(0, conn, "ann", &conn.to_string()));
         (50..65).for_each(|conn| n.connect(0, conn, "bob", &conn.to_string()));
         start_backlog(&mut n, count, 64_000);

@@ -4,6 +4,7 @@
 mod account;
 mod admission;
 mod anonymous_visitors;
+mod byte_budget;
 mod chat;
 mod client_quirks;
 mod clock_jumps;

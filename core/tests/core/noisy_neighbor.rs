@@ -15,7 +15,7 @@ const BOB: u64 = 2;
 const ALICE_SECOND_CONN: u64 = 3;
 
 /// A rate of 0 means no limit. `burst` is the number of seconds' worth of each rate that may be used at once.
-const UNLIMITED: UserLimits = UserLimits { messages: 0, bytes: 0, new_chats: 0, burst: 1, strict: false };
+const UNLIMITED: UserLimits = UserLimits::NONE;
 
 fn node_with_user_limits(shards: u8, user_limits: UserLimits) -> Node {
     let mut n = Node::new(ShardConfig { user_limits, ..config(shards) });

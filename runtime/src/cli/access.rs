@@ -28,6 +28,7 @@ impl Settings {
             messages: self.messages_per_user.unwrap_or(defaults.messages),
             bytes: self.bytes_per_user.unwrap_or(defaults.bytes),
             new_chats: self.new_chats_per_user.unwrap_or(defaults.new_chats),
+            daily_bytes: self.daily_bytes_per_user.unwrap_or(defaults.daily_bytes),
             ..defaults
         }
     }

@@ -278,6 +278,10 @@ settings! {
         /// this user, or a member whom this user adds to a group. 0 means unlimited.
         new_chats_per_user: Option<u32> = "limits.newChatsPerUser", NUMBER, reloadable(),
             example("100"), unset("10 with access.strict, otherwise 100");
+        /// Approximate maximum of the bytes that one user's messages and edits store per day. 0 means unlimited. Above
+        /// it, they are rejected. The HTTP API and system accounts are exempt. Needs feature level 2.
+        daily_bytes_per_user: Option<u64> = "limits.dailyBytesPerUser", BYTES, reloadable(),
+            example("1GiB"), unset("256MiB with access.strict, otherwise 0");
         /// Maximum total size of client output buffers. Above it, the client with the largest buffer is disconnected.
         /// That client syncs the missed messages later.
         max_output_buffer: Option<u64> = "limits.maxOutputBuffer", BYTES, reloadable(),

@@ -131,7 +131,7 @@ mod tests {
          limits.newChatsPerUser limits.maxOutputBuffer limits.maxChannelMemory limits.maxActivations storage.readers \
          storage.writers storage.backgroundJobs storage.blockCache storage.memtables storage.reserve \
          storage.compactionRate storage.scrubRate storage.scrubInterval retention.interval files.sweepInterval \
-         drainTime",
+         drainTime limits.dailyBytesPerUser",
         // The transport and the encoding of calls and responses.
         "peerChannelId webhook.secret webhook.caFile webhook.msgNotifyEventPushInterval \
          webhook.msgNotifyEventCountPerPush webhook.timeout webhook.maxBackoff webhook.onlineDevices eventPoolSize \

@@ -9,7 +9,7 @@ use wukong_core::config::{ShardLimits, UserLimits};
 use wukong_core::ids::SlotId;
 
 /// The rate limits of a `low-limits` fault. They throttle a user after the first message.
-const LOW_LIMITS: UserLimits = UserLimits { messages: 1, bytes: 100, new_chats: 1, burst: 1, strict: false };
+const LOW_LIMITS: UserLimits = UserLimits { messages: 1, bytes: 100, new_chats: 1, ..UserLimits::NONE };
 
 impl<M: SimStateMachine> World<M> {
     /// Requests the transfer of the fault's slot to the first follower, from the fault's node on, that the leader can

@@ -222,6 +222,7 @@ requests! { self:
         read_slot(Slot(self.slot), NO_MESSAGES), level 2;
     QueueForTargets(Box<QueueForTargets>) -> () =
         Properties { is_write: true, ..read_slot(Slot(self.queue.slot), NO_MESSAGES) }, level 2;
+    ChargeStoredBytes -> () = read_log(Key(&self.uid), NO_MESSAGES), level 2;
 }
 
 /// Returns the slot of the user of the first item.

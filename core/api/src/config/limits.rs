@@ -56,6 +56,8 @@ pub const STRICT_CONNS_PER_UID: usize = 16;
 pub const BYTES_PER_DELIVERY: usize = 512;
 /// Replaces [`USER_NEW_CHATS_PER_SECOND`] for untrusted users.
 pub const STRICT_NEW_CHATS_PER_SECOND: u32 = 10;
+/// Default number of bytes that the messages and edits of an untrusted user may store per day.
+pub const STRICT_DAILY_BYTES: u64 = 256 * MIB as u64;
 /// Default burst allowance of each per-user rate limit. The allowance is the rate multiplied by this many seconds.
 pub const USER_BURST_SECONDS: u32 = 5;
 

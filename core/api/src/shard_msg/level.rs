@@ -15,6 +15,7 @@ impl ShardMsg {
             Self::Request(request) => request.min_level(),
             Self::LeaderRequest(leader_request) => leader_request.request.min_level(),
             Self::Notification(Notification::ConfirmLeader { .. } | Notification::ThrottleEnded { .. }) => 2,
+            Self::Notification(Notification::StoredBytes { .. } | Notification::BudgetExceeded { .. }) => 2,
             _ => FIRST_LEVEL,
         }
     }

@@ -243,6 +243,22 @@ pub enum Notification {
         /// The throttled connection.
         conn: ConnRef,
     },
+    /// Reports the size of the messages that a connection has sent to be stored. Sent by the owner to the user
+    /// authority. Needs feature level 2.
+    StoredBytes {
+        /// The user to charge.
+        uid: Text,
+        /// The bytes since the last report.
+        bytes: u32,
+    },
+    /// Reports that a user has exceeded the daily budget of stored bytes. Sent by the user authority to the owners of
+    /// the user's connections. Needs feature level 2.
+    BudgetExceeded {
+        /// The user whose messages must not be stored.
+        uid: Text,
+        /// The milliseconds until the user is within the budget again.
+        wait_ms: u32,
+    },
 }
 
 /// The part of a shard's state on which topology changes depend. A report replaces the shard's previous one.

@@ -83,6 +83,8 @@ error_codes! {
     TooManyBans = 409, "too_many_bans", "users can ban 5000 users from a group; lift a ban first";
     DeviceNotFound = 404, "device_not_found",
         "the device has no connection and no push registration; list the devices again, or end all of them";
+    StorageQuotaExceeded = 403, "storage_quota_exceeded",
+        "the user's messages and edits exceed limits.dailyBytesPerUser; try again later";
 }
 
 impl From<ErrorCode> for super::Refusal {

@@ -206,7 +206,7 @@ fn timestamps_recover_after_clock_was_far_ahead() {
 
 #[test]
 fn connection_over_rate_limit_pauses_before_remote_authority_responds() {
-    let user_limits = UserLimits { messages: 5, bytes: 0, new_chats: 0, burst: 1, strict: false };
+    let user_limits = UserLimits { messages: 5, ..UserLimits::NONE };
     let mut c = Cluster::with_config(3, 1, |config| config.user_limits = user_limits);
     let leader = c.wait_for_leader();
     let owner = (leader + 1) % 3;
@@ -335,7 +335,7 @@ fn send_that_was_retried_with_a_new_id_is_not_echoed_by_a_later_leader() {
 
 #[test]
 fn connections_share_one_burst_before_remote_authority_responds() {
-    let user_limits = UserLimits { messages: 5, bytes: 0, new_chats: 0, burst: 1, strict: true };
+    let user_limits = UserLimits { messages: 5, strict: true, ..UserLimits::NONE };
     let mut c = Cluster::with_config(3, 1, |config| config.user_limits = user_limits);
     let leader = c.wait_for_leader();
     let owner = (leader + 1) % 3;

@@ -198,9 +198,12 @@ impl Node {
     #[must_use]
     pub fn user_limits(&self) -> UserLimits {
         match self.rate_limit {
-            Size::Zero => UserLimits { messages: 5, bytes: 2_000, new_chats: 2, burst: 1, strict: false },
-            Size::Small => UserLimits { messages: 50, bytes: 20_000, new_chats: 20, burst: 1, strict: false },
-            Size::Large => UserLimits { strict: self.untrusted, ..UserLimits::default() },
+            Size::Zero => UserLimits { messages: 5, bytes: 2_000, new_chats: 2, ..UserLimits::NONE },
+            Size::Small => UserLimits { messages: 50, bytes: 20_000, new_chats: 20, ..UserLimits::NONE },
+            Size::Large if self.untrusted => {
+                UserLimits { strict: true, daily_bytes: UserLimits::STRICT.daily_bytes, ..UserLimits::default() }
+            }
+            Size::Large => UserLimits::default(),
         }
     }
 

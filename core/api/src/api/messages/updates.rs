@@ -78,6 +78,22 @@ impl Validate for UpdateMessage {
     }
 }
 
+/// Charges an edit to its author's daily budget of stored bytes. Fails with `StorageQuotaExceeded`, and charges
+/// nothing, if the budget is exceeded already.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChargeStoredBytes {
+    /// The author.
+    pub uid: Text,
+    /// The bytes that the edit stores.
+    pub bytes: u32,
+}
+
+impl Validate for ChargeStoredBytes {
+    fn check(&self) -> CheckResult {
+        check_uid(&self.uid)
+    }
+}
+
 /// The result of an [`UpdateMessage`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpdatedMessage {

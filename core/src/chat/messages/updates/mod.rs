@@ -3,6 +3,7 @@
 //! The call loads the generation of the log, reads the message, checks the request and proposes an [`UpdateCommand`].
 //! That command checks the version again, so only one of several concurrent edits succeeds.
 
+mod budget;
 mod content;
 mod feed;
 
@@ -163,7 +164,7 @@ impl UpdateCall {
         if env.ctx.steady_ms().saturating_sub(self.record.steady_ms()) >= rule.window_ms {
             return Err(ErrorCode::EditWindowExpired.into());
         }
-        self.authorize(env, false)
+        if self.edit.is_some() { self.charge_edit(env, bytes) } else { self.authorize(env, false) }
     }
 
     /// Checks the permission for the change. `is_intercepted` is `true` if the interceptors have allowed the payload.

@@ -7,7 +7,7 @@ use crate::history::requests::{RequestCall, SPAM_REASON, StoredMessage, is_spam}
 use crate::model::execution::Model;
 use crate::model::state::{Channel, Deleted, Update, Updates};
 use std::rc::Rc;
-use wukong_api::api::{ApiResponse, MessageChange, ReadUpdates, Role, UpdateMessage, UpdatePage};
+use wukong_api::api::{ApiResponse, ChargeStoredBytes, MessageChange, ReadUpdates, Role, UpdateMessage, UpdatePage};
 use wukong_api::error::ErrorCode;
 use wukong_api::ids::ChannelKey;
 use wukong_api::limits::ID_BLOCK_MS;
@@ -94,6 +94,13 @@ impl Rule for UpdateMessage {
             update.edits.extend(edit.clone());
             expect_version(update.version())
         })
+    }
+}
+
+impl Rule for ChargeStoredBytes {
+    /// No run stores as much as the daily budget, so the server must never report it as exceeded.
+    fn apply(&self, _: &Model<'_>, _: Reply<'_, Self>) -> Result {
+        Ok(())
     }
 }
 
