@@ -128,6 +128,34 @@ pub struct AgeClock {
     may_delete: bool,
 }
 
+/// The time at which the first of some messages expires, in Unix milliseconds on both clocks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Expiry {
+    wall_ms: u64,
+    steady_ms: u64,
+}
+
+impl Expiry {
+    /// The value for messages without a lifetime.
+    pub const NEVER: Self = Self { wall_ms: u64::MAX, steady_ms: u64::MAX };
+
+    /// Returns the expiry of one message.
+    #[must_use]
+    pub const fn of(record: &Record) -> Self {
+        let lifetime_ms = if record.expire == 0 { u64::MAX } else { record.expire as u64 * 1_000 };
+        Self {
+            wall_ms: record.timestamp_ms.saturating_add(lifetime_ms),
+            steady_ms: record.steady_ms().saturating_add(lifetime_ms),
+        }
+    }
+
+    /// Returns the expiry of the messages of both `self` and `other`.
+    #[must_use]
+    pub fn earliest(self, other: Self) -> Self {
+        Self { wall_ms: self.wall_ms.min(other.wall_ms), steady_ms: self.steady_ms.min(other.steady_ms) }
+    }
+}
+
 impl AgeClock {
     /// Readings at which no message has expired or is old.
     pub const ZERO: Self =
@@ -150,6 +178,20 @@ impl AgeClock {
         } else {
             record.steady_ms().saturating_add(record.expire as u64 * 1000) < self.steady_ms
         }
+    }
+
+    /// Returns whether one of the messages of `expiry` may have expired.
+    #[must_use]
+    pub const fn may_have_passed(self, expiry: Expiry) -> bool {
+        expiry.wall_ms < self.wall_ms || expiry.steady_ms < self.steady_ms
+    }
+
+    /// Returns whether the messages that had expired at the readings `earlier` are still expired.
+    #[must_use]
+    pub const fn follows(self, earlier: Self) -> bool {
+        self.is_wall_valid == earlier.is_wall_valid
+            && self.wall_ms >= earlier.wall_ms
+            && self.steady_ms >= earlier.steady_ms
     }
 
     /// Returns whether the message may be deleted for being older than `age_ms`. It must be that old by both clocks.

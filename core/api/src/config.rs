@@ -447,6 +447,8 @@ pub struct UserLimits {
     pub new_chats: u32,
     /// The maximum bytes per day that the user's messages and edits store. One day's worth may be used at once.
     pub daily_bytes: u64,
+    /// The maximum number of log rows that one unread count examines. Never 0.
+    pub counted_rows: u32,
     /// The burst size in seconds: after an idle period, this many seconds' worth of each rate may be used at once.
     pub burst: u32,
     /// Whether users are untrusted. If `true`, more connections or logins do not raise a user's rates (semantics
@@ -455,8 +457,8 @@ pub struct UserLimits {
 }
 
 impl UserLimits {
-    /// No limits.
-    pub const NONE: Self = Self { messages: 0, bytes: 0, new_chats: 0, daily_bytes: 0, burst: 1, strict: false };
+    /// No rate limits and no budget.
+    pub const NONE: Self = Self { messages: 0, bytes: 0, new_chats: 0, daily_bytes: 0, counted_rows: limits::COUNTED_ROWS_MAX, burst: 1, strict: false };
 
     /// The defaults for untrusted users.
     pub const STRICT: Self = Self {
@@ -464,6 +466,7 @@ impl UserLimits {
         bytes: limits::STRICT_BYTES_PER_SECOND,
         new_chats: limits::STRICT_NEW_CHATS_PER_SECOND,
         daily_bytes: limits::STRICT_DAILY_BYTES,
+        counted_rows: limits::STRICT_COUNTED_ROWS_MAX,
         burst: limits::USER_BURST_SECONDS,
         strict: true,
     };
@@ -495,6 +498,7 @@ impl Default for UserLimits {
             bytes: limits::USER_BYTES_PER_SECOND,
             new_chats: limits::USER_NEW_CHATS_PER_SECOND,
             daily_bytes: 0,
+            counted_rows: limits::COUNTED_ROWS_MAX,
             burst: limits::USER_BURST_SECONDS,
             strict: false,
         }

@@ -89,6 +89,12 @@ pub const UNSENT_PUSH_BYTES_MAX: usize = 32 * MIB;
 /// Maximum number of log rows that one read examines in addition to the requested rows, to find expired, silent and
 /// recalled messages.
 pub const EXTRA_LOG_ROWS_MAX: u64 = 10_000;
+/// Minimum length of a run of expired messages that a shard remembers.
+pub const EXPIRED_RUN_MIN: u64 = 32;
+/// Maximum number of runs of expired messages that a shard remembers per log.
+pub const EXPIRED_RUNS_MAX: usize = 16;
+/// Maximum number of logs whose expired messages a shard remembers.
+pub const EXPIRED_LOGS_MAX: usize = 4_096;
 /// Maximum number of messages with an audience that one unread count examines.
 pub const COUNTED_AUDIENCES_MAX: usize = 10_000;
 /// Maximum number of Raft inputs buffered for a replica that is still loading. Further inputs are dropped, and their

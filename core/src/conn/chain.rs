@@ -4,11 +4,12 @@
 //! Each check is a *stage*, and the ordered list of stages is the *chain*.
 
 use super::limits;
+use crate::ids::content_rules::UserContent;
 use crate::ids::{ChannelKey, ShardAddr, SlotLeader, channel, kind};
 use crate::pools::Handler;
 use crate::router::Router;
 use crate::shard_msg::{SendEvent, WorkClass};
-use wukong_proto::ReasonCode;
+use wukong_proto::{Flags, ReasonCode};
 
 /// The decision of one stage about a SEND.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,8 +91,13 @@ pub(crate) fn validate(sender: &mut SenderContext<'_>, event: &mut SendEvent) ->
 }
 
 /// Rejects a command or system message that is not on the allow list, unless its sender is a system account.
-fn check_content(ctx: &mut Router, key: &ChannelKey, event: &SendEvent) -> StageResult {
-    if ctx.config.access.content.as_ref().is_none_or(|rules| rules.allows(&event.from_uid, key, &event.payload)) {
+/// Makes a user's typing indicator transient.
+fn check_content(ctx: &mut Router, key: &ChannelKey, event: &mut SendEvent) -> StageResult {
+    let Some(rules) = &ctx.config.access.content else { return StageResult::Continue };
+    if let Some(content) = rules.classify(&event.from_uid, key, &event.payload) {
+        if content == UserContent::Typing && !ctx.is_system_uid(&event.from_uid) {
+            event.flags = event.flags.with(Flags::NO_PERSIST);
+        }
         return StageResult::Continue;
     }
     // An API call cannot wait here. It uses the list that was last broadcast to all shards.

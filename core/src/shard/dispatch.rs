@@ -212,6 +212,7 @@ impl Shard {
                 let is_for_user = !job.viewer.is_backend();
                 if matches!(job.kind, ReadKind::Newest { .. }) || (job.kind == ReadKind::END && is_for_user) {
                     let epoch = slots.leader_epoch(slot_of(&job.channel.id, ctx.config.slots));
+                    channels.changes.record_passed_expiry(ctx.age_clock(), &job.channel);
                     job.mark = epoch.map(|epoch| channels.changes.mark(epoch));
                 }
                 channels.on_read(ctx, slots, job);

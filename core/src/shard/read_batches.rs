@@ -103,7 +103,8 @@ impl Shard {
     /// Returns the ids of the `probes` whose channels have not changed. The leadership of `slot` must be confirmed.
     pub(super) fn unchanged_channels(&self, slot: SlotId, probes: &[ChangeProbe]) -> Vec<u32> {
         let Some(epoch) = self.slots.leader_epoch(slot) else { return Vec::new() };
-        let unchanged = probes.iter().filter(|p| self.channels.changes.is_unchanged(epoch, p.bucket, p.mark));
+        let clock = self.ctx.age_clock();
+        let unchanged = probes.iter().filter(|probe| self.channels.changes.is_current(clock, epoch, probe));
         unchanged.map(|probe| probe.id).collect()
     }
 

@@ -48,6 +48,7 @@ mod pools;
 mod push_credit;
 mod receipts;
 mod reports;
+mod recipient_costs;
 mod resend_hashes;
 mod restart_redelivery;
 mod shard_link;

@@ -58,6 +58,10 @@ pub const BYTES_PER_DELIVERY: usize = 512;
 pub const STRICT_NEW_CHATS_PER_SECOND: u32 = 10;
 /// Default number of bytes that the messages and edits of an untrusted user may store per day.
 pub const STRICT_DAILY_BYTES: u64 = 256 * MIB as u64;
+/// Maximum number of log rows that one unread count examines to find expired, silent and recalled messages.
+pub const COUNTED_ROWS_MAX: u32 = 10_000;
+/// Replaces [`COUNTED_ROWS_MAX`] for untrusted users. The senders decide whether a count needs these rows.
+pub const STRICT_COUNTED_ROWS_MAX: u32 = 256;
 /// Default burst allowance of each per-user rate limit. The allowance is the rate multiplied by this many seconds.
 pub const USER_BURST_SECONDS: u32 = 5;
 

@@ -7,6 +7,20 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use wukong_proto::content::{COMMAND_TYPE, SYSTEM_TYPES, content_type, field_text, read_fields};
 
+/// The command of a typing indicator.
+const TYPING: &str = "typing";
+
+/// The treatment of a payload that a user may send.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UserContent {
+    /// A message that is no command.
+    Message,
+    /// A typing indicator. It is never stored, because its recipients would have to read it later.
+    Typing,
+    /// Any other command.
+    Command,
+}
+
 /// The commands and system messages that users may send.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContentRules {
@@ -18,30 +32,38 @@ pub struct ContentRules {
 
 impl Default for ContentRules {
     fn default() -> Self {
-        Self { commands: vec!["typing".into()], content_types: Vec::new() }
+        Self { commands: vec![TYPING.into()], content_types: Vec::new() }
     }
 }
 
 impl ContentRules {
-    /// Returns whether `sender` may send `payload` to the stored channel `key`. Every message to a command channel
-    /// counts as a command.
+    /// Classifies a `payload` for the stored channel `key`. Returns `None` if `sender` may not send it. Every message
+    /// to a command channel counts as a command.
     #[must_use]
-    pub fn allows(&self, sender: &str, key: &ChannelKey, payload: &[u8]) -> bool {
-        match content_type(payload) {
-            Err(_) => false,
-            Ok(Some(number)) if self.content_types.contains(&number) => true,
-            Ok(Some(number)) if SYSTEM_TYPES.contains(&number) => false,
-            Ok(Some(COMMAND_TYPE)) => self.allows_command(sender, key, payload),
-            Ok(_) => !key.id.ends_with(channel::CMD_SUFFIX) || self.allows_command(sender, key, payload),
+    pub fn classify(&self, sender: &str, key: &ChannelKey, payload: &[u8]) -> Option<UserContent> {
+        let number = content_type(payload).ok()?;
+        let is_listed = number.is_some_and(|number| self.content_types.contains(&number));
+        if !is_listed && number.is_some_and(|number| SYSTEM_TYPES.contains(&number)) {
+            return None;
         }
+        if number != Some(COMMAND_TYPE) && !key.id.ends_with(channel::CMD_SUFFIX) {
+            return Some(UserContent::Message);
+        }
+        let Ok([Some(name), param]) = read_fields(payload, ["cmd", "param"]) else {
+            return is_listed.then_some(UserContent::Command);
+        };
+        let name = field_text(name);
+        let is_allowed = is_listed
+            || (self.commands.iter().any(|allowed| *allowed == name)
+                && has_true_origin(sender, key, payload)
+                && param.is_none_or(|json| !json.starts_with('{') || has_true_origin(sender, key, json.as_bytes())));
+        is_allowed.then_some(if name == TYPING { UserContent::Typing } else { UserContent::Command })
     }
 
-    fn allows_command(&self, sender: &str, key: &ChannelKey, payload: &[u8]) -> bool {
-        let Ok([Some(name), param]) = read_fields(payload, ["cmd", "param"]) else { return false };
-        let name = field_text(name);
-        self.commands.iter().any(|allowed| *allowed == name)
-            && has_true_origin(sender, key, payload)
-            && param.is_none_or(|json| !json.starts_with('{') || has_true_origin(sender, key, json.as_bytes()))
+    /// Returns whether users can store a message that has the content type of commands.
+    #[must_use]
+    pub fn allows_stored_commands(&self) -> bool {
+        self.commands.iter().any(|name| name != TYPING) || self.content_types.contains(&COMMAND_TYPE)
     }
 }
 
@@ -77,7 +99,7 @@ mod tests {
             (r#"{"type":99,"cmd":"other","cmd":"typing"}"#, [false; 2]),
             ("{type:1}", [false; 2]),
         ] {
-            let allows = |id: &str| rules.allows("ann", &ChannelKey { id: id.into(), kind: 2 }, payload.as_bytes());
+            let allows = |id: &str| rules.classify("ann", &ChannelKey { id: id.into(), kind: 2 }, payload.as_bytes()).is_some();
             assert_eq!(["g", "g____cmd"].map(allows), expected, "{payload}");
         }
     }
@@ -94,7 +116,8 @@ mod tests {
         ] {
             for fields in [claims.into(), alloc::format!(r#""param":{{{claims}}}"#)] {
                 let payload = alloc::format!(r#"{{"type":99,"cmd":"typing",{fields}}}"#);
-                assert_eq!(ContentRules::default().allows("ann", &key, payload.as_bytes()), expected, "{payload}");
+                let content = ContentRules::default().classify("ann", &key, payload.as_bytes());
+                assert_eq!(content, expected.then_some(UserContent::Typing), "{payload}");
             }
         }
     }

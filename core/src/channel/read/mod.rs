@@ -15,6 +15,7 @@
 
 mod access_check;
 mod event_summary;
+mod expired;
 mod find;
 mod find_message;
 mod queue;
@@ -50,6 +51,7 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use event_summary::EventSummaryRead;
+use expired::ExpiredRuns;
 use find::FindRead;
 use find_message::FindMessage;
 use quiesced::{HeadLoad, QuiescedReads, config_version};
@@ -107,6 +109,7 @@ pub(super) struct Reads {
     quiesced: QuiescedReads,
     recent_cache: RecentCache,
     deletions_cache: DeletionsCache,
+    expired_runs: ExpiredRuns,
 }
 
 impl Reads {
@@ -304,6 +307,8 @@ impl Channels {
     ) {
         let has_reactions = deletions.as_ref().is_some_and(|row| row.has_reactions);
         let uncounted = UncountedSeqs::new(ctx, head, last_seq, deletions.as_deref());
+        // A read without a mark uses no summary.
+        let mark = job.mark;
         job.mark = job.mark.filter(|_| head.expiring_to == 0);
         if matches!(job.kind, ReadKind::Newest { .. }) {
             self.summarize_log((ctx, slots), &job, (head, last_seq), deletions.as_deref(), &uncounted);
@@ -315,15 +320,19 @@ impl Channels {
             Err(Miss::Sender) => return self.load_sender(ctx, job, head, &deleted),
             Err(Miss::Log) => {}
         }
+        job.mark = mark;
         let mut response = ReadResponse { last: last_seq, ..ReadResponse::empty(Ok(())) };
         response.reactions_generation = if has_reactions { head.generation } else { 0 };
         let selection = match &job.kind {
             ReadKind::Find { .. } => Selection::Find(FindRead::default()),
             ReadKind::Message(query) => Selection::Message(FindMessage::new(query, head.generation)),
             _ => {
-                let Some(range) = RangeRead::new(ctx, &job, head, last_seq, uncounted) else {
+                let Some(mut range) = RangeRead::new(ctx, &job, head, last_seq, uncounted) else {
                     return respond(ctx, &job, response);
                 };
+                if range.has_expiring_messages() {
+                    range.expiry.gone = self.reads.expired_runs.get(ctx.age_clock(), &job.channel, head.generation);
+                }
                 response.deleted_to = deleted.prefix_end();
                 if range.needs_sender_row() {
                     response.own_last = self.unstored_own_seq(&job);
@@ -392,12 +401,25 @@ impl Channels {
             return self.reads.load(ctx, job, ReadStage::Log(read), queries);
         }
         match read.selection {
-            Selection::Range(_) => self.finish_range_read(ctx, slots, job, read.response),
+            Selection::Range(range) => {
+                self.record_expiries(ctx, &job, &range);
+                self.finish_range_read(ctx, slots, job, read.response)
+            }
             Selection::Find(_) => self.respond_with_events(ctx, slots, job, read.response),
             Selection::Message(_) if read.response.records.iter().any(|record| record.is_recalled()) => {
                 refuse(ctx, &job, Refusal::MessageGone)
             }
             Selection::Message(find) => self.finish_message_read(ctx, slots, job, &find, read.response),
+        }
+    }
+
+    /// Remembers the expired messages that `range` has skipped, and the time until which its result holds.
+    fn record_expiries(&mut self, ctx: &Ctx, job: &ReadJob, range: &RangeRead) {
+        if range.has_expiring_messages() {
+            self.reads.expired_runs.insert(ctx.age_clock(), &job.channel, range.generation, &range.expiry);
+            if job.mark.is_some() {
+                self.changes.add_expiry(ctx.age_clock(), &job.channel, range.expiry.next);
+            }
         }
     }
 

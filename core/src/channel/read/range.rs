@@ -13,12 +13,15 @@
 //!   messages are counted without their rows. A read examines at most `EXTRA_LOG_ROWS_MAX` additional rows. The next
 //!   retention pass deletes the expired messages beyond this limit. Only a window continues until it finds an unexpired
 //!   message or times out, because an empty page would give the client no seq from which to continue.
+//!   An unread count has a lower limit if users are untrusted, and `expired.rs` remembers the skipped messages.
 //!
 //! A read that meets no hidden message thus needs one load per page of the log.
 
+use super::expired::ExpiryScan;
 use super::uncounted::UncountedSeqs;
 use crate::channel::limits;
 use crate::channel::log::{LogReader, SeqRange, Visibility, decode_point, decode_row, decode_update};
+use crate::clock::Expiry;
 use crate::ctx::Ctx;
 use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
 use crate::store::rows::{ChannelHead, CorruptRow, Counter};
@@ -69,7 +72,7 @@ pub(super) struct RangeRead {
     /// Remaining size budget of the response.
     bytes_left: usize,
     sender_row: SenderRow,
-    generation: u64,
+    pub generation: u64,
     /// The highest seq among the viewer's own messages read so far, or 0.
     own_seen_seq: u64,
     /// The highest seq among the viewer's deleted messages, or 0.
@@ -78,6 +81,7 @@ pub(super) struct RangeRead {
     restricted_to: u64,
     /// No message above this seq has an expiry time.
     expiring_to: u64,
+    pub expiry: ExpiryScan,
     /// The visible messages that do not count as unread.
     uncounted: UncountedSeqs,
     /// Number of log rows that the read may still examine to find expired, silent and recalled messages.
@@ -148,6 +152,7 @@ impl RangeRead {
             own_deleted_seq: 0,
             restricted_to: if job.is_outsider() { last_seq } else { audience_to },
             expiring_to: head.expiring_to,
+            expiry: ExpiryScan::new(),
             uncounted,
             extra_rows_left: limits::EXTRA_LOG_ROWS_MAX,
             audiences_counted: 0,
@@ -155,6 +160,11 @@ impl RangeRead {
             deadline: Instant::NEVER,
         };
         (!read.is_scan_done()).then_some(read)
+    }
+
+    /// Returns whether the result depends on the time.
+    pub const fn has_expiring_messages(&self) -> bool {
+        self.expiring_to > 0
     }
 
     /// Returns whether the read may load the viewer's sender row.
@@ -200,9 +210,10 @@ impl RangeRead {
                     self.sender_row = SenderRow::Unneeded;
                     response.own_last = own_last;
                 }
-                (RangePhase::Reading, None) => self.finish_reading(ctx, job, response),
+                (RangePhase::Reading, None) => self.finish_reading(ctx, job, log, response),
                 (RangePhase::Counting, Some(seqs)) => {
-                    let page = log.id.scan(seqs, page_sizes.log, page_sizes.scan_bytes as usize);
+                    let rows_max = page_sizes.log.min(ctx.config.user_limits.counted_rows);
+                    let page = log.id.scan(seqs, rows_max, page_sizes.scan_bytes as usize);
                     break self.uncounted.recalls_query(ctx, log.id, seqs).into_iter().chain([page]).collect();
                 }
                 (RangePhase::Counting, None) if self.is_scan_done() => return Vec::new(),
@@ -278,7 +289,7 @@ impl RangeRead {
     ///
     /// Otherwise starts to count the viewer's unread messages, which are those after both the read position and the
     /// viewer's last own message. Only a `Newest` read has such a range. For other reads, the range is empty.
-    fn finish_reading(&mut self, ctx: &Ctx, job: &ReadJob, response: &mut ReadResponse) {
+    fn finish_reading(&mut self, ctx: &Ctx, job: &ReadJob, log: &LogReader, response: &mut ReadResponse) {
         if let ReadKind::Window { limit, .. } = job.kind
             && response.full
             && response.records.is_empty()
@@ -292,6 +303,12 @@ impl RangeRead {
         if let ReadKind::Newest { count, .. } | ReadKind::Latest { count, .. } = job.kind {
             // A repeated selection can find more messages than were requested. The newest ones come first.
             response.records.truncate(count as usize);
+            if response.records.is_empty() && self.has_expiring_messages() {
+                self.expiry.skip_gone(&mut self.unscanned);
+                // The messages up to the viewer's floor, and those with an audience, may be visible to other users.
+                let visible_to = self.unscanned.hi.max(log.deleted.prefix_end()).max(self.restricted_to);
+                self.expiry.tail = visible_to + 1..response.last + 1;
+            }
             let page = u64::from(ctx.config.page_sizes.find).min(self.extra_rows_left);
             if response.records.is_empty() && page > 0 && self.unscanned.len() > 0 {
                 self.phase = RangePhase::Selecting;
@@ -303,7 +320,7 @@ impl RangeRead {
         response.records.sort_unstable_by_key(|record| record.seq);
         // The viewer's last own message may be uncommitted. If so, use the viewer's newest message among those that
         // this read has seen, which are all committed. If there is none, the read is retried later.
-        if response.own_last > response.last && self.own_seen_seq > 0 {
+        if response.own_last > response.last && self.own_seen_seq > 0 && !self.expiry.has_skipped {
             response.own_last = self.own_seen_seq;
         }
         response.own_last = response.own_last.max(self.own_deleted_seq);
@@ -315,6 +332,10 @@ impl RangeRead {
         self.unscanned = SeqRange::ascending(read_to.min(response.last) + 1, response.last);
         self.phase = RangePhase::Counting;
         self.remaining = u64::MAX;
+        self.extra_rows_left = self.extra_rows_left.min(ctx.config.user_limits.counted_rows.into());
+        if self.has_expiring_messages() {
+            self.uncounted.listed = self.uncounted.listed.union(&self.expiry.all_gone());
+        }
         response.hidden = 0;
         // The count may end early, so it starts at the newest message that is not known to be hidden.
         if self.restricted_to > read_to {
@@ -506,6 +527,7 @@ impl RangeRead {
         if visibility == Visibility::Hidden {
             return true;
         }
+        self.note_expiry(&record, visibility);
         if record.size() <= self.bytes_left || response.records.is_empty() {
             // An expired message still counts toward a window (semantics 6.6.3).
             let seq = record.seq;
@@ -525,6 +547,13 @@ impl RangeRead {
         }
         self.stop_reading(response);
         false
+    }
+
+    /// Records that the result changes when `record` expires.
+    fn note_expiry(&mut self, record: &Record, visibility: Visibility) {
+        if record.expire > 0 && visibility == Visibility::Visible {
+            self.expiry.next = self.expiry.next.earliest(Expiry::of(record));
+        }
     }
 
     /// Returns whether the next message starts a window. The response is the first window with an unexpired message.
@@ -569,6 +598,7 @@ impl RangeRead {
                 updates[at].1.apply_to(&mut record);
             }
             let visibility = log.visibility(ctx, job, &record);
+            self.note_expiry(&record, visibility);
             let was_counted = visibility != Visibility::Hidden && !self.uncounted.listed.contains(record.seq);
             let is_unread = visibility == Visibility::Visible && !record.is_silent && !record.is_recalled();
             excess += u64::from(was_counted && !is_unread);

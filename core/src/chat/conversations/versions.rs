@@ -230,7 +230,8 @@ impl Probes {
         for (slot, probes) in self.0 {
             // A sole voter needs no confirmation of its leadership.
             if let Some(epoch) = env.slots.leader_epoch(slot).filter(|_| env.slots.is_sole_voter()) {
-                let unchanged = probes.iter().filter(|probe| env.changes.is_unchanged(epoch, probe.bucket, probe.mark));
+                let clock = env.ctx.age_clock();
+                let unchanged = probes.iter().filter(|probe| env.changes.is_current(clock, epoch, probe));
                 found.extend(unchanged.map(|probe| probe.id));
                 continue;
             }
