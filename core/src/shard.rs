@@ -617,6 +617,7 @@ impl Shard {
                 self.feeds.on_tasks_changed(ctx, slot, hook_tasks);
                 if channel.kind == channel_type::PERSON {
                     users.on_record_changed(&channel.id, record.flags);
+                    self.pusher.on_user_changed(&channel.id);
                     if record.flags.ban {
                         users.revoke(ctx, slot, index, &channel.id, &Kick::BAN);
                     }

@@ -37,6 +37,14 @@ pub fn content_type(payload: &[u8]) -> Result<Option<i32>, AmbiguousContent> {
     }
 }
 
+/// Returns whether `payload` has the content type of commands.
+#[must_use]
+pub fn is_command(payload: &[u8]) -> bool {
+    // Most payloads need no parsing, because the type has the digits 99 or an escape sequence.
+    let may_have_type = payload.contains(&b'\\') || payload.windows(2).any(|digits| digits == b"99");
+    may_have_type && content_type(payload).is_ok_and(|number| number == Some(COMMAND_TYPE))
+}
+
 fn parse_type(json: &str) -> Result<Option<i32>, AmbiguousContent> {
     let text = field_text(json);
     // Names such as "text", and also `null`, booleans and objects, are not converted to a reserved number.

@@ -18,7 +18,7 @@ use crate::cluster::slot_move::{MoveCounters, MoveLoad, MoveTimer};
 use crate::cluster::store_check::{StoreCheckLoad, StoreCheckPersist, StoreCheckTimer};
 use crate::conn::{ConnCounters, ConnLoad, ConnPersist, ConnRun, ConnTimer};
 use crate::hook::{HookLoad, HookRun, HookTimer};
-use crate::pusher::{PusherCounters, PusherRun, PusherTimer};
+use crate::pusher::{PusherCounters, PusherLoad, PusherRun, PusherTimer};
 use crate::router::{CreditRun, RouterCounters, RouterRun, RouterTimer};
 use crate::shard::{ShardCounters, ShardTimer, UpgradePersist};
 use crate::slot::{SlotCounters, SlotLoad, SlotPersist, SlotTimer};
@@ -62,6 +62,7 @@ key_enum! {
         Hook(HookLoad),
         Clock(ClockLoad),
         StoreCheck(StoreCheckLoad),
+        Pusher(PusherLoad),
     }
 }
 

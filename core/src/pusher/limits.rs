@@ -53,3 +53,7 @@ pub const CONGESTION_EVENTS: usize = 32_768;
 /// A delivery to a congested owner counts this many times toward an untrusted sender's rate limit. At the normal cost,
 /// five users could saturate a shard.
 pub const CONGESTION_COST_FACTOR: u32 = 4;
+/// Maximum number of lookups in deny lists that one load makes for a command.
+pub const BLOCK_LOOKUPS_PER_LOAD: usize = 256;
+/// Number of cached lookups in deny lists at which a shard clears them. Each takes about 150 bytes.
+pub const BLOCK_CACHE_MAX: usize = 131_072;

@@ -6,11 +6,13 @@
 //! when the push is acknowledged to its channel.
 //!
 //! A slot is *synced* when its registry of connections is complete. A new leader first rebuilds the registry in a
-//! presence resync. While a slot is not synced, its pushes are *parked*: they wait in a queue.
+//! presence resync. While a slot is not synced, its pushes are *parked*: they wait in a queue. A user's command
+//! may also wait there for the deny lists of its recipients (`blocks.rs`).
 //!
 //! A shard spends *credit* to send a push to this shard. Returning the credit late applies backpressure to the
 //! sender.
 
+mod blocks;
 mod confirm;
 mod counters;
 pub mod limits;
@@ -21,7 +23,7 @@ mod waiters;
 
 pub(crate) use counters::PusherCounters;
 pub(crate) use owner_queue::{delivery_events, payload_events};
-pub(crate) use waiters::{PusherRun, PusherTimer};
+pub(crate) use waiters::{PusherLoad, PusherRun, PusherTimer};
 
 pub use confirm::{is_outdated, on_delivery_barrier};
 
@@ -43,6 +45,7 @@ use crate::user::Users;
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use blocks::{Blocks, has_user_command};
 use confirm::UnackedPush;
 use online::OnlineIndex;
 use owner_queue::{OwnerBatch, OwnerQueue, RecipientConns};
@@ -50,7 +53,7 @@ use relay::Relay;
 use smallvec::SmallVec;
 use wukong_proto::Text;
 
-/// The part of a push for one slot, waiting for that slot's presence resync to complete.
+/// The part of a push for one slot, waiting for that slot's presence resync or for deny lists.
 #[derive(Clone, Debug)]
 struct ParkedPush {
     from: ShardAddr,
@@ -91,6 +94,7 @@ pub struct Pusher {
     /// push, its credit, and the number of local owners to which the push has not been fully sent yet.
     held_credits: BTreeMap<u64, (ShardAddr, u32, usize)>,
     online: OnlineIndex,
+    blocks: Blocks,
     last_push_seq: u64,
     /// The value of `last_push_seq` at the previous confirmation round.
     round_push_seq: u64,
@@ -191,9 +195,12 @@ impl Pusher {
             push.recipients.iter_mut().for_each(|entry| entry.redelivered = true);
         }
         self.refuse_moved(ctx, slots, from, &mut push);
+        let lacks_blocks = has_user_command(ctx, &push)
+            && (push.recipients.iter().any(|entry| self.parked.contains_key(&entry.slot))
+                || !self.blocks.apply(ctx, users, &mut self.online, &mut push).is_empty());
         let must_park = |entry: &SlotRecipients| {
             let synced = users.is_synced(entry.slot);
-            !synced || self.parked.contains_key(&entry.slot)
+            !synced || lacks_blocks || self.parked.contains_key(&entry.slot)
         };
         for entry in push.split_off(must_park).into_iter().flat_map(|parked| parked.recipients) {
             let queue = self.parked.entry(entry.slot).or_default();
@@ -327,7 +334,10 @@ impl Pusher {
         }
         let heads = self.parked.values().filter_map(|queue| queue.front()?.push.recipients.first());
         heads
-            .filter(|s| users.is_synced(s.slot) || !self.is_leader(ctx, slots, s.slot, s.epoch))
+            .filter(|s| {
+                (users.is_synced(s.slot) && !self.blocks.is_loading(s.slot))
+                    || !self.is_leader(ctx, slots, s.slot, s.epoch)
+            })
             .map(|s| s.slot)
             .collect()
     }
@@ -343,18 +353,38 @@ impl Pusher {
         }
     }
 
+    /// Returns whether `push`, the first parked push of `slot`, can be delivered or rejected now. Loads the deny lists
+    /// that it waits for.
+    fn try_release(&mut self, ctx: &mut Router, slots: &Slots, users: &Users, slot: SlotId, push: &mut Push) -> bool {
+        if !push.recipients.iter().any(|entry| self.is_leader(ctx, slots, slot, entry.epoch)) {
+            return true;
+        }
+        if !users.is_synced(slot) {
+            return false;
+        }
+        if has_user_command(ctx, push) {
+            let lookups = self.blocks.apply(ctx, users, &mut self.online, push);
+            self.blocks.load(ctx, slot, lookups);
+        }
+        !self.blocks.is_loading(slot)
+    }
+
+    /// Handles a change of the record or the lists of the user `uid`.
+    pub fn on_user_changed(&mut self, uid: &Text) {
+        self.blocks.on_user_changed(uid);
+    }
+
     /// Delivers or rejects the parked pushes that no longer need to wait. Returns their number.
     pub fn run_parked(&mut self, ctx: &mut Router, slots: &Slots, users: &Users) -> usize {
         let mut handled = 0;
         let mut uids_left = limits::RESYNC_RELEASE_PAGES * ctx.config.page_sizes.members as usize;
         for slot in self.ready_parked_slots(ctx, slots, users).iter() {
             let mut queue = self.parked.remove(&slot).unwrap_or_default();
-            let synced = users.is_synced(slot);
             while uids_left > 0
-                && let Some(ParkedPush { from, mut push, credit, bytes }) = queue.pop_front_if(|parked| {
-                    synced || !parked.push.recipients.iter().any(|s| self.is_leader(ctx, slots, slot, s.epoch))
-                })
+                && let Some(ParkedPush { from, mut push, credit, bytes }) =
+                    queue.pop_front_if(|parked| self.try_release(ctx, slots, users, slot, &mut parked.push))
             {
+                self.blocks.finish(slot);
                 self.parked_bytes -= bytes;
                 uids_left = uids_left.saturating_sub(push.recipients.iter().map(|entry| entry.uids.len()).sum());
                 self.refuse_moved(ctx, slots, from, &mut push);

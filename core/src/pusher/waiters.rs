@@ -1,10 +1,12 @@
-//! The timers and run keys of the pusher, and their dispatch.
+//! The timers, loads and run keys of the pusher, and their dispatch.
 
 use super::Pusher;
-use crate::ids::ShardAddr;
+use crate::ids::{ShardAddr, SlotId};
 use crate::router::Router;
 use crate::slot::Slots;
+use crate::store::QueryResult;
 use crate::user::Users;
+use alloc::vec::Vec;
 
 /// A timer of the pusher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,6 +24,22 @@ impl PusherTimer {
     }
 }
 
+/// A load of the pusher.
+#[derive(Clone, Copy, Debug)]
+pub enum PusherLoad {
+    /// The deny lists of the recipients of a slot's first parked push.
+    Blocks { slot: SlotId, load_id: u64 },
+}
+
+impl PusherLoad {
+    /// Passes the results to their handler. `results` is `None` if the load failed.
+    pub fn dispatch(self, ctx: &mut Router, pusher: &mut Pusher, results: Option<Vec<QueryResult>>) {
+        match self {
+            Self::Blocks { slot, load_id } => pusher.blocks.on_loaded(ctx, slot, load_id, results),
+        }
+    }
+}
+
 /// Queued work of the pusher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PusherRun {
@@ -29,7 +47,8 @@ pub enum PusherRun {
     OwnerQueue(ShardAddr),
     /// The relay that passes pushes from other nodes to the local slot leaders.
     Relay,
-    /// Pushes that waited while a new slot leader rebuilt its list of connections in a *presence resync*.
+    /// Pushes that waited while a new slot leader rebuilt its list of connections in a *presence resync*, or for a
+    /// load of deny lists.
     ParkedPushes,
 }
 

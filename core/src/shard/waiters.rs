@@ -198,6 +198,7 @@ impl Shard {
                     }
                 }
             }
+            LoadWaiter::Pusher(load) => load.dispatch(ctx, &mut self.pusher, results),
             LoadWaiter::StoreCheck(_) => self.store_check.on_loaded(ctx, results),
             LoadWaiter::Hook(load) => load.dispatch(ctx, &mut self.feeds, results),
             LoadWaiter::Clock(load) => {

@@ -4,6 +4,7 @@
 mod account;
 mod admission;
 mod anonymous_visitors;
+mod blocked_commands;
 mod byte_budget;
 mod chat;
 mod client_quirks;

@@ -13,6 +13,7 @@ use super::user_scan::{ParallelReads, memberships, user_scan};
 use crate::api::{CommandAck, CommandPage, CommandSync, Events};
 use crate::call::rows::{Page, RawGet};
 use crate::call::{CallEnv, Execute, StepResult, respond, wait};
+use crate::chat::notifications::blocks::{DenyList, blockable_sender};
 use crate::error::Refusal;
 use crate::ids::{ChannelKey, channel, channel_type, kind};
 use crate::map::BTreeMap;
@@ -45,6 +46,12 @@ struct CommandSyncCall {
     /// Whether the [`UnackedCmdMsgs`] row must be written even if this sync returns no commands, because it has the
     /// positions of an earlier sync, or does not list the device as the most recent one.
     must_write: bool,
+    deny_list: DenyList,
+    /// The groups of the current page that have commands of senders whom the user may have blocked. Each has its index
+    /// in `channels`, and the seq at which its next read starts.
+    unchecked: Vec<(usize, u64)>,
+    /// The number of further reads that the sync may make because a read has found only blocked commands.
+    extra_reads_left: usize,
 }
 
 /// Maps each uid and device to the call number of its newest sync. A sync is recorded here once it has selected the
@@ -79,6 +86,9 @@ impl Execute for CommandSync {
             reads: ParallelReads::default(),
             oldest: OldestCommands { limit, ..OldestCommands::default() },
             must_write: false,
+            deny_list: DenyList::default(),
+            unchecked: Vec::new(),
+            extra_reads_left: limits::BLOCKED_COMMAND_READS_MAX,
             device,
         };
         Box::new(sync).load_page(env)
@@ -93,7 +103,9 @@ impl CommandSyncCall {
         let scans = (scan(table::MEMBERSHIP)?, scan(table::COMMAND_CURSOR)?);
         let slot = env.slot_of(&self.uid);
         let unacked = self.after_key.is_none().then(|| RawGet(keys::unacked_commands(slot, &self.uid)));
-        env.load((scans, Vec::from_iter(unacked))).then(move |env, ((rows, cursors), unacked)| {
+        let record = table::record::get(slot, &channel::person_key(&self.uid));
+        env.load(((scans, record), Vec::from_iter(unacked))).then(move |env, (((rows, cursors), record), unacked)| {
+            self.deny_list = DenyList::of(record.as_ref());
             if let Some(row) = unacked.first() {
                 let row = row.as_ref().map(UnackedCmdMsgs::decode).transpose().map(Option::unwrap_or_default);
                 self.must_write = !row.is_ok_and(|row| row.clone().with_returned(self.device, Vec::new()) == row);
@@ -132,33 +144,70 @@ impl CommandSyncCall {
         Ok(())
     }
 
+    /// Returns the read of the commands from the seq `start` in the channel with this index in `channels`.
+    fn read_job(&self, env: &CallEnv<'_>, index: usize, start: u64) -> ReadJob {
+        let (channel, cursor) = &self.channels[index];
+        let command_channel = ChannelKey { id: channel::command_id(&channel.id), kind: channel.kind };
+        let limit = self.oldest.limit as u64;
+        let kind = ReadKind::Window { start, end: 0, limit, pull_up: true, bytes: limits::COMMAND_READ_BYTES };
+        let job = env.user_job(Action::Read, index as u32, command_channel, &self.uid, kind);
+        // A binding grants no access. All other channels are listed because the user's rows grant access.
+        let job = if cursor.is_bound.is_some() { job } else { job.with_membership_row() };
+        ReadJob { events: true, ..job }
+    }
+
     /// Reads the remaining channels of the current page, then loads the next page.
     fn read_channels(mut self: Box<Self>, env: &mut CallEnv<'_>) -> StepResult {
         while let Some(index) = self.reads.start_next(&env.ctx.config.page_sizes, self.channels.len()) {
-            let (channel, cursor) = &self.channels[index];
-            let acked_seq = cursor.position_of(self.device);
-            let command_channel = ChannelKey { id: channel::command_id(&channel.id), kind: channel.kind };
-            let limit = self.oldest.limit as u64;
-            let bytes = limits::COMMAND_READ_BYTES;
-            let kind = ReadKind::Window { start: acked_seq + 1, end: 0, limit, pull_up: true, bytes };
-            let job = env.user_job(Action::Read, index as u32, command_channel, &self.uid, kind);
-            // A binding grants no access. All other channels are listed because the user's rows grant access.
-            let job = if cursor.is_bound.is_some() { job } else { job.with_membership_row() };
-            env.send_read(ReadJob { events: true, ..job });
+            let acked_seq = self.channels[index].1.position_of(self.device);
+            env.send_read(self.read_job(env, index, acked_seq + 1));
         }
         if self.reads.is_done(self.channels.len()) {
-            return if self.after_key.is_some() { self.load_page(env) } else { self.finish(env) };
+            return self.read_unchecked(env);
         }
         wait::ANY_READ.then(move |env, (part, response)| {
             // Fail the whole call, because a skipped channel would look like a channel without commands.
             response.result.clone()?;
             self.reads.on_response(response.bytes());
-            let (channel, _) = self.channels.get(part as usize).ok_or_else(|| env.unexpected_result())?;
-            // Skip a channel whose member list no longer has the user. The membership row is not updated yet.
-            if !response.is_outsider() {
+            let (channel, cursor) = self.channels.get(part as usize).ok_or_else(|| env.unexpected_result())?;
+            let may_be_blocked = !self.deny_list.is_empty()
+                && !kind::is_two_party(channel.kind)
+                && response.records.iter().any(|record| blockable_sender(env, record).is_some());
+            if may_be_blocked {
+                self.unchecked.push((part as usize, cursor.position_of(self.device) + 1));
+            } else if !response.is_outsider() {
+                // An outsider is no longer on the member list, but the membership row is not updated yet.
                 self.oldest.add(channel, *response);
             }
             self.read_channels(env)
+        })
+    }
+
+    /// Reads the `unchecked` groups again, one at a time, and omits the commands of blocked senders. Then loads the
+    /// next page.
+    fn read_unchecked(mut self: Box<Self>, env: &mut CallEnv<'_>) -> StepResult {
+        let Some((index, start)) = self.unchecked.pop() else {
+            return if self.after_key.is_some() { self.load_page(env) } else { self.finish(env) };
+        };
+        env.read(self.read_job(env, index, start)).then(move |env, mut response| {
+            if response.is_outsider() {
+                return self.read_unchecked(env);
+            }
+            let uid = self.uid.clone();
+            let commands = core::mem::take(&mut response.records);
+            let deny_list = self.deny_list;
+            deny_list.filter(env, &uid, commands, move |env, commands: Vec<Record>| {
+                // A client takes an empty response for the end of its commands.
+                if commands.is_empty() && response.full && self.extra_reads_left > 0 {
+                    self.extra_reads_left -= 1;
+                    self.unchecked.push((index, response.scanned.1 + 1));
+                } else {
+                    // The last read may have found nothing, but the cursor must pass the skipped commands.
+                    let scanned = if response.scanned.1 == 0 { (start - 1, start - 1) } else { response.scanned };
+                    self.oldest.add(&self.channels[index].0, ReadResponse { records: commands, scanned, ..*response });
+                }
+                self.read_unchecked(env)
+            })
         })
     }
 

@@ -42,3 +42,5 @@ pub const REFRESHED_STAMPS: core::ops::Range<usize> = 16..512;
 pub const VERSION_LEAD_MAX_US: u64 = 86_400_000_000;
 /// Maximum number of bytes of commands in one read of one channel.
 pub const COMMAND_READ_BYTES: u32 = MIB as u32;
+/// Maximum number of times that one command sync reads on because a page has only commands of blocked senders.
+pub const BLOCKED_COMMAND_READS_MAX: usize = 32;

@@ -1,4 +1,5 @@
-//! Finds the senders whom a user has blocked. Their messages cause no notification and no mention in any channel.
+//! Finds the senders whom a user has blocked. Their messages cause no notification and no mention in any channel, and
+//! a command sync omits their commands to groups.
 
 use crate::call::step::Step;
 use crate::call::{CallEnv, StepResult};
@@ -16,7 +17,7 @@ use wukong_proto::Text;
 pub(crate) struct DenyList(Option<u64>);
 
 /// Returns the sender of `message`, unless blocks do not apply to that sender.
-pub(super) fn blockable_sender<'a>(env: &CallEnv<'_>, message: &'a Record) -> Option<&'a Text> {
+pub(crate) fn blockable_sender<'a>(env: &CallEnv<'_>, message: &'a Record) -> Option<&'a Text> {
     (!message.by_backend && !env.ctx.is_system_uid(&message.from_uid)).then_some(&message.from_uid)
 }
 
@@ -29,6 +30,11 @@ impl DenyList {
                 .filter(|list| list.count > 0)
                 .map(|list| list.generation),
         )
+    }
+
+    /// Returns whether the user has blocked no sender.
+    pub const fn is_empty(self) -> bool {
+        self.0.is_none()
     }
 
     /// Passes those of `senders` to `next` whom `uid` has blocked. This shard leads the user's slot.

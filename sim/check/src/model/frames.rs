@@ -116,6 +116,15 @@ impl Connection {
         if !self.may_see(oracle, key, stored, window) {
             return Err("a message that is hidden from its user");
         }
+        let is_blocked = |m: &Model<'_>| m.is_blocked_command(&self.uid, key, &stored.record);
+        // A subscription is not filtered, and a stored command is delivered if the deny list cannot be read.
+        let is_unfiltered = || self.subscriptions.overlaps(key, window) || oracle.faults.is_disrupted(window.0, at);
+        if stored.record.from_uid != self.uid
+            && oracle.always(window, is_blocked)
+            && !oracle.h.exempts("MODEL: unfiltered command", is_unfiltered())
+        {
+            return Err("a command of a blocked sender");
+        }
         if !oracle.is_valid_content(key, stored, &recv.payload, at) {
             return Err("a recalled or wrong payload");
         }
@@ -286,6 +295,7 @@ impl Connection {
             }
         };
         is_addressed
+            && !oracle.could(window, |m| m.is_blocked_command(&self.uid, key, record))
             && record.expire == 0
             && oracle.always(end, |m| m.get::<Log>(key).len() as u64 >= record.seq)
             && oracle.always(end, |m| !m.get::<Deleted>(key).contains(&record.seq))

@@ -8,7 +8,7 @@
 //! each channel. An *ack* (`CommandAck` call) names no seqs. It acknowledges the commands that the user's last sync
 //! returned.
 
-use super::{Logs, kick, violation};
+use super::{Logs, kick, may_be_blocked_command, violation};
 use crate::clock::SEC;
 use crate::history::scope::{Scope, ScopedFaults};
 use crate::history::{Call, ChannelIx, Event, History, Intent, UserIx, Violation};
@@ -50,9 +50,15 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                     if list.len() > *limit as usize {
                         return fail(format!("returned {} commands, but the limit is {limit}", list.len()));
                     }
+                    // The model of the request workload checks which commands a block hides.
+                    let has_blocked = |channel: ChannelIx| {
+                        let mut commands = h.intents.iter().filter(|intent| intent.channel == Some(channel));
+                        let is_blocked = |intent| may_be_blocked_command(h, intent, user, (0, at));
+                        h.exempts("INV-37: blocked sender", commands.any(is_blocked))
+                    };
                     for (channel, seqs) in &returned {
                         let name = h.show_channel(*channel);
-                        if seqs.windows(2).any(|w| w[1] != w[0] + 1) {
+                        if seqs.windows(2).any(|w| w[1] != w[0] + 1) && !has_blocked(*channel) {
                             return fail(format!("seqs of {name} are not consecutive: {seqs:?}"));
                         }
                         let acked_seq = certainly_acked.get(&(user, *channel)).copied().unwrap_or(0);
@@ -79,7 +85,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                             (None, _) if acked_max < *low && !full => Some(acked_max + 1),
                             _ => None,
                         };
-                        if let Some(seq) = first_missing {
+                        if let Some(seq) = first_missing.filter(|_| !has_blocked(*channel)) {
                             let name = h.show_channel(*channel);
                             return fail(format!(
                                 "{name} seq {seq} is missing (got {seqs:?}, stored to {low}, acked to {acked_max})"

@@ -5,7 +5,7 @@
 //! A `no_persist` message must be delivered too, unless a fault touches its channel or the connection. The
 //! `delivery_latency` oracle checks the timing.
 
-use super::{Cases, ConnLifetimes, ConnsByUser, Logs, conn_lifetimes, first_read_times, is_recipient, violation};
+use super::{Cases, ConnLifetimes, ConnsByUser, Logs, conn_lifetimes, first_read_times, must_be_pushed, violation};
 use crate::clock::SEC;
 use crate::history::scope::{Scope, ScopedFaults};
 use crate::history::{ConnIx, Event, History, Violation};
@@ -127,7 +127,7 @@ fn must_receive(
     let can_receive = expected.seq > 0 || !h.may_have_lagged(conn);
     can_receive
         && lifetimes.connected[conn as usize].is_some_and(|c| c < since)
-        && is_recipient(h, expected.intent, user, from, end).is_certain()
+        && must_be_pushed(h, expected.intent, user, from, end)
 }
 
 #[cfg(test)]

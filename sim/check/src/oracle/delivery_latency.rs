@@ -5,7 +5,7 @@
 //! The `delivery` oracle checks only that a message arrives eventually. That is not enough: if the server misses a
 //! message, a later message can trigger its delivery and hide the bug.
 
-use super::{Cases, ConnsByUser, Logs, conn_lifetimes, first_read_times, is_recipient, violation};
+use super::{Cases, ConnsByUser, Logs, conn_lifetimes, first_read_times, must_be_pushed, violation};
 use crate::clock::SEC;
 use crate::history::fault_windows::FaultWindows;
 use crate::history::scope::{Scope, ScopedFaults};
@@ -84,7 +84,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<Cases, Violation> {
             if ended_at <= at + DELIVERY_TIMEOUT || sender_conns.contains(&(conn, intent)) {
                 continue;
             }
-            let must_receive = |until| is_recipient(h, intent, h.conns[conn as usize].user, from, until).is_certain();
+            let must_receive = |until| must_be_pushed(h, intent, h.conns[conn as usize].user, from, until);
             if first_write.is_none() && !must_receive(at + DELIVERY_TIMEOUT) {
                 continue;
             }

@@ -4,7 +4,7 @@
 //! The check is skipped in runs with high latencies, reduced page sizes or low admission limits, which all slots share.
 
 use super::{
-    Cases, InterceptorCalls, Logs, ObservedSend, conn_lifetimes, is_open_at, is_recipient, observed_sends, violation,
+    Cases, InterceptorCalls, Logs, ObservedSend, conn_lifetimes, is_open_at, must_be_pushed, observed_sends, violation,
 };
 use crate::clock::SEC;
 use crate::history::fault_windows::{FaultWindows, RECOVERY_MARGIN};
@@ -139,7 +139,7 @@ fn check_stall(h: &History, stall: &NodeStall) -> Result<Cases, Violation> {
         for (conn, info) in (0..).zip(&h.conns).filter(|(conn, _)| *conn != origin && is_listening(*conn)) {
             let late = first_recv_at.get(&(conn, send.intent)).is_none_or(|at| *at > deadline);
             if late
-                && is_recipient(h, send.intent, info.user, send.from, deadline).is_certain()
+                && must_be_pushed(h, send.intent, info.user, send.from, deadline)
                 && stall.is_slot_unaffected(h, h.slot(&h.users[info.user as usize]))
             {
                 return fail(conn, "did not receive it in time");

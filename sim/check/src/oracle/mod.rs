@@ -72,6 +72,10 @@ pub use registry::{ALL, Oracle};
 use crate::history::conn_lifetimes::{ConnLifetimes, conn_lifetimes};
 use crate::history::model::Maybe;
 use crate::history::{ConnIx, Event, History, IntentIx, Subject, UserIx, Violation};
+use crate::history::{BACKEND, Intent};
+use wukong_api::ids::channel::person_key;
+use wukong_api::ids::kind;
+use wukong_api::store::lists::ListKind;
 use std::collections::BTreeMap;
 use wukong_api::api::{ApiRequest, ApiResponse};
 use wukong_api::store::Record;
@@ -228,6 +232,23 @@ fn is_recipient(h: &History, intent: IntentIx, user: UserIx, from: u64, to: u64)
         Some(c) => h.model().receives(h, c, user, from, to),
         None => Maybe::NO,
     }
+}
+
+/// Returns whether a message is a command to a group from a sender whom `user` may have blocked in `from..=to`.
+fn may_be_blocked_command(h: &History, intent: &Intent, user: UserIx, (from, to): (u64, u64)) -> bool {
+    let is_in_group = intent.channel.is_some_and(|c| !kind::is_two_party(h.channels[c as usize].key.kind));
+    let is_from_user = intent.device != BACKEND || intent.check_permissions;
+    if !intent.flags.sync_once() || !is_in_group || !is_from_user {
+        return false;
+    }
+    let lists = person_key(&h.users[user as usize]);
+    h.model().on_list(&lists, ListKind::Denied, &h.users[intent.from as usize], from, to).yes
+}
+
+/// Returns whether the message must be pushed to `user`, as far as the lists in `from..=to` decide that.
+fn must_be_pushed(h: &History, intent: IntentIx, user: UserIx, from: u64, to: u64) -> bool {
+    let message = &h.intents[intent as usize];
+    is_recipient(h, intent, user, from, to).is_certain() && !may_be_blocked_command(h, message, user, (from, to))
 }
 
 /// The connections of each user, indexed by user.

@@ -371,7 +371,9 @@ impl Rule for CommandSync {
         m.for_each(&Vec::from_iter(BTreeSet::from_iter(commands.iter().map(|(key, _)| key))), |key| {
             let view = m.read(&Actor::from_login_uid(self.uid.clone()), key, 0);
             let records = Vec::from_iter(commands.iter().filter(|(other, _)| other == *key).map(|(_, record)| record));
-            expect_messages(&records, view.messages.iter().filter(|m| m.seq >= records[0].seq).take(records.len()))
+            let messages = view.messages.iter().filter(|message| message.seq >= records[0].seq);
+            let allowed = messages.filter(|message| !m.derive(|m| m.is_blocked_command(&self.uid, key, message)));
+            expect_messages(&records, allowed.take(records.len()))
         })
     }
 }

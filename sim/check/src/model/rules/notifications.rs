@@ -14,6 +14,7 @@ use wukong_api::api::notifications::{
 };
 use wukong_api::api::{ApiRequest, Role};
 use wukong_api::ids::{ChannelKey, kind};
+use wukong_api::store::Record;
 use wukong_api::store::access::Action;
 use wukong_proto::mentions::Mentions;
 use wukong_proto::{Actor, ReasonCode, Text};
@@ -41,6 +42,16 @@ impl Model<'_> {
     fn has_blocked(&self, uid: &Text, message: &Message) -> bool {
         let sender = &message.from_uid;
         !message.by_backend && self.derive(|m| m.user(uid).denied.contains(sender) && !m.is_system_account(sender))
+    }
+
+    /// Returns whether `record` is a command to the group `key` from a sender whom `uid` has blocked.
+    pub fn is_blocked_command(&self, uid: &Text, key: &ChannelKey, record: &Record) -> bool {
+        let sender = &record.from_uid;
+        record.flags.sync_once()
+            && !kind::is_two_party(key.kind)
+            && !record.by_backend
+            && self.user(uid).denied.contains(sender)
+            && !self.is_system_account(sender)
     }
 
     /// Returns the unread messages of a user that can cause a notification.

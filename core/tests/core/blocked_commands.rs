@@ -1,0 +1,122 @@
+//! Tests that the commands of a blocked user do not reach the blocker through a shared group.
+
+use crate::receipts::{Chat, change_members, key, message, send};
+use crate::support::{Node, config};
+use wukong_core::ShardConfig;
+use wukong_core::api::{BlockUsers, ChangeList, CommandAck, CommandSync, ListChange, SendRequest};
+use wukong_core::config::AccessRules;
+use wukong_core::ids::slot_of;
+use wukong_core::store::lists::ListKind;
+use wukong_core::store::{Family, keys};
+use wukong_proto::{Flags, Frame};
+
+const GROUP: Chat<'static> = ("g", 2);
+const TEXT: &str = r#"{"type":1,"content":"99"}"#;
+const TYPING: &str = r#"{"type":99,"cmd":"typing"}"#;
+const WAVE: &str = r#"{"type":"\u00399","cmd":"wave"}"#;
+const BOB: u64 = 1;
+const CAT: u64 = 2;
+
+/// Starts a node on which users may store the command `wave`, and on which Bob has blocked Eve.
+fn node() -> Node {
+    let mut access = AccessRules::new(true);
+    access.content.as_mut().unwrap().commands.push("wave".into());
+    let mut n = Node::new(ShardConfig { access, ..config(2) });
+    change_members(&mut n, GROUP, ListChange::Add, &["ann", "bob", "cat", "eve"]);
+    block_eve(&mut n);
+    n.log_in(0, BOB, "bob");
+    n.log_in(1, CAT, "cat");
+    n
+}
+
+fn block_eve(n: &mut Node) {
+    n.request(BlockUsers { uid: "bob".into(), uids: vec!["eve".into()] });
+}
+
+fn from_user(uid: &str, flags: Flags, payload: &'static str) -> SendRequest {
+    SendRequest { flags, payload: payload.into(), check: true, ..message(uid, GROUP) }
+}
+
+/// Returns the number of new RECVs of Bob and of Cat.
+fn received(n: &mut Node) -> [usize; 2] {
+    [BOB, CAT].map(|conn| n.take_frames(conn).iter().filter(|frame| matches!(frame, Frame::Recv(_))).count())
+}
+
+fn sync(n: &mut Node, uid: &str, limit: u32) -> Vec<u64> {
+    let page = n.request(CommandSync { uid: uid.into(), limit, device: None });
+    page.commands.iter().map(|(_, record)| record.seq).collect()
+}
+
+#[test]
+fn blocker_gets_the_messages_of_a_blocked_member_but_not_the_commands() {
+    let mut n = node();
+    for (flags, payload, to_bob) in [
+        (Flags::SYNC_ONCE, TYPING, 0),
+        (Flags::RED_DOT, TYPING, 0),
+        (Flags::SYNC_ONCE, WAVE, 0),
+        (Flags::RED_DOT, WAVE, 0),
+        (Flags::RED_DOT, TEXT, 1),
+        (Flags::NO_PERSIST, TEXT, 1),
+    ] {
+        send(&mut n, from_user("eve", flags, payload));
+        assert_eq!(received(&mut n), [to_bob, 1], "{flags:?} {payload}");
+        send(&mut n, from_user("ann", flags, payload));
+        send(&mut n, SendRequest { check: false, ..from_user("eve", flags, payload) });
+        assert_eq!(received(&mut n), [2, 2], "{flags:?} {payload}");
+    }
+}
+
+#[test]
+fn change_of_the_deny_list_applies_to_the_next_command() {
+    let mut n = node();
+    let send_typing = |n: &mut Node| {
+        send(n, from_user("eve", Flags::SYNC_ONCE, TYPING));
+        received(n)
+    };
+    assert_eq!(send_typing(&mut n), [0, 1]);
+    let change = ListChange::Remove(vec!["eve".into()]);
+    n.request(ChangeList { channel: key(("bob", 1)), list: ListKind::Denied, change });
+    assert_eq!(send_typing(&mut n), [1, 1]);
+    block_eve(&mut n);
+    assert_eq!(send_typing(&mut n), [0, 1]);
+}
+
+#[test]
+fn only_the_first_command_of_a_sender_loads_deny_lists() {
+    let mut n = node();
+    let [_, text, first, second] = [TEXT, TEXT, TYPING, TYPING].map(|payload| {
+        let before = n.queries;
+        send(&mut n, from_user("eve", Flags::NO_PERSIST, payload));
+        n.queries - before
+    });
+    assert!(first > text && second == text, "{text}, {first} and {second} queries");
+}
+
+#[test]
+fn transient_command_is_dropped_while_the_deny_list_is_unreadable() {
+    let mut n = node();
+    let record = keys::record(slot_of("bob", n.config.slots), &key(("bob", 1)));
+    n.unreadable_prefix = Some((Family::Meta, record.to_vec()));
+    send(&mut n, from_user("eve", Flags::SYNC_ONCE, TYPING));
+    assert_eq!(received(&mut n), [0, 1]);
+    n.unreadable_prefix = None;
+    send(&mut n, from_user("ann", Flags::SYNC_ONCE, TYPING));
+    assert_eq!(received(&mut n), [1, 1]);
+}
+
+#[test]
+fn sync_skips_blocked_commands_without_hiding_later_ones() {
+    let mut n = node();
+    for uid in ["eve", "eve", "eve", "eve", "eve", "ann", "eve", "ann", "eve", "eve"] {
+        send(&mut n, from_user(uid, Flags::SYNC_ONCE, WAVE));
+    }
+    let mut n = n.crash_and_restart();
+    assert_eq!((sync(&mut n, "bob", 0), sync(&mut n, "cat", 3)), (vec![6, 8], vec![1, 2, 3]));
+    for expected in [&[6][..], &[8], &[]] {
+        assert_eq!(sync(&mut n, "bob", 2), expected);
+        n.request(CommandAck { uid: "bob".into(), device: None });
+    }
+    let change = ListChange::Remove(vec!["eve".into()]);
+    n.request(ChangeList { channel: key(("bob", 1)), list: ListKind::Denied, change });
+    assert!(sync(&mut n, "bob", 0).is_empty(), "the acknowledgment must cover the skipped commands");
+}
