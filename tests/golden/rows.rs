@@ -32,8 +32,8 @@ use wukong_api::tables::members::admission::{GroupAdmission, GroupUser, Invitati
 use wukong_api::tables::members::groups::GroupQuota;
 use wukong_api::tables::members::notices::Notice;
 use wukong_api::tables::members::profiles::Profile;
-use wukong_api::tables::notifications::{GroupMentions, 
-    DueNotification, NotificationBatch, NotificationState, TargetClaim, UserTargets,
+use wukong_api::tables::notifications::{
+    DueNotification, GroupMentions, NotificationBatch, NotificationState, TargetClaim, UserTargets,
 };
 use wukong_api::tables::pins::{MessagePin, PinList};
 use wukong_api::tables::reactions::{Reaction, ReactionCounts};

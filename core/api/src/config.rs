@@ -458,7 +458,15 @@ pub struct UserLimits {
 
 impl UserLimits {
     /// No rate limits and no budget.
-    pub const NONE: Self = Self { messages: 0, bytes: 0, new_chats: 0, daily_bytes: 0, counted_rows: limits::COUNTED_ROWS_MAX, burst: 1, strict: false };
+    pub const NONE: Self = Self {
+        messages: 0,
+        bytes: 0,
+        new_chats: 0,
+        daily_bytes: 0,
+        counted_rows: limits::COUNTED_ROWS_MAX,
+        burst: 1,
+        strict: false,
+    };
 
     /// The defaults for untrusted users.
     pub const STRICT: Self = Self {

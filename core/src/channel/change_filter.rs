@@ -57,7 +57,8 @@ impl ChangeFilter {
     }
 
     fn has_passed_expiry(&self, clock: AgeClock, bucket: u16) -> bool {
-        let is_outdated = |&(expiry, read_at): &(Expiry, AgeClock)| clock.may_have_passed(expiry) || !clock.follows(read_at);
+        let is_outdated =
+            |&(expiry, read_at): &(Expiry, AgeClock)| clock.may_have_passed(expiry) || !clock.follows(read_at);
         self.expiries.get(&bucket).is_some_and(is_outdated)
     }
 

@@ -55,7 +55,11 @@ pub(super) struct Lookup {
 impl Lookup {
     /// Decodes the recipient's record and the sender's entry. Returns `None`, and corrects the assumed generation, if
     /// the lookup must be repeated.
-    fn decode(&mut self, record: Option<QueryResult>, entry: Option<QueryResult>) -> Result<Option<Verdict>, CorruptRow> {
+    fn decode(
+        &mut self,
+        record: Option<QueryResult>,
+        entry: Option<QueryResult>,
+    ) -> Result<Option<Verdict>, CorruptRow> {
         let list = *QueryResult::decode_row::<ChannelRecord>(record)?.unwrap_or_default().list(ListKind::Denied);
         if list.count == 0 {
             self.sender = Text::EMPTY;
@@ -96,14 +100,20 @@ fn command_sender<'a>(ctx: &Router, delivery: &'a Delivery) -> Option<&'a Text> 
     let record = delivery.record().filter(|record| !kind::is_two_party(delivery.channel.kind) && !record.by_backend)?;
     // Reading the payload of every message would slow down ordinary pushes.
     let may_have_command_type = || {
-        record.flags.no_persist() || ctx.config.access.content.as_ref().is_some_and(|rules| rules.allows_stored_commands())
+        record.flags.no_persist()
+            || ctx.config.access.content.as_ref().is_some_and(|rules| rules.allows_stored_commands())
     };
     let is_user_command = record.flags.sync_once() || (may_have_command_type() && is_command(&record.payload));
     (is_user_command && !ctx.is_system_uid(&record.from_uid)).then_some(&record.from_uid)
 }
 
 /// Returns the online recipients of `push`, each with the slot and its epoch.
-fn online_recipients(ctx: &mut Router, users: &Users, index: &mut OnlineIndex, push: &Push) -> Vec<(Text, SlotId, Epoch)> {
+fn online_recipients(
+    ctx: &mut Router,
+    users: &Users,
+    index: &mut OnlineIndex,
+    push: &Push,
+) -> Vec<(Text, SlotId, Epoch)> {
     let mut online = Vec::new();
     for entry in &push.recipients {
         let with_slot = |uid: &Text| (uid.clone(), entry.slot, entry.epoch);
@@ -188,7 +198,8 @@ impl Blocks {
         let mut results = results.unwrap_or_default().into_iter();
         let mut repeated = Vec::new();
         for mut lookup in core::mem::take(&mut check.loading) {
-            let Some(verdict) = lookup.decode(results.next(), results.next()).unwrap_or(Some(Verdict::Unreadable)) else {
+            let Some(verdict) = lookup.decode(results.next(), results.next()).unwrap_or(Some(Verdict::Unreadable))
+            else {
                 repeated.push(lookup);
                 continue;
             };

@@ -3,8 +3,8 @@
 use crate::notifications::{GROUP, MENTION, MENTION_ALL, mentions, node, notify_after, recall, send, text};
 use crate::receipts::{change_members, key, move_cursor, row_count};
 use crate::support::Node;
-use wukong_core::api::{BlockUsers, ChangeGroup, CursorMove, GroupOp, ListChange, Role, SendRequest};
 use wukong_core::api::notifications::UnregisterTarget;
+use wukong_core::api::{BlockUsers, ChangeGroup, CursorMove, GroupOp, ListChange, Role, SendRequest};
 use wukong_core::store::keys::table;
 use wukong_proto::Actor;
 

@@ -8,8 +8,8 @@ use wukong_core::api::hooks::{HookPayload, HookResult};
 use wukong_core::api::notifications::*;
 use wukong_core::api::retention::{ReadAppliedIndex, RowSubject};
 use wukong_core::api::{
-    ApiRequest, ApiResponse, BlockUsers, ChannelLocator, CursorMove, ListChange, MessageChange, NotifyLevel, QuitDevices,
-    SendRequest, SetChannel, SetConversationSettings, SetToken, SettingsPatch, UpdateMessage,
+    ApiRequest, ApiResponse, BlockUsers, ChannelLocator, CursorMove, ListChange, MessageChange, NotifyLevel,
+    QuitDevices, SendRequest, SetChannel, SetConversationSettings, SetToken, SettingsPatch, UpdateMessage,
 };
 use wukong_core::error::{Refusal, StoreFault};
 use wukong_core::ids::{CallId, SlotId, slot_of};
@@ -145,10 +145,8 @@ fn pages_list_each_entry_once_if_batches_are_full_or_numerous() {
     let slot = slot_of("bob", n.config.slots);
     let (_, requests) = send(&mut n, text("ann", "1"));
     let ApiRequest::QueueNotifications(first) = &requests[0] else { panic!("unexpected request") };
-    let conversation = |number: usize| NewMessages {
-        channel: key((&format!("g{number}"), 2)),
-        ..first.conversations[0].clone()
-    };
+    let conversation =
+        |number: usize| NewMessages { channel: key((&format!("g{number}"), 2)), ..first.conversations[0].clone() };
     let mut queued = 0;
     for count in [300, 1, 70].into_iter().chain([1; 40]).chain([300]) {
         let conversations = (queued..queued + count).map(conversation).collect();

@@ -3,6 +3,7 @@
 use super::formats::Format;
 use super::settings::Settings;
 use anyhow::{Context, Result, bail};
+use std::time::Duration;
 use wukong_http::api::client::{ChangeWindows, ClientApiOptions, ClientFeature};
 
 pub(super) const CLIENT_FEATURE: Format<ClientFeature> = Format("FEATURE", |text| {
@@ -40,7 +41,10 @@ impl Settings {
                 features: self.client_api_features.clone(),
                 jwt_profiles: self.client_api_jwt_profiles,
                 account_deletion: self.client_api_account_deletion,
-                windows: ChangeWindows { edit: self.client_api_edit_window, recall: self.client_api_recall_window },
+                windows: ChangeWindows {
+                    edit: self.client_api_edit_window,
+                    recall: self.client_api_recall_window.unwrap_or(Duration::from_millis(u64::MAX)),
+                },
             })),
         }
     }

@@ -19,13 +19,16 @@ impl Settings {
         let rules = &config.access_rules;
         let was_strict = self.strict_access.unwrap_or(self.faces_users(has_jwt_login, config.token_auth));
         let level_2 =
-            |key, previous: bool, effect| ChangedDefault { key, level: 2, previous: previous.to_string(), effect };
+            |key, previous: &str, effect| ChangedDefault { key, level: 2, previous: previous.to_owned(), effect };
         let changed = [
-            (rules.strict && !was_strict).then(|| level_2("access.strict", false, "the server trusts its users")),
+            (rules.strict && !was_strict).then(|| level_2("access.strict", "false", "the server trusts its users")),
             (self.anonymous_visitors.is_none() && !was_strict && !rules.anonymous_visitors)
-                .then(|| level_2("access.anonymousVisitors", true, "visitors can log in without a token")),
+                .then(|| level_2("access.anonymousVisitors", "true", "visitors can log in without a token")),
             (self.allow_unauthenticated_api.is_none() && config.has_forbidden_api)
-                .then(|| level_2(UNAUTHENTICATED_API_KEY, true, "the HTTP API needs no secret")),
+                .then(|| level_2(UNAUTHENTICATED_API_KEY, "true", "the HTTP API needs no secret")),
+            self.client_api_recall_window
+                .is_none()
+                .then(|| level_2("clientApi.recallWindow", "86400000ms", "users cannot recall older messages")),
         ];
         DefaultsChoice {
             changed: changed.into_iter().flatten().collect(),
@@ -113,7 +116,21 @@ mod tests {
         ] {
             let (settings, _) = load(Some(&file), &[], &[]).unwrap();
             let choice = settings.defaults_without_data(&settings.node_config().unwrap());
-            assert_eq!(Vec::from_iter(choice.changed.iter().map(|default| default.key)).join(" "), expected, "{file}");
+            let mut keys = Vec::from_iter(choice.changed.iter().map(|default| default.key));
+            assert_eq!(keys.pop(), Some("clientApi.recallWindow"));
+            assert_eq!(keys.join(" "), expected, "{file}");
+        }
+    }
+
+    #[test]
+    fn earlier_recall_window_is_kept_with_its_stored_text() {
+        let (settings, _) = load(Some(""), &[], &[]).unwrap();
+        let previous = settings.defaults_without_data(&settings.node_config().unwrap()).changed.remove(0).previous;
+        for file in ["clientApi.recallWindow: 24h".to_owned(), format!("clientApi.recallWindow: {previous}")] {
+            let (settings, _) = load(Some(&file), &[], &[]).unwrap();
+            let config = settings.node_config().unwrap();
+            assert_eq!(config.shared_settings["clientApi.recallWindow"], previous);
+            assert!(settings.defaults_without_data(&config).changed.is_empty());
         }
     }
 }

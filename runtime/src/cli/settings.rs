@@ -166,7 +166,7 @@ settings! {
         /// Time after sending for which users may edit their messages through the client API.
         client_api_edit_window: Duration = "clientApi.editWindow", TIME, default("24h");
         /// Time after sending for which users may recall their messages through the client API.
-        client_api_recall_window: Duration = "clientApi.recallWindow", TIME, default("24h");
+        client_api_recall_window: Option<Duration> = "clientApi.recallWindow", TIME, example("24h"), unset("no limit");
         /// Reactions that users may set through the client API. Interceptors do not see reactions.
         client_api_reactions: Vec<String> = "clientApi.reactions", text("EMOJI"), example("+1,heart"),
             unset("users cannot react");

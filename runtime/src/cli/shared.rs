@@ -25,6 +25,7 @@ impl Settings {
         has_jwt_login: bool,
         access: &AccessRules,
     ) -> SharedSettings {
+        let recall_window = self.client_api_recall_window.map(|window| format!("{}ms", window.as_millis()));
         let values = [
             ("tokenAuthOn", token_auth.to_string()),
             ("managerUID", self.manager_uid.clone()),
@@ -32,7 +33,7 @@ impl Settings {
             ("loginJwt.uidClaim", self.login_jwt_uid_claim.clone()),
             ("loginJwt.closeOnExpiry", self.login_jwt_close_on_expiry.to_string()),
             ("clientApi.editWindow", format!("{}ms", self.client_api_edit_window.as_millis())),
-            ("clientApi.recallWindow", format!("{}ms", self.client_api_recall_window.as_millis())),
+            ("clientApi.recallWindow", recall_window.unwrap_or_else(|| "no limit".to_owned())),
             ("clientApi.reactions", format_set(&self.client_api_reactions)),
             ("clientApi.features", format_set(self.client_api_features.iter().map(|feature| feature.name()))),
             ("clientApi.jwtProfiles", self.client_api_jwt_profiles.to_string()),

@@ -122,14 +122,14 @@ fn late_joiner_gets_no_earlier_message_on_any_route() {
 }
 
 #[test]
-fn late_joiner_cannot_find_or_change_earlier_message_by_id() {
+fn late_joiner_can_only_recall_an_earlier_own_message_by_id() {
     let server = Server::start(options());
     let team = create_team(&server, "joined");
     let message = team.send("bob", SECRET, json!({"check": true}));
     team.change_list("subscriber_remove", "bob");
     team.change_list("subscriber_add", "bob");
-    for path in ["/message/update", "/message/recall"] {
-        assert_eq!(team.outcome("bob", path, edit(&message, 0, "changed")), "404 message_not_found", "{path}");
+    for (path, expected) in [("/message/update", "404 message_not_found"), ("/message/recall", "200")] {
+        assert_eq!(team.outcome("bob", path, edit(&message, 0, "changed")), expected, "{path}");
     }
     team.post("/message/delete", json!({"login_uid": "bob", "to_seq": 1}));
     let find = |uid| seqs(&team.post("/messages", json!({"login_uid": uid, "message_ids": [message["message_id"]]})));

@@ -52,14 +52,12 @@ fn user_can_recall_but_not_edit_message_that_backend_sent_in_their_name() {
 }
 
 #[test]
-fn only_backend_itself_can_remove_messages_of_disbanded_group() {
+fn only_backend_itself_and_author_can_remove_messages_of_disbanded_group() {
     let server = Server::start(options());
     let team = create_team(&server);
     let message = team.send("ann", "agreed", json!({"check": true}));
     team.post("/channel/delete", json!({}));
-    for path in [UPDATE, RECALL] {
-        assert_eq!(team.outcome("ann", path, edit(&message, 0, "changed")), "403 send_not_allowed", "{path}");
-    }
+    assert_eq!(team.outcome("ann", UPDATE, edit(&message, 0, "changed")), "403 send_not_allowed");
     for (path, login_uid, fields) in [
         (UPDATE, "", edit(&message, 0, "changed")),
         (UPDATE, "ann", edit(&message, 0, "changed")),
@@ -72,6 +70,7 @@ fn only_backend_itself_can_remove_messages_of_disbanded_group() {
         assert!([400, 403].contains(&response.status), "{path} for {login_uid:?}: {response:?}");
     }
     assert_eq!(team.call("bob", "/channel/messagesync", json!({})).json()["messages"][0]["payload"], payload("agreed"));
+    assert_eq!(team.outcome("ann", RECALL, message.clone()), "200");
     team.post(RECALL, message);
     assert_eq!(team.post("/message/delete", json!({"message_seqs": [1]}))["messages"], 1);
 }

@@ -15,6 +15,7 @@ mod notifications;
 mod pins;
 mod reports;
 mod rust_client;
+mod sender_costs;
 mod sessions;
 
 use base64::Engine;

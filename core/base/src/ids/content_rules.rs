@@ -99,7 +99,8 @@ mod tests {
             (r#"{"type":99,"cmd":"other","cmd":"typing"}"#, [false; 2]),
             ("{type:1}", [false; 2]),
         ] {
-            let allows = |id: &str| rules.classify("ann", &ChannelKey { id: id.into(), kind: 2 }, payload.as_bytes()).is_some();
+            let allows =
+                |id: &str| rules.classify("ann", &ChannelKey { id: id.into(), kind: 2 }, payload.as_bytes()).is_some();
             assert_eq!(["g", "g____cmd"].map(allows), expected, "{payload}");
         }
     }

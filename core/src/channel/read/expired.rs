@@ -3,8 +3,8 @@
 //! Such messages stay in the log until the next retention pass. Without this cache, their sender would make every
 //! conversation list of every member read all of them again.
 
-use crate::channel::log::SeqRange;
 use crate::channel::limits;
+use crate::channel::log::SeqRange;
 use crate::clock::{AgeClock, Expiry};
 use crate::ids::ChannelKey;
 use crate::map::BTreeMap;

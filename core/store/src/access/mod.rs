@@ -32,7 +32,7 @@ pub enum Action {
     ReadReceipts,
     /// Replacing the content of a message. The caller checks who has sent the message.
     Edit,
-    /// Recalling a message. The caller checks who has sent the message.
+    /// Removing one's own reaction. Recalling one's own message needs no permission.
     Recall,
     /// Having the backend delete or change any message on the actor's behalf.
     Moderate,

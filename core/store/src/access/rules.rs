@@ -220,7 +220,7 @@ impl UserRules<'_> {
         self.reach_counterpart().map(|()| floor)
     }
 
-    /// A muted user may still recall a message. A blocked user may not, because the recall would reach the counterpart.
+    /// A muted user may still remove a reaction. A blocked user may not, because that would reach the counterpart.
     pub fn recall(&self) -> Result<u64> {
         let floor = self.read()?;
         self.input.require_active()?;

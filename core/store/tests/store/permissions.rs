@@ -17,7 +17,7 @@ const ACTIONS: [(&str, Action); 9] = [
     ("Mark read", Action::KeepConversation),
     ("Receipts", Action::ReadReceipts),
     ("Edit", Action::Edit),
-    ("Recall", Action::Recall),
+    ("Unreact", Action::Recall),
     ("Moderate", Action::Moderate),
 ];
 

@@ -4,6 +4,7 @@ mod delivery;
 mod feed;
 mod files;
 mod moderation;
+mod own_recalls;
 mod reactions;
 mod redaction;
 mod streams;

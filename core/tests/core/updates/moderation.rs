@@ -49,7 +49,7 @@ fn user_changes_only_own_messages_within_window() {
 }
 
 #[test]
-fn user_who_may_not_send_may_not_edit_but_may_recall_unless_blocked() {
+fn user_who_may_not_send_may_not_edit_but_may_recall() {
     let user = |uid: &str| ChannelKey { id: uid.into(), kind: 1 };
     let flags =
         |ban| SetChannel { channel: user("alice"), flags: ChannelFlags { ban, send_ban: !ban, ..Default::default() } };
@@ -66,11 +66,7 @@ fn user_who_may_not_send_may_not_edit_but_may_recall_unless_blocked() {
         assert_eq!(n.call(restriction), ApiResponse::Done);
         assert_eq!(n.call(by_user(edit(id, 1, "b"))), ApiResponse::Refused(Refusal::Reason(reason)));
         assert_eq!(n.request(edit(id, 1, "by the backend")).revision.version, 2);
-        if reason == ReasonCode::IN_BLACKLIST {
-            assert_eq!(n.call(by_user(recall(id))), ApiResponse::Refused(Refusal::Reason(reason)));
-        } else {
-            assert!(n.request(by_user(recall(id))).revision.is_recalled);
-        }
+        assert!(n.request(by_user(recall(id))).revision.is_recalled);
     }
 }
 

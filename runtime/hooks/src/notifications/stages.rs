@@ -67,7 +67,8 @@ impl Notifier {
 
     async fn queue_recipients(&self, recipients: Recipients) -> Result<(), Refusal> {
         let requests = recipients.into_requests(SLOTS, self.delay_ms());
-        let results = concurrent::map(requests, SLOTS.into(), |request| self.core.request_as::<()>(request, TIMEOUT)).await;
+        let results =
+            concurrent::map(requests, SLOTS.into(), |request| self.core.request_as::<()>(request, TIMEOUT)).await;
         results.into_iter().collect()
     }
 

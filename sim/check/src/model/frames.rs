@@ -15,9 +15,9 @@ use crate::history::requests::{RequestCall, StoredMessage};
 use crate::history::{ConnIx, Violation};
 use std::collections::{BTreeMap, VecDeque};
 use wukong_api::api::{ApiRequest, ChangeList, ListChange};
-use wukong_api::ids::ChannelKey;
 use wukong_api::ids::access::resolve;
 use wukong_api::ids::channel::base_key;
+use wukong_api::ids::{ChannelKey, kind};
 use wukong_api::store::access::Action;
 use wukong_api::store::updates::{DELETED_VERSION, RECALLED_PAYLOAD};
 use wukong_proto::hints::{Hint, HintTopic};
@@ -199,6 +199,22 @@ impl Connection {
         if is_visible { Ok(()) } else { Err("an event of a hidden or recalled message") }
     }
 
+    /// Returns whether only its author has tried to recall `stored`, while this user's block applied to the channel.
+    fn is_blocked_recall(&self, oracle: &Oracle<'_>, key: &ChannelKey, stored: &StoredMessage, at: u64) -> bool {
+        let author = &stored.record.from_uid;
+        let mut recalls = oracle.h.requests.calls.iter().filter_map(|call| match &call.request {
+            ApiRequest::UpdateMessage(update) if update.message_id == stored.record.message_id => Some((call, update)),
+            _ => None,
+        });
+        let is_blocked = |m: &Model<'_>| m.user(&self.uid).denied.contains(author) && !m.is_system_account(author);
+        *author != self.uid
+            && kind::counterpart(key, author) == Some(self.uid.as_str())
+            && recalls.all(|(call, update)| {
+                let is_by_author = update.author_rule.is_some() && update.locator.actor.is_user(author);
+                call.started >= at || (is_by_author && oracle.always((call.started, at), is_blocked))
+            })
+    }
+
     fn is_justified(&self, oracle: &Oracle<'_>, key: &ChannelKey, hint: &Hint, at: u64) -> bool {
         let uid = &self.uid;
         let window = (oracle.faults.completed_before(at, HINT_DELAY_MAX), at);
@@ -215,7 +231,11 @@ impl Connection {
                         .get(&seq)
                         .is_some_and(|u| u.version() >= version && (u.is_recalled || !recalled))
                 };
-                is_visible() && oracle.could(window, has_version)
+                let is_own = copies.into_iter().flatten().any(|stored| stored.record.from_uid == *uid);
+                let is_secret = || copies.into_iter().flatten().any(|s| self.is_blocked_recall(oracle, key, s, at));
+                (is_visible() || (is_own && recalled))
+                    && oracle.could(window, has_version)
+                    && !(recalled && is_secret())
             }
             Hint::ReactionsChanged { .. } | Hint::PinsChanged { .. } | Hint::StreamEnded { .. } => is_visible(),
             Hint::MessageRead { .. } => {

@@ -71,14 +71,14 @@ pub use registry::{ALL, Oracle};
 
 use crate::history::conn_lifetimes::{ConnLifetimes, conn_lifetimes};
 use crate::history::model::Maybe;
-use crate::history::{ConnIx, Event, History, IntentIx, Subject, UserIx, Violation};
 use crate::history::{BACKEND, Intent};
-use wukong_api::ids::channel::person_key;
-use wukong_api::ids::kind;
-use wukong_api::store::lists::ListKind;
+use crate::history::{ConnIx, Event, History, IntentIx, Subject, UserIx, Violation};
 use std::collections::BTreeMap;
 use wukong_api::api::{ApiRequest, ApiResponse};
+use wukong_api::ids::channel::person_key;
+use wukong_api::ids::kind;
 use wukong_api::store::Record;
+use wukong_api::store::lists::ListKind;
 use wukong_proto::ReasonCode;
 
 /// The records that each channel's log holds on disk at the end of a run, indexed by channel.

@@ -12,8 +12,8 @@ use wukong_core::Input;
 use wukong_core::api::hooks::{HookCall, HookItem, HookPayload, HookResult};
 use wukong_core::api::notifications::{
     ChannelMessages, CountBadges, DueNotification, FinishNotification, FinishNotifications, ListDueNotifications,
-    NotificationAttempt, NotifiedMembers, PrepareNotification, PrepareNotifications, PreparedNotification,
-    Recipients, feed_config,
+    NotificationAttempt, NotifiedMembers, PrepareNotification, PrepareNotifications, PreparedNotification, Recipients,
+    feed_config,
 };
 use wukong_core::api::{ApiRequest, ApiResponse};
 use wukong_core::config::{ChannelTypes, FeedConfig, HookConfig, Interceptor};

@@ -51,8 +51,9 @@ pub enum MessageChange {
     Recall,
 }
 
-/// Restricts a change to the sender of the message. A member with a higher role may also recall it, at any time. An
-/// edit must also pass the bans, the channel's policy and the interceptors, like a SEND. If these reject it, the
+/// Restricts a change to the sender of the message. The sender may recall it even without access to the channel. A
+/// member with a higher role may also recall it, at any time. An edit
+/// must also pass the bans, the channel's policy and the interceptors, like a SEND. If these reject it, the
 /// request fails with `Refusal::Reason`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuthorRule {

@@ -3,7 +3,7 @@
 //! The feed lists only seqs. The call reads the listed messages like any other read, so the user gets their current
 //! content, and none that is hidden from the user. A change after the load of the feed has a later position.
 
-use super::{check_access, find, send_hint};
+use super::{HintScope, check_access, find, send_hint};
 use crate::api::{ReadUpdates, UpdatePage};
 use crate::call::{CallEnv, Execute, StepResult, live_generation, respond};
 use crate::chat::messages::limits;
@@ -169,6 +169,9 @@ impl DeletionReport {
 
     /// Notifies the online devices after the command was applied.
     pub fn send_hints(&self, env: &mut CallEnv<'_>, channel: &ChannelKey) {
-        self.newest.iter().rev().for_each(|record| send_hint(env, channel, record, DELETED_VERSION, false));
+        self.newest
+            .iter()
+            .rev()
+            .for_each(|record| send_hint(env, channel, record, (DELETED_VERSION, false), HintScope::Viewers));
     }
 }

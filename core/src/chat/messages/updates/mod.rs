@@ -11,7 +11,9 @@ pub(crate) use feed::DeletionReport;
 
 use crate::api::hooks::SendCheck;
 use crate::api::{AuthorRule, MessageChange, UpdateMessage, UpdatedMessage};
-use crate::call::{CallEnv, Execute, StepResult, live_generation, respond};
+use crate::call::authorize::require_lookup_ok;
+use crate::call::step::Step;
+use crate::call::{CallEnv, Execute, StepResult, live_generation, respond, wait};
 use crate::channel::hint_channel;
 use crate::chat::files::record_links;
 use crate::error::{ErrorCode, Refusal};
@@ -41,9 +43,27 @@ pub(crate) fn check_access(response: &ReadResponse) -> Result<(), Refusal> {
     if response.is_outsider() { Err(ErrorCode::ChannelNotAccessible.into()) } else { Ok(()) }
 }
 
-/// Tells the online devices that may see `record` that the message now has this version.
-fn send_hint(env: &mut CallEnv<'_>, channel: &ChannelKey, record: &Record, version: u64, recalled: bool) {
-    let viewers: Vec<Text> = record.viewers().map(Text::from).collect();
+/// The users whose devices are told of a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum HintScope {
+    /// All users who may see the message.
+    Viewers,
+    /// Only the sender of the message.
+    Author,
+}
+
+/// Tells the online devices in `scope` that the message `record` now has this version, and whether it is recalled.
+fn send_hint(
+    env: &mut CallEnv<'_>,
+    channel: &ChannelKey,
+    record: &Record,
+    (version, recalled): (u64, bool),
+    scope: HintScope,
+) {
+    let viewers = match scope {
+        HintScope::Viewers => record.viewers().map(Text::from).collect(),
+        HintScope::Author => vec![record.from_uid.clone()],
+    };
     let hint = Hint::MessageUpdated { message_id: record.message_id, message_seq: record.seq, version, recalled };
     hint_channel(env.ctx, channel, &viewers, &hint);
 }
@@ -66,24 +86,59 @@ impl Execute for UpdateMessage {
             let action = if self.author_rule.is_some() { Action::Read } else { Action::Moderate };
             let job = env.job_for(action, 0, channel.clone(), &self.locator.actor, kind);
             env.read(job).then(move |env, mut read| {
-                check_access(&read)?;
-                let record = read.records.pop().ok_or(ErrorCode::MessageNotFound)?;
-                let row = table::message_update::get(slot, generation, record.seq);
-                let is_moderation = self.author_rule.is_some() && !self.locator.actor.is_user(&record.from_uid);
-                let group = Vec::from_iter(is_moderation.then(|| table::record::get(slot, &channel)));
-                env.load((row, group)).while_leading(slot).then(move |env, (row, mut group)| {
-                    if is_moderation && !may_moderate(env, &self, group.pop().flatten(), &record) {
-                        return Err(ErrorCode::EditNotAllowed.into());
+                let log = (channel, generation);
+                let found =
+                    check_access(&read).and_then(|()| Ok(read.records.pop().ok_or(ErrorCode::MessageNotFound)?));
+                match found {
+                    Ok(record) => start_update(env, self, log, record, true),
+                    Err(refusal) if self.author_rule.is_some() && self.change == MessageChange::Recall => {
+                        recall_hidden(env, self, log, refusal)
                     }
-                    let edit = check_message(&self, &channel, &record)?;
-                    let Self { author_rule, locator, .. } = self;
-                    let requester = locator.actor;
-                    UpdateCall { author_rule, requester, is_moderation, channel, slot, generation, record, edit }
-                        .check(env, row)
-                })
+                    Err(refusal) => Err(refusal),
+                }
             })
         })
     }
+}
+
+/// Recalls the user's own message although the user can no longer read it. Any other message fails with `refusal`, like
+/// one that does not exist. `log` has the channel and the generation of its log.
+fn recall_hidden(
+    env: &mut CallEnv<'_>,
+    request: UpdateMessage,
+    log: (ChannelKey, u64),
+    refusal: Refusal,
+) -> StepResult {
+    let from_uid = request.locator.actor.login_uid().clone();
+    let kind = ReadKind::Find { seqs: Vec::new(), ids: vec![request.message_id], client_msg_nos: Vec::new(), from_uid };
+    env.read(env.read_job(0, log.0.clone(), &Actor::Backend, kind))
+        .then(move |env, mut read| start_update(env, request, log, read.records.pop().ok_or(refusal)?, false))
+}
+
+/// Continues `request` with its message. `is_readable` is `false` if the requester may only recall it.
+fn start_update(
+    env: &mut CallEnv<'_>,
+    request: UpdateMessage,
+    (channel, generation): (ChannelKey, u64),
+    record: Record,
+    is_readable: bool,
+) -> StepResult {
+    let slot = env.slot_of(&channel.id);
+    let row = table::message_update::get(slot, generation, record.seq);
+    let is_moderation = request.author_rule.is_some() && !request.locator.actor.is_user(&record.from_uid);
+    let group = Vec::from_iter(is_moderation.then(|| table::record::get(slot, &channel)));
+    env.load((row, group)).while_leading(slot).then(move |env, (row, mut group)| {
+        if is_moderation && !may_moderate(env, &request, group.pop().flatten(), &record) {
+            return Err(ErrorCode::EditNotAllowed.into());
+        }
+        let edit = check_message(&request, &channel, &record)?;
+        let UpdateMessage { author_rule, locator, .. } = request;
+        // A former member could otherwise send hints to the group by repeating the request.
+        let hint = if !is_readable && record.is_recalled() { HintScope::Author } else { HintScope::Viewers };
+        let requester = locator.actor;
+        UpdateCall { author_rule, requester, is_moderation, hint, channel, slot, generation, record, edit }
+            .check(env, row)
+    })
 }
 
 /// Returns whether `request` recalls `message` in the name of a user whose role in `group` is above that of its sender.
@@ -126,6 +181,7 @@ struct UpdateCall {
     requester: Actor,
     /// Whether an owner or an admin recalls the message of another user.
     is_moderation: bool,
+    hint: HintScope,
     channel: ChannelKey,
     slot: SlotId,
     /// The generation of the log.
@@ -150,7 +206,7 @@ impl UpdateCall {
         }
         let row = row.unwrap_or_default();
         if let Some(revision) = row.check(self.edit.as_ref().map(|(edit, _)| edit))? {
-            return self.finish(env, revision);
+            return self.limit_hint(env, move |env, call: Self| call.finish(env, revision));
         }
         let Some(rule) = self.author_rule.filter(|_| !self.is_moderation) else { return self.authorize(env, false) };
         // A concurrent edit by the backend makes the command fail with a version conflict.
@@ -164,12 +220,33 @@ impl UpdateCall {
         if env.ctx.steady_ms().saturating_sub(self.record.steady_ms()) >= rule.window_ms {
             return Err(ErrorCode::EditWindowExpired.into());
         }
-        if self.edit.is_some() { self.charge_edit(env, bytes) } else { self.authorize(env, false) }
+        if self.edit.is_some() {
+            return self.charge_edit(env, bytes);
+        }
+        // An author needs no permission to take a message back.
+        self.limit_hint(env, |env, call: Self| call.propose(env))
+    }
+
+    /// Limits the hint to the author if the channel's counterpart has blocked the author. Passes the call to `next`.
+    fn limit_hint(mut self, env: &mut CallEnv<'_>, next: impl Step<Self>) -> StepResult {
+        let author = &self.record.from_uid;
+        let is_own = self.actor(env).is_user(author);
+        let Some(counterpart) = kind::counterpart(&self.channel, author).filter(|_| is_own) else {
+            return next(env, self);
+        };
+        env.check_contact(counterpart, author, false);
+        wait::CONTACT.then(move |env, (_, found)| {
+            require_lookup_ok(&found)?;
+            if found.denied {
+                self.hint = HintScope::Author;
+            }
+            next(env, self)
+        })
     }
 
     /// Checks the permission for the change. `is_intercepted` is `true` if the interceptors have allowed the payload.
     fn authorize(self, env: &mut CallEnv<'_>, is_intercepted: bool) -> StepResult {
-        // A moderator who is muted or has a send ban may not use the role.
+        // A moderator who is muted or has a send ban may not use the role. Only the backend's recall needs less.
         let action = if self.edit.is_some() || self.is_moderation { Action::Edit } else { Action::Recall };
         let actor = self.actor(env);
         let job = env.job_for(action, 0, self.channel.clone(), &actor, ReadKind::END);
@@ -250,7 +327,7 @@ impl UpdateCall {
 
     /// Completes a committed update. A retry repeats this step, because the first attempt may have ended before it.
     fn finish(&self, env: &mut CallEnv<'_>, revision: Revision) -> StepResult {
-        send_hint(env, &self.channel, &self.record, revision.version, revision.is_recalled);
+        send_hint(env, &self.channel, &self.record, (revision.version, revision.is_recalled), self.hint);
         let response = UpdatedMessage { seq: self.record.seq, revision };
         // Push queues and queues of RECV retries may hold the old content. The wait also fences former leaders.
         let must_invalidate = revision.is_recalled;

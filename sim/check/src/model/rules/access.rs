@@ -196,7 +196,7 @@ impl Rules<'_> {
         self.reach_counterpart().map(|()| floor)
     }
 
-    /// A muted user may recall a message, and a blocked one may not.
+    /// A muted user may remove a reaction, and a blocked one may not.
     fn recall(&self) -> Access {
         let floor = self.read()?;
         self.require_active()?;

@@ -181,8 +181,8 @@ impl Rule for ReadGroupMentions {
         reply.get()?.iter().try_for_each(|(key, seq)| {
             let is_requested = self.channels.iter().any(|(other, read_to)| other == key && seq > read_to);
             let mut copies = m.h.requests.stored.get(key).and_then(|log| log.get(seq)).into_iter().flatten();
-            let is_for_all = copies
-                .any(|stored| stored.record.audience().is_empty() && Mentions::parse(&stored.record.payload).all);
+            let is_for_all =
+                copies.any(|stored| stored.record.audience().is_empty() && Mentions::parse(&stored.record.payload).all);
             ensure(is_requested && is_for_all, format_args!("no mention of all at seq {seq} of {}", key.id))
         })
     }

@@ -52,8 +52,15 @@ impl Rule for UpdateMessage {
         }
         let access =
             m.authorize(&locator.actor, &key, if author_rule.is_some() { Action::Read } else { Action::Moderate });
-        let view = m.view(&locator.actor, &key, access, 0).require_access()?;
-        let message = view.by_id(self.message_id).ok_or(ErrorCode::MessageNotFound)?;
+        let view = m.view(&locator.actor, &key, access, 0);
+        let mut message = view.by_id(self.message_id).filter(|_| view.has_access).cloned();
+        // An author may recall a message without access to it.
+        if message.is_none() && author_rule.is_some() && edit.is_none() {
+            let all = m.view(&Actor::Backend, &key, Ok(0), 0);
+            message = all.by_id(self.message_id).filter(|message| locator.actor.is_user(&message.from_uid)).cloned();
+        }
+        let missing = if view.has_access { ErrorCode::MessageNotFound } else { ErrorCode::ChannelNotAccessible };
+        let message = &message.ok_or(missing)?;
         let is_moderation = author_rule.is_some() && !locator.actor.is_user(&message.from_uid);
         let outranks_sender = |m: &Model<'_>| {
             let group = m.get::<Channel>(&key);
@@ -80,7 +87,9 @@ impl Rule for UpdateMessage {
             require(rule.window_ms > 0 && !m.has_passed(window_end), ErrorCode::EditWindowExpired)?;
         }
         let actor = if author_rule.is_some() { &locator.actor } else { &Actor::Backend };
-        m.authorize_author(actor, &key, if edit.is_some() || is_moderation { Action::Edit } else { Action::Recall })?;
+        if edit.is_some() || is_moderation {
+            m.authorize_author(actor, &key, Action::Edit)?;
+        }
         let is_intercepted = m.h.requests.intercepted_types.contains(&key.kind) && author_rule.is_some();
         let is_rejected = is_intercepted && edit.as_ref().is_some_and(|(_, payload)| is_spam(payload));
         require(!is_rejected || m.is_system_account(actor.login_uid()), SPAM_REASON)?;
