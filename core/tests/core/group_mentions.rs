@@ -22,6 +22,7 @@ fn announce(n: &mut Node) -> i64 {
 }
 
 #[test]
+#[expect(clippy::disallowed_macros, reason = "the test reports its measurement")]
 fn mention_of_all_in_a_group_of_5000_writes_at_most_twice_the_bytes_of_a_plain_message() {
     let mut n = node_with_owner();
     let others = Vec::from_iter((3..5_000).map(|number| format!("u{number}")));

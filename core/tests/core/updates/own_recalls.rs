@@ -7,6 +7,8 @@ use wukong_core::api::{AuthorRule, BlockUsers, ChangeList, Disband, ListChange, 
 use wukong_core::ids::access_rules::HistoryVisibility;
 use wukong_core::store::lists::{ChannelFlags, ListKind};
 
+type Change<'a> = &'a dyn Fn(&mut Node);
+
 const GROUP: Chat<'static> = ("g", 2);
 
 fn recall_as(uid: &str, (id, kind): Chat<'_>, message_id: i64) -> UpdateMessage {
@@ -43,7 +45,7 @@ fn author_recalls_without_access_and_learns_nothing_about_other_messages() {
         change_members(n, GROUP, ListChange::Add, &["alice"]);
     };
     let flags = ChannelFlags { ban: true, ..ChannelFlags::default() };
-    let changes: [(&dyn Fn(&mut Node), _); 5] = [
+    let changes: [(Change<'_>, _); 5] = [
         (&remove_alice, ErrorCode::ChannelNotAccessible),
         (&ban_alice, ErrorCode::ChannelNotAccessible),
         (&rejoin, ErrorCode::MessageNotFound),
