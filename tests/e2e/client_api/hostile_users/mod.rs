@@ -1,6 +1,8 @@
 //! A benchmark of the effect of ten hostile users on other users (docs/reference/benchmarks.md). It fails if a request
 //! of another user fails. The latencies depend on the host, so they are only printed.
 
+mod groups;
+
 use super::{backend, client_addr, first_edit, payload};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -17,12 +19,14 @@ use wukong_tests::support::{Options, Server, jwt, run_in_parallel};
 const ORDINARY_USERS: usize = 40;
 const HOSTILE_USERS: usize = 10;
 const ROUNDS: usize = 3;
+/// The number of users whom the directory knows, but who never log in.
+const OFFLINE_USERS: usize = 600;
 /// The number of open rooms. It exceeds the number of subscriptions that one user may have on a shard.
 const ROOMS: usize = 600;
 /// The time between two requests of an ordinary user.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(100);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-const KINDS: [&str; 5] = ["send", "deliver", "subscribe", "sync", "history"];
+const KINDS: [&str; 8] = ["send", "deliver", "subscribe", "sync", "history", "mentions", "invitations", "directory"];
 const LARGE_TEXT_BYTES: usize = UserLimits::STRICT.bytes as usize - 100;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -123,6 +127,9 @@ async fn ordinary_request(kind: &str, user: usize, conns: &mut [Connection; 2], 
             conn.subscribe("", &room(user)).map(|()| 2)?
         }
         "sync" => api.post("/conversation/sync", &json!({"msg_count": 1, "page": 1})).await.map(|_| 0)?,
+        "mentions" => api.post("/conversations/mentions", &json!({})).await.map(|_| 0)?,
+        "invitations" => api.post("/group/invitations", &json!({})).await.map(|_| 0)?,
+        "directory" => api.post("/directory/search", &json!({"query": peer})).await.map(|_| 0)?,
         _ => {
             let body = json!({"channel_id": peer, "channel_type": 1, "limit": 10});
             api.post("/channel/messagesync", &body).await.map(|_| 0)?
@@ -157,20 +164,27 @@ async fn run_ordinary_user(bench: Arc<Bench>, user: usize) {
     }
 }
 
-/// Sends one kind of frame, which depends on `device`, as fast as the server responds.
-async fn flood_connection(bench: Arc<Bench>, uid: String, device: usize) -> anyhow::Result<()> {
+/// Sends one kind of frame, which depends on `device`, as fast as the server responds. The user owns the group
+/// `group`, which has ordinary users as members.
+async fn flood_connection(bench: Arc<Bench>, uid: String, group: String, device: usize) -> anyhow::Result<()> {
     // All frames share one rate limit. The SUBs start first, so that they get the burst allowance.
     let is_subscriber = device < ROOMS / 100;
     sleep(Duration::from_millis(if is_subscriber { 0 } else { 1_000 + 20 * device as u64 })).await;
     let mut conn = bench.log_in(&uid, device).await?;
-    let text = text_payload(&"x".repeat(if device == 10 { LARGE_TEXT_BYTES } else { 100 }));
+    let text = match device {
+        7 => groups::mention(&json!({"all": 1})),
+        8 => groups::mention(&json!({"uids": groups::ordinary_uids()})),
+        _ => text_payload(&"x".repeat(if device == 10 { LARGE_TEXT_BYTES } else { 100 })).to_vec(),
+    };
     for n in 0..usize::MAX {
         let mut send = |kind, to: &str, channel_type| conn.send(to, channel_type, &new_msg_no(), &text).map(|_| kind);
         let kind = match device {
             _ if is_subscriber => conn.subscribe("", &room(100 * device + n)).map(|()| "subscription")?,
             10 if bench.has_large_fan_out => send("large message", "team", 2)?,
             10 => send("large message", "offline", 1)?,
-            11 | 12 => send("new chat", &format!("offline{device}-{n}"), 1)?,
+            11 | 12 => send("new chat", &format!("offline{}", (2 * n + device) % OFFLINE_USERS), 1)?,
+            7 => send("mention of all", &group, 2)?,
+            8 => send("mention of ordinary users", &group, 2)?,
             9 => send("message that notifies the hostile users", "team", 2)?,
             15 => send("message to an ordinary user", &format!("user{}", n % ORDINARY_USERS), 1)?,
             13 | 14 => {
@@ -223,25 +237,6 @@ async fn prepare_edit(bench: &Bench, uid: &str) -> Value {
     edit
 }
 
-/// Creates, changes and reads groups, profiles and the deny list, with the longest lists that a request may have.
-async fn flood_groups(bench: Arc<Bench>, api: Api) -> anyhow::Result<()> {
-    loop {
-        let id = new_msg_no();
-        let uids = Vec::from_iter((0..100).map(|n| format!("{id}-{n}")));
-        let channels = Vec::from_iter(uids.iter().map(|uid| json!({"channel_id": uid, "channel_type": 1})));
-        let mut body = json!({"request_id": id, "uids": uids, "channels": channels, "member_uid": uids[0], "role": 2});
-        for (path, ..) in super::groups::ROUTES {
-            let response = api.post(path, &body).await;
-            bench.count_hostile("profiles, groups and blocking", response.is_ok());
-            if let ("/group/create", Ok(group)) = (path, response) {
-                body["channel_id"] = serde_json::from_slice::<Value>(&group)?["channel_id"].take();
-                body["channel_type"] = json!(2);
-            }
-            sleep(Duration::from_millis(100)).await;
-        }
-    }
-}
-
 /// Registers new devices, whose notifications fail and are retried.
 async fn flood_notifications(bench: Arc<Bench>, api: Api) -> anyhow::Result<()> {
     loop {
@@ -262,8 +257,10 @@ async fn run_round(bench: &Arc<Bench>, round: usize) {
     bench.run_phase(Phase::Baseline, 12).await;
     bench.run_phase(Phase::Burst, 0).await;
     let mut tasks = JoinSet::new();
-    for uid in (0..HOSTILE_USERS).map(|n| format!("eve{round}-{n}")) {
+    for number in 0..HOSTILE_USERS {
+        let uid = format!("eve{round}-{number}");
         let (api, edit) = (bench.api(&uid), prepare_edit(bench, &uid).await);
+        let group = groups::create_with_victims(bench, &api, number).await;
         let upload = json!({"channel_id": "offline", "channel_type": 1, "size": 1});
         let file: Value = serde_json::from_slice(&api.post("/file/upload", &upload).await.unwrap()).unwrap();
         for _ in 0..16 {
@@ -276,14 +273,16 @@ async fn run_round(bench: &Arc<Bench>, round: usize) {
             ("/conversation/list", json!({"limit": 200})),
             ("/conversations/clearUnread", json!({"channel_id": "team", "channel_type": 2})),
             ("/message/search", json!({"keyword": "xxy", "limit": 100})),
+            ("/directory/search", json!({"query": "o"})),
         ];
         for (path, body) in requests.into_iter().cycle().take(15).chain([("/message/update", edit)]) {
             tasks.spawn(flood_route(bench.clone(), api.clone(), path, body));
         }
-        tasks.spawn(flood_groups(bench.clone(), api.clone()));
+        tasks.spawn(groups::flood_groups(bench.clone(), api.clone()));
+        tasks.spawn(groups::flood_invitations(bench.clone(), api.clone(), group.clone()));
         tasks.spawn(flood_notifications(bench.clone(), api.clone()));
         for device in 0..UserLimits::STRICT.conns_max() {
-            tasks.spawn(flood_connection(bench.clone(), uid.clone(), device));
+            tasks.spawn(flood_connection(bench.clone(), uid.clone(), group.clone(), device));
         }
     }
     bench.run_phase(Phase::Burst, 5).await;
@@ -292,6 +291,17 @@ async fn run_round(bench: &Arc<Bench>, round: usize) {
         println!("a hostile connection has ended early: {:?}", result.unwrap());
     }
     tasks.shutdown().await;
+}
+
+/// Adds the ordinary users and the offline recipients to the directory.
+fn create_profiles(server: &Server) {
+    let mut uids = groups::ordinary_uids();
+    uids.extend((0..OFFLINE_USERS).map(|n| format!("offline{n}")).chain(["offline", "editor"].map(String::from)));
+    run_in_parallel(uids.chunks(64), |uids| {
+        for uid in uids {
+            backend(server, "/profile/set", &json!({"login_uid": uid, "name": uid}));
+        }
+    });
 }
 
 /// Creates the open rooms, and a group of the hostile users whose history has large messages.
@@ -312,7 +322,7 @@ fn create_channels(server: &Server) {
 }
 
 fn print_report(results: &mut Results, hostile: &BTreeMap<&str, [usize; 2]>) {
-    println!("request    failures  P99 in ms: baseline    attack  ratio     burst");
+    println!("request     failures  P99 in ms: baseline    attack  ratio     burst");
     for kind in KINDS {
         let [baseline, attack, burst] = [Phase::Baseline, Phase::Attack, Phase::Burst].map(|phase| {
             let latencies = results.latencies.entry((kind, phase)).or_default();
@@ -320,7 +330,7 @@ fn print_report(results: &mut Results, hostile: &BTreeMap<&str, [usize; 2]>) {
             latencies.get(latencies.len() * 99 / 100).map_or(f64::NAN, |latency| latency.as_secs_f64() * 1_000.0)
         });
         let failures = results.failures.iter().filter(|(failed, _)| *failed == kind).count();
-        println!("{kind:10} {failures:8} {baseline:20.2} {attack:9.2} {:6.2} {burst:9.2}", attack / baseline);
+        println!("{kind:11} {failures:8} {baseline:20.2} {attack:9.2} {:6.2} {burst:9.2}", attack / baseline);
     }
     println!("{} ordinary requests", results.latencies.values().map(Vec::len).sum::<usize>());
     for (kind, [accepted, rejected]) in hostile {
@@ -347,8 +357,9 @@ fn large_fan_out_makes_no_other_request_fail() {
 fn run_benchmark(has_large_fan_out: bool) {
     let options =
         Options::default().with_fake_bucket().arg(jwt::FLAG).arg("--read-receipts").arg(super::groups::FEATURES);
-    let options = options.arg(super::notifications::UNREACHABLE_GORUSH);
+    let options = options.arg(super::notifications::UNREACHABLE_GORUSH).arg("--directory");
     let server = Server::start(options.env("WK_CLIENTAPI_ADDR", "127.0.0.1:0").env("WK_SEARCH_ON", "true"));
+    create_profiles(&server);
     create_channels(&server);
     let bench = Arc::new(Bench {
         tcp: server.tcp(),
