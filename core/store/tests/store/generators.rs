@@ -38,9 +38,9 @@ use wukong_store::tables::members::{ListCommand, ListEdit, ListOp};
 use wukong_store::tables::messages::events::{AppendEvent, EventCommand, EventTarget, LaneChange};
 use wukong_store::tables::messages::update_hooks::UpdateHookParams;
 use wukong_store::tables::messages::updates::{DeleteCommand, UpdateCommand};
-use wukong_store::tables::notifications::{AddGroupMentions,
-    BatchCommand, DueNotification, LoginToken, NewMessages, NotificationAttempt, NotificationTarget, QueueCommand,
-    TargetClaim, TargetCommand,
+use wukong_store::tables::notifications::{
+    AddGroupMentions, BatchCommand, DueNotification, LoginToken, NewMessages, NotificationAttempt, NotificationTarget,
+    QueueCommand, TargetClaim, TargetCommand,
 };
 use wukong_store::tables::pins::{MessagePin, SetPin};
 use wukong_store::tables::reactions::SetReaction;
