@@ -24,7 +24,7 @@ impl Team {
     fn notices(&mut self, viewer: &str) -> Vec<String> {
         let actor = Actor::from_login_uid(viewer);
         let request =
-            MessageSync { actor, channel_id: self.key.id.clone(), channel_type: 2, limit: 100, ..<_>::default() };
+            MessageSync { channel_id: self.key.id.clone(), channel_type: 2, limit: 100, ..MessageSync::new(actor) };
         let describe = |notice: Notice| {
             let users = Vec::from_iter(notice.users().map(|uid| if uid.is_empty() { "-" } else { uid }));
             format!("{:?} {} {}", notice.action, users.join(" "), notice.name).trim().to_owned()

@@ -6,8 +6,8 @@ use super::ownership::{find_owner, is_denied};
 use super::reads::read_page;
 use super::{consent, finish_list_change, limits};
 use crate::api::{
-    ApiResponse, BlockUsers, ChangeGroup, CreateGroup, CreatedGroup, GroupOp, GroupPatch, Invited, MemberPage,
-    ReadList, ReadMembers, Role,
+    ApiResponse, BlockUsers, ChangeGroup, ChargeStoredBytes, CreateGroup, CreatedGroup, GroupOp, GroupPatch, Invited,
+    MemberPage, ReadList, ReadMembers, Role,
 };
 use crate::call::authorize::require_lookup_ok;
 use crate::call::list_order::{ListHold, deny_list_change, member_change};
@@ -17,6 +17,7 @@ use crate::channel::{hint_channel, hint_users};
 use crate::config::HistoryVisibility;
 use crate::error::{ErrorCode, IdError, Refusal};
 use crate::ids::{ChannelKey, FeedKind, channel, kind};
+use crate::rate_limit::{has_byte_budget, stored_size};
 use crate::shard_msg::{ContactMetadata, Invalidation, ReadKind};
 use crate::store::access::{Action, Contact};
 use crate::store::lists::{ChannelRecord, ListKind};
@@ -101,7 +102,7 @@ impl Execute for ChangeGroup {
             env.check_contact(uid, actor, false);
             return wait::CONTACT.holding_list(ListHold::UntilDeadline).then(move |env, (_, found)| {
                 require_lookup_ok(&found)?;
-                if found.denied { Err(ErrorCode::UserNotReachable.into()) } else { change_unless_denied(env, self) }
+                if found.denied { Err(ErrorCode::UserNotReachable.into()) } else { charge_notice(env, self) }
             });
         }
         change_after_lookups(env, self, pending)
@@ -110,7 +111,7 @@ impl Execute for ChangeGroup {
 
 fn change_after_lookups(env: &mut CallEnv<'_>, request: ChangeGroup, pending: usize) -> StepResult {
     if pending == 0 {
-        return change_unless_denied(env, request);
+        return charge_notice(env, request);
     }
     wait::CONTACT.holding_list(ListHold::UntilDeadline).then(move |env, (_, found)| {
         let is_reachable = accepts_messages(env, found)?;
@@ -121,6 +122,27 @@ fn change_after_lookups(env: &mut CallEnv<'_>, request: ChangeGroup, pending: us
             _ => change_after_lookups(env, request, pending - 1),
         }
     })
+}
+
+/// Charges the notice to the actor's budget of stored bytes. A user can always leave, moderate and disband, because
+/// these changes only undo others.
+fn charge_notice(env: &mut CallEnv<'_>, request: ChangeGroup) -> StepResult {
+    let is_charged = matches!(
+        request.op,
+        GroupOp::Create(_)
+            | GroupOp::Add
+            | GroupOp::Update(_)
+            | GroupOp::Join { .. }
+            | GroupOp::SetRole(Role::Owner | Role::Admin)
+    );
+    let actor = env.sending_actor(request.actor.clone());
+    let Some(uid) = actor.uid().filter(|_| is_charged && has_byte_budget(env.ctx)).cloned() else {
+        return change_unless_denied(env, request);
+    };
+    let user_bytes: usize = request.uids.iter().map(|uid| limits::NOTICE_BYTES_PER_UID_BYTE * uid.len()).sum();
+    let bytes = stored_size(limits::NOTICE_BYTES + user_bytes);
+    let charged = env.call_at_leader(env.slot_of(&uid), ChargeStoredBytes { uid, bytes });
+    charged.holding_list(ListHold::UntilDeadline).then(move |env, ()| change_unless_denied(env, request))
 }
 
 /// A muted admin or owner may only leave.

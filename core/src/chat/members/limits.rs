@@ -19,3 +19,7 @@ pub const NOTICE_TICK: Duration = Duration::from_millis(250);
 pub const NOTICES_PER_WRITER: u32 = 16;
 /// Maximum number of writers that one retry starts.
 pub const NOTICE_WRITERS_PER_TICK: usize = 256;
+/// The bytes that a user is charged for a notice without users.
+pub const NOTICE_BYTES: usize = 512;
+/// The bytes that a user is charged for each byte of an added uid, which two notices and several rows repeat.
+pub const NOTICE_BYTES_PER_UID_BYTE: usize = 12;
