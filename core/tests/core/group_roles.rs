@@ -213,7 +213,7 @@ fn member_who_has_just_joined_follows_the_last_owner() {
     let mut t = Team::new();
     t.apply("ann", Remove, "bob cat dan");
     t.n.hold_writes = true;
-    assert_eq!(t.race([("ann", Add, "eve"), ("", Remove, "ann")]), [ApiResponse::Done, ApiResponse::Done]);
+    assert_eq!(t.race([("", Add, "eve"), ("", Remove, "ann")]), [ApiResponse::Done, ApiResponse::Done]);
     assert_eq!(t.members(), "eve1");
 }
 
@@ -244,7 +244,7 @@ fn failed_replacement_lets_no_outsider_read() {
     assert_eq!(n.take_acks(1)[0].0, ReasonCode::SUCCESS);
     let conversations = ["cat", "eve"]
         .map(|uid| n.request(ConversationSync { uid: uid.into(), msg_count: 1, ..ConversationSync::default() }).len());
-    assert_eq!(conversations, [1, 0]);
+    assert_eq!(conversations, [2, 0], "cat also has a direct chat");
 }
 
 #[test]
@@ -271,7 +271,7 @@ fn outsider_reads_nothing_and_joins_without_history() {
     );
     t.apply("bob", Add, "eve");
     let locator = ChannelLocator::new(Actor::from_login_uid("eve"), t.key.id.clone(), 2);
-    assert_eq!(t.n.request(Authorize { locator, action: Action::Read }).0, 1);
+    assert_eq!(t.n.request(Authorize { locator, action: Action::Read }).0, 3, "two notices and the message");
 }
 
 #[test]
@@ -394,9 +394,9 @@ fn higher_role_recalls_a_message_at_any_time() {
 #[test]
 fn user_cannot_show_later_members_what_was_sent_under_a_hidden_history() {
     let show_all = || Update(GroupPatch { history: Some(HistoryVisibility::All), ..<_>::default() });
-    for (actor, expected) in [("bob", &[2, 3][..]), ("", &[1, 2, 3])] {
+    for (actor, expected) in [("bob", &[4, 5, 6][..]), ("", &[1, 2, 3, 4, 5, 6])] {
         let mut t = Team::new();
-        // The repetition finds the history open, and must not hide the second message.
+        // The seqs 1, 2 and 6 are notices. The repetition finds the history open, and must not hide the second message.
         for _ in 0..2 {
             t.send("ann");
             t.apply(actor, show_all(), "");
@@ -517,7 +517,7 @@ fn invitations_count_as_new_chats_of_their_actor() {
     t.apply("ann", Add, "fay");
     t.apply("", Add, "gus");
     t.n.idle_for_secs(3);
-    t.apply("bob", Add, &numbered(0..30));
+    t.apply("bob", Add, &numbered(30..60));
     assert_eq!(t.call("bob", Add, "eve"), refused(ErrorCode::TooManyInvitations));
 }
 

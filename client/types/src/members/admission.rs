@@ -64,7 +64,7 @@ operations! {
     /// Joins the group of a link, and returns that group. For a member, it changes nothing.
     JoinGroup: Post "/group/join" (LinkRequest) -> ChannelRef {
         access: UsersWith(Groups, Fixed),
-        /// The user who joins.
+        /// The user who has the link.
         subject: LoginParam,
         example: r#"{"login_uid":"bob","link":"group1.6f1c28e88f4a1d9b7c0d5e3a7f9c2ba4"}"#,
     }
