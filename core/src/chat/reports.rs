@@ -3,7 +3,8 @@
 //! A report needs only the right to read, because the victim of abuse may be blocked, muted or under a send ban.
 
 use super::messages::updates::{check_access, find};
-use crate::api::{CreateReport, ListReports, ReportTarget, ResolveReport};
+use super::users::directory::is_known;
+use crate::api::{CreateReport, ListReports, ReportTarget, RequireKnownUser, ResolveReport};
 use crate::call::rows::{RawGet, Scan};
 use crate::call::{CallEnv, Execute, StepResult, respond};
 use crate::error::{ErrorCode, Refusal};
@@ -17,6 +18,7 @@ use crate::tables::Command;
 use crate::tables::messages::update_hooks::UpdateHookParams;
 use crate::tables::reports::{AddReport, RemoveReport};
 use crate::tables::users::logouts::hash;
+use crate::user::known::has_directory;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use alloc::{format, vec};
@@ -79,7 +81,7 @@ impl ReportCall {
         let reason = self.request.reason.clone();
         let ReportTarget::Message { message_id, floor, .. } = self.request.target else {
             let header = ReportHeader { reporter, reported: self.channel.id.clone(), message: None };
-            return self.propose(env, Report { header, reason, ..Report::default() });
+            return self.check_user(env, Report { header, reason, ..Report::default() });
         };
         let viewer = Actor::from_login_uid(reporter.clone());
         let job = env.read_job(0, self.channel.clone(), &viewer, find(Vec::new(), vec![message_id]));
@@ -92,6 +94,17 @@ impl ReportCall {
             let evidence = Bytes::copy_from_slice(&record.payload[..record.payload.len().min(EVIDENCE_BYTES_MAX)]);
             self.propose(env, Report { header, reason, evidence, payload_bytes: record.payload.len() as u64 })
         })
+    }
+
+    /// Proposes a report about a user, unless the directory does not know that user.
+    fn check_user(self, env: &mut CallEnv<'_>, report: Report) -> StepResult {
+        if !has_directory(env.ctx) {
+            return self.propose(env, report);
+        }
+        let uid = report.header.reported.clone();
+        let slot = env.slot_of(&uid);
+        let check = env.call_at_leader(slot, RequireKnownUser { uid });
+        check.while_leading(self.slot).then(move |env, ()| self.propose(env, report))
     }
 
     fn propose(self, env: &mut CallEnv<'_>, report: Report) -> StepResult {
@@ -107,6 +120,14 @@ impl ReportCall {
         let hooks = UpdateHookParams { receivers, now_ms: env.ctx.steady_ms() };
         let command = AddReport { report, target: self.target, released: self.released, hooks };
         env.propose(self.slot, Command::AddReport(Box::new(command)))?.then_respond(())
+    }
+}
+
+impl Execute for RequireKnownUser {
+    fn start(self, env: &mut CallEnv<'_>) -> StepResult {
+        is_known(env, self.uid.clone(), move |_: &mut CallEnv<'_>, is_known: bool| {
+            if is_known { respond(()) } else { Err(Refusal::CodedForUser(ErrorCode::UserNotFound, self.uid)) }
+        })
     }
 }
 

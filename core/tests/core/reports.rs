@@ -1,5 +1,6 @@
 //! Tests reports. Alice sends to Bob, who reports her.
 
+use crate::directory::rename;
 use crate::feeds::{accept_all, node_with_feed, run_receiver};
 use crate::receipts::{change_members, erase, key, message, row_count};
 use crate::support::{Node, SECOND, config};
@@ -113,6 +114,17 @@ fn only_a_reader_of_the_message_can_report_it() {
         assert_eq!(n.call(request), ApiResponse::Done);
     }
     assert_eq!(list(&mut n).len(), 3);
+}
+
+#[test]
+fn directory_rejects_a_report_about_an_unknown_user() {
+    let mut config = config(2);
+    config.directory = true;
+    let mut n = Node::new(config);
+    let unknown = Refusal::CodedForUser(ErrorCode::UserNotFound, "alice".into());
+    assert_eq!(n.call(about_user("bob", "alice")), ApiResponse::Refused(unknown));
+    n.request(rename("alice", "Alice"));
+    assert_eq!(n.call(about_user("bob", "alice")), ApiResponse::Done);
 }
 
 #[test]

@@ -60,6 +60,19 @@ impl Validate for CreateReport {
     }
 }
 
+/// Fails with `UserNotFound` if the directory does not know a user. This is a step of [`CreateReport`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RequireKnownUser {
+    /// The user.
+    pub uid: Text,
+}
+
+impl Validate for RequireKnownUser {
+    fn check(&self) -> CheckResult {
+        check_uid(&self.uid)
+    }
+}
+
 /// Lists the open reports of one slot, oldest first (`GET /reports`).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListReports {

@@ -198,6 +198,7 @@ requests! { self:
         Properties { bytes_max: 2 * PAYLOAD_MAX, ..write(Key(&self.uid)).reading_slot() }, level 2;
     ListReports(Box<ListReports>) -> Vec<(ReportId, Report)> = read_slot(Slot(self.slot), NO_MESSAGES), level 2;
     ResolveReport(Box<ResolveReport>) -> () = removal(Slot(self.id.slot)), level 2;
+    RequireKnownUser -> () = read_slot(Key(&self.uid), NO_MESSAGES), level 2;
     // The receiving shard asks the leaders of all slots.
     SearchDirectory(Box<SearchDirectory>) -> DirectoryMatches = local(Key(&self.query)), level 2;
     ScanDirectory(Box<ScanDirectory>) -> TermPage = read_slot(Slot(self.slot), NO_MESSAGES), level 2;

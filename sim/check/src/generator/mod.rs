@@ -15,7 +15,7 @@ use serde::Deserialize;
 use source::Source;
 use std::collections::BTreeMap;
 use wukong_api::api::retention::{Deletion, Selection};
-use wukong_api::api::{ApiRequest, ChangeSettings, GroupOp, SendRequest, Validate};
+use wukong_api::api::{ApiRequest, ChangeSettings, GroupOp, ReportTarget, SendRequest, Validate};
 use wukong_api::ids::channel::compose;
 use wukong_api::ids::{ChannelKey, SlotId, channel_type, kind, slot_of};
 use wukong_api::tables::members::groups::group_key;
@@ -342,13 +342,14 @@ impl Pools {
     }
 }
 
-/// Makes a user's direct message or addition to a group name [`MISTYPED_UID`].
+/// Makes a user's direct message, report or addition to a group name [`MISTYPED_UID`].
 fn mistype(request: &mut ApiRequest) {
     let is_user = |uid: &Text| USERS.contains(&uid.as_str());
     match request {
         ApiRequest::Send(r) if r.check && is_user(&r.from_uid) && r.channel_type == channel_type::PERSON => {
             r.channel_id = MISTYPED_UID.into();
         }
+        ApiRequest::CreateReport(r) => r.target = ReportTarget::Account { reported_uid: MISTYPED_UID.into() },
         ApiRequest::CreateGroup(r) if is_user(&r.owner) => r.uids.push(MISTYPED_UID.into()),
         ApiRequest::ChangeGroup(r) if r.op == GroupOp::Add && is_user(r.actor.login_uid()) => {
             r.uids.push(MISTYPED_UID.into());

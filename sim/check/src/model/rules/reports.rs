@@ -9,8 +9,10 @@ use crate::model::execution::Model;
 use crate::model::state::Reports;
 use bytes::Bytes;
 use std::collections::BTreeSet;
-use wukong_api::api::{ApiRequest, ApiResponse, CreateReport, ListReports, ReportTarget, ResolveReport};
-use wukong_api::error::ErrorCode;
+use wukong_api::api::{
+    ApiRequest, ApiResponse, CreateReport, ListReports, ReportTarget, RequireKnownUser, ResolveReport,
+};
+use wukong_api::error::{ErrorCode, Refusal};
 use wukong_api::ids::access::resolve;
 use wukong_api::ids::channel::{SYSTEM_UID, person_key};
 use wukong_api::ids::{ChannelKey, slot_of};
@@ -23,11 +25,22 @@ fn key_of(header: &ReportHeader) -> (ChannelKey, i64) {
     header.message.as_ref().map_or_else(|| (person_key(&header.reported), 0), of_message)
 }
 
+fn require_known(m: &Model<'_>, uid: &Text) -> Result {
+    Ok(require(m.is_known(uid), Refusal::CodedForUser(ErrorCode::UserNotFound, uid.clone()))?)
+}
+
+impl Rule for RequireKnownUser {
+    fn apply(&self, m: &Model<'_>, _: Reply<'_, Self>) -> Result {
+        require_known(m, &self.uid)
+    }
+}
+
 /// Returns the report that `request` makes about the message or the user with the key `channel`.
 fn build(m: &Model<'_>, request: &CreateReport, channel: &ChannelKey) -> Result<Report> {
     let reporter = request.uid.clone();
     let reason = request.reason.clone();
     let ReportTarget::Message { message_id, floor, .. } = request.target else {
+        require_known(m, &channel.id)?;
         let header = ReportHeader { reporter, reported: channel.id.clone(), message: None };
         return Ok(Report { header, reason, ..Report::default() });
     };
