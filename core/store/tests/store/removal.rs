@@ -13,6 +13,7 @@ use wukong_store::tables::members::{ListCommand, ListEdit, ListOp};
 use wukong_store::tables::messages::updates::{DeleteCommand, UpdateCommand};
 use wukong_store::tables::owners::Erasure;
 use wukong_store::tables::retention::RetentionCommand;
+use wukong_store::tables::users::account::DeletionCommand;
 use wukong_store::tables::users::directory::DirectoryCommand;
 use wukong_store::tables::{Command, TABLES};
 
@@ -67,6 +68,10 @@ fn add_and_remove(id: u8) -> [Command; 2] {
             let set = DirectoryCommand::SetProfile { uid: "u".into(), patch, terms: vec!["ann".into()] };
             let keys = vec![table::directory_entry::key(SLOT, "u").slice(2..)];
             [Command::Directory(set), Command::Retention(RetentionCommand::EraseRows { keys })]
+        }
+        table::PENDING_DELETION => {
+            let start = DeletionCommand::Start { uid: "u".into(), now_ms: 1 };
+            [start, DeletionCommand::Finish { uid: "u".into(), index: 2 }].map(Command::AccountDeletion)
         }
         _ => panic!("add the commands of the table {id:#x}"),
     }
