@@ -26,15 +26,35 @@ pub(crate) trait Queries {
     fn decode(results: &mut Results) -> Result<Self::Output, Refusal>;
 }
 
+fn pending_rows<Q: Queries>() -> Pending<Q::Output> {
+    Pending::new(|input| match input {
+        CallInput::Rows(Some(results)) => Some(Q::decode(&mut results.into_iter())),
+        CallInput::Rows(None) => Some(Err(Refusal::Store(StoreFault::Io))),
+        _ => None,
+    })
+}
+
 impl CallEnv<'_> {
     /// Runs `queries`, which must belong to one slot.
     pub(crate) fn load<Q: Queries>(&mut self, queries: Q) -> Pending<Q::Output> {
         self.start_load(&mut queries.into_queries());
-        Pending::new(|input| match input {
-            CallInput::Rows(Some(results)) => Some(Q::decode(&mut results.into_iter())),
-            CallInput::Rows(None) => Some(Err(Refusal::Store(StoreFault::Io))),
-            _ => None,
-        })
+        pending_rows::<Q>()
+    }
+
+    /// Passes a row of a slot that this shard leads to `next`, and caches it even if it does not exist.
+    pub(crate) fn load_cached<R: RowFormat + 'static>(
+        &mut self,
+        row: Get<R>,
+        next: impl Step<Option<R>>,
+    ) -> StepResult {
+        let (Query::Get { key, .. }, Some(slot)) = (&row.0, row.0.slot()) else { return Err(CORRUPT) };
+        if let Some(cached) = self.slots.cached_row(self.led_slot(slot)?, key) {
+            return next(self, cached.as_ref().map(R::decode).transpose().map_err(|_| CORRUPT)?);
+        }
+        self.slots.start_read(slot, key);
+        let waiter = CallLoad::CachedRow { call: self.call, slot, key: key.clone() };
+        self.ctx.load(waiter, row.into_queries());
+        pending_rows::<Get<R>>().then(next)
     }
 
     /// Passes a row that a command of this call has just read to `next`. Such a row is usually still in memory.

@@ -8,6 +8,7 @@ use crate::error::Refusal;
 use crate::ids::SlotId;
 use crate::store::QueryResult;
 use alloc::vec::Vec;
+use bytes::Bytes;
 
 /// A timer of the API calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,6 +50,8 @@ pub enum CallLoad {
     Rows { call: u64 },
     /// Rows of a slot that this node no longer has. The results are meaningless, so the call fails.
     NoReplica { call: u64 },
+    /// The row `key`, which is pinned in the overlay of `slot` and stays cached there.
+    CachedRow { call: u64, slot: SlotId, key: Bytes },
     /// A page of the pending notices of a slot.
     Notices { slot: SlotId },
 }
@@ -58,6 +61,13 @@ impl CallLoad {
     pub fn dispatch(self, calls: &mut Calls, env: &mut CallEnv<'_>, results: Option<Vec<QueryResult>>) {
         match self {
             Self::Rows { call } => calls.resume(env, call, CallInput::Rows(results)),
+            Self::CachedRow { call, slot, key } => {
+                let loaded = results.as_ref().and_then(|results| results.first()?.clone().into_row().ok());
+                let is_loaded = loaded.is_some();
+                let row = env.slots.finish_read(slot, &key, loaded);
+                let results = if is_loaded { Some(alloc::vec![QueryResult::Point(row)]) } else { results };
+                calls.resume(env, call, CallInput::Rows(results));
+            }
             // Earlier steps of the call may have taken effect.
             Self::NoReplica { call } => calls.resume(env, call, CallInput::Aborted(Refusal::Timeout)),
             Self::Notices { slot } => notices::on_page(env, slot, results),

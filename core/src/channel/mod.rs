@@ -211,12 +211,15 @@ impl Channels {
     /// Runs one channel: admits its queued SENDs, then distributes its committed messages.
     ///
     /// Returns the number of events handled.
-    pub fn run(&mut self, ctx: &mut Router, index: u32) -> usize {
+    pub fn run(&mut self, ctx: &mut Router, slots: &mut Slots, index: u32) -> usize {
         let Some(channel) = self.slab.get_mut(index as usize) else {
             return 0;
         };
         channel.scheduled = false;
         if !channel.is_serving() {
+            if channel.needs_authorized_send(ctx) {
+                self.retry_reconcile(ctx, slots, index);
+            }
             return 0;
         }
         let handled = self.admit_queue(ctx, index);

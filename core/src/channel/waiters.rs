@@ -202,9 +202,9 @@ pub enum ChannelRun {
 
 impl ChannelRun {
     /// Runs the work and returns the number of processed events.
-    pub fn dispatch(self, ctx: &mut Router, channels: &mut Channels) -> usize {
+    pub fn dispatch(self, ctx: &mut Router, channels: &mut Channels, slots: &mut Slots) -> usize {
         match self {
-            Self::Ready { index } => channels.run(ctx, index),
+            Self::Ready { index } => channels.run(ctx, slots, index),
             Self::Credit { index } => {
                 channels.dispatch(ctx, index);
                 1

@@ -45,7 +45,7 @@ impl Shard {
         let Self { ctx, conns, users, channels, slots, .. } = self;
         let events = match key {
             RunKey::Conn(key) => return key.dispatch(ctx, conns),
-            RunKey::Channel(key) => return key.dispatch(ctx, channels),
+            RunKey::Channel(key) => return key.dispatch(ctx, channels, slots),
             RunKey::Pusher(key) => return key.dispatch(ctx, &mut self.pusher, slots, users),
             RunKey::Router(key) => return key.dispatch(ctx, |ctx, conn| conns.next_retry_id(ctx, conn)),
             RunKey::Credit(key) => return self.serve_credit_waiters(key),

@@ -201,6 +201,8 @@ fn message_to_an_unknown_uid_is_rejected_until_the_user_is_known() {
         let tables = [table::GENERATION, table::MEMBERSHIP];
         let before = tables.map(|id| row_count(&n, id));
         assert_eq!(write_to(&mut n, &uid, "first"), ReasonCode::CHANNEL_NOT_EXIST, "{uid}");
+        assert_eq!(n.history("ann", &uid), []);
+        assert_eq!(write_to(&mut n, &uid, "again"), ReasonCode::CHANNEL_NOT_EXIST, "{uid}");
         assert_eq!(tables.map(|id| row_count(&n, id)), before, "{uid}");
         introduce(&mut n, &uid);
         assert_eq!(write_to(&mut n, &uid, "second"), ReasonCode::SUCCESS, "{uid}");

@@ -177,7 +177,7 @@ impl Channels {
             return self.stop(ctx, index, Some(fault));
         }
         channel.charge_new_chat(ctx);
-        if channel.lifecycle.control.is_new() {
+        if channel.lifecycle.control.is_new() && !channel.needs_authorized_send(ctx) {
             channel.ensure_directory(ctx, index);
         }
         self.reconcile(ctx, slots, index);

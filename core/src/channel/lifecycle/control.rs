@@ -36,8 +36,8 @@ enum GenerationState {
 pub(super) struct ControlState {
     /// `true` if this shard leads the slot and its replica must lead the channel.
     managed: bool,
-    /// `true` if the slot did not accept the `Create` command during a leadership transfer. The channel's timer
-    /// retries the proposal.
+    /// `true` if the slot did not accept the `Create` command during a leadership transfer, or if the first SEND is not
+    /// authorized yet. The channel's timer or its next run retries the proposal.
     retry_proposal: bool,
     /// `true` if the channel is managed only to finish pending work. In that case, a missing channel is not created.
     only_if_exists: bool,
@@ -87,7 +87,14 @@ impl Channels {
             return;
         }
         let GenerationState::Loaded(generation_row) = channel.lifecycle.control.generation_row.clone() else { return };
-        let only_if_exists = core::mem::take(&mut channel.lifecycle.control.only_if_exists);
+        let mut only_if_exists = core::mem::take(&mut channel.lifecycle.control.only_if_exists);
+        if generation_row.is_none() && channel.needs_authorized_send(ctx) && !channel.read_queue.has_waiting() {
+            if !channel.authorize_first_send(ctx, index) {
+                channel.lifecycle.control.retry_proposal = true;
+                return;
+            }
+            only_if_exists = true;
+        }
         match generation_row {
             Some(GenerationRow { generation, .. }) => {
                 self.step_generation(ctx, slots, index, generation, Input::Lead { generation });
@@ -101,7 +108,12 @@ impl Channels {
                 channel.lifecycle.control.stop_managing();
                 channel.arm(ctx, index);
             }
-            None => self.propose_create(ctx, slots, index),
+            None => {
+                if channel.needs_authorized_send(ctx) {
+                    channel.ensure_directory(ctx, index);
+                }
+                self.propose_create(ctx, slots, index);
+            }
         }
     }
 
@@ -114,8 +126,8 @@ impl Channels {
         slots.propose_batched(ctx, slot, command, SlotWaiter::Channel { index, activation });
     }
 
-    /// Retries a proposal that the slot did not accept during a leadership transfer.
-    pub(super) fn retry_reconcile(&mut self, ctx: &mut Router, slots: &mut Slots, index: u32) {
+    /// Retries a creation that the slot did not accept during a leadership transfer, or that waits for an authorization.
+    pub(in crate::channel) fn retry_reconcile(&mut self, ctx: &mut Router, slots: &mut Slots, index: u32) {
         let control = &mut self.slab[index as usize].lifecycle.control;
         if core::mem::take(&mut control.retry_proposal) {
             self.reconcile(ctx, slots, index);

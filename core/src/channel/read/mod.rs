@@ -213,12 +213,17 @@ impl Channels {
             self.check_access(ctx, slots, job);
         } else if job.skips_confirmation {
             self.read_confirmed(ctx, slots, job);
-        } else if slots.is_sole_voter() && self.by_key.contains_key(&job.channel) {
+        } else if slots.is_sole_voter() && self.may_activate(ctx, &job.channel) {
             // No other node can lead the slot, so the read needs no confirmation.
             self.read_via_raft(ctx, slots, job);
         } else {
             self.reads.quiesced.start(ctx, slots, job);
         }
+    }
+
+    /// Returns whether the channel is in memory, and an activation would not create a chat that needs a SEND for that.
+    fn may_activate(&self, ctx: &Router, key: &ChannelKey) -> bool {
+        self.find(key).is_some_and(|channel| !channel.needs_authorized_send(ctx) || channel.replica.head().exists())
     }
 
     /// Advances read `read_id` after its load has completed.

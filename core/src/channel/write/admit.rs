@@ -14,11 +14,13 @@ use super::policy::SendDecision;
 use super::queues::{AdmittedSend, DedupLookup, ParkedSend};
 use crate::channel::{Channel, ChannelLoad, Channels};
 use crate::ctx::Ctx;
+use crate::ids::channel_type;
 use crate::pools::Handler;
 use crate::router::{Router, ack_unstored};
 use crate::shard_msg::{Delivery, SendEvent, SendOutcome};
 use crate::store::record::{dedup_hash, payload_hash};
 use crate::store::{Family, Query, QueryResult, keys};
+use crate::user::known::has_directory;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -37,6 +39,42 @@ enum DedupDecision {
     /// Nothing more to do: the SEND was rejected, acknowledged as a duplicate, or will get the same response as an
     /// identical SEND in flight.
     Handled,
+}
+
+impl Channel {
+    /// Returns whether this channel is created only after a SEND has been authorized. The membership rows of a new
+    /// direct chat would otherwise make a mistyped uid known to the directory.
+    pub(in crate::channel) fn needs_authorized_send(&self, ctx: &Ctx) -> bool {
+        has_directory(ctx) && self.key.kind == channel_type::PERSON
+    }
+
+    /// Rejects the queued SENDs up to the first allowed one, which stays queued. Returns `false` if a decision needs
+    /// data that is not loaded yet. The channel runs again once it is.
+    pub(in crate::channel) fn authorize_first_send(&mut self, ctx: &mut Router, index: u32) -> bool {
+        let channel_ref = self.to_ref(index);
+        while let Some(event) = self.write.admission.pop() {
+            let decision = if event.import_source().is_some() {
+                SendDecision::Allow
+            } else if event.deadline <= ctx.now.mono {
+                SendDecision::Reject(ReasonCode::SYSTEM_ERROR)
+            } else {
+                self.write.policy.authorize(
+                    ctx,
+                    (self.slot, &self.key),
+                    channel_ref,
+                    &event,
+                    self.write.admission.queued(),
+                )
+            };
+            if let SendDecision::Reject(reason) = decision {
+                ack_unstored(ctx, &event, reason);
+            } else {
+                self.write.admission.requeue(event);
+                return decision == SendDecision::Allow;
+            }
+        }
+        true
+    }
 }
 
 impl Channels {

@@ -39,8 +39,8 @@ pub(crate) fn hides_receipts(env: &mut CallEnv<'_>, uid: &Text, next: impl Step<
     let slot = env.slot_of(uid);
     let uid = uid.clone();
     let load = move |env: &mut CallEnv<'_>| {
-        env.load_applied(table::privacy::get(slot, &uid), move |env, row: Result<Option<Privacy>, _>| {
-            next(env, row?.is_some_and(|privacy| privacy.hides_receipts))
+        env.load_cached(table::privacy::get(slot, &uid), move |env, row: Option<Privacy>| {
+            next(env, row.is_some_and(|privacy| privacy.hides_receipts))
         })
     };
     let me = env.ctx.me();

@@ -7,8 +7,8 @@ use crate::model::execution::Model;
 use crate::model::state::{Channel, HasLoggedIn, Log};
 use std::collections::BTreeSet;
 use wukong_api::api::{
-    ApiRequest, ChangePrivacy, OnlineVisibility, Privacy, Profile, ProfileView, ReadCandidates, RecordLogin,
-    RequestSpec, ScanDirectory, SearchDirectory,
+    ApiRequest, ChangePrivacy, OnlineVisibility, Privacy, PrivacyPatch, Profile, ProfileView, ReadCandidates,
+    RecordLogin, RequestSpec, ScanDirectory, SearchDirectory,
 };
 use wukong_api::error::{ErrorCode, LoginError};
 use wukong_api::ids::channel::compose;
@@ -124,11 +124,17 @@ impl Rule for ChangePrivacy {
             hides_receipts: patch.hides_receipts.unwrap_or(old.hides_receipts),
         };
         m.update(&self.uid, move |privacy: &mut Privacy| *privacy = apply(*privacy));
-        // The server reads the settings after the change, so a concurrent change can be visible.
-        let old = m.privacy(&self.uid);
-        let is_raced = m.get_all::<Privacy>(&self.uid).len() > 1;
-        let Some(actual) = reply.0.filter(|_| !is_raced) else { return Ok(()) };
-        expect("the settings", *actual, apply(old))
+        // The server reads the settings after the change, so another change that overlaps it can be visible.
+        let own = m.call();
+        let overlaps = |call: &RequestCall| {
+            let is_same_user = matches!(&call.request, ApiRequest::ChangePrivacy(other) if other.uid == self.uid);
+            let may_be_running = own.started <= call.ended || call.has_failed();
+            is_same_user && !std::ptr::eq(call, own) && call.started <= own.ended && may_be_running
+        };
+        if patch != PrivacyPatch::default() && m.h.requests.calls.iter().any(overlaps) {
+            return Ok(());
+        }
+        reply.expect("the settings", |privacy| *privacy, apply(m.privacy(&self.uid)))
     }
 }
 
