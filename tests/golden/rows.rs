@@ -206,7 +206,9 @@ fn add_meta_rows(suite: &mut Suite) {
         "group-profile": keys::group_profile(SLOT, &channel()) => s.value::<Profile>();
         "group-quota": keys::group_quota(SLOT, "u") => build!(s, GroupQuota { day, count });
         "contact": keys::contact(SLOT, "u", [7; 16])
-            => build!(s, ContactRow { has_accepted, group: Some(build!(s, GroupReservation { channel, version, at_ms })) });
+            => build!(s, ContactRow {
+                has_accepted, group: Some(build!(s, GroupReservation { channel, version, at_ms })),
+            });
         "group-user": keys::group_user(SLOT, &channel(), "u") => s.value::<GroupUser>();
         "invitation": keys::invitation(SLOT, &channel(), "u") => s.value::<Invitation>();
         "invitation-list": keys::invitation_list(SLOT, "u")

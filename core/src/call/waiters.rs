@@ -1,9 +1,6 @@
 //! The timers and storage waiters of API calls, and their dispatch.
 
-use super::{CallEnv, CallInput, Calls};
-use crate::chat::members::notices;
-use crate::chat::users::index_pass::IndexPass;
-use crate::chat::users::profile_hints::ProfileHints;
+use super::{CallEnv, CallInput, Calls, ChatState};
 use crate::error::Refusal;
 use crate::ids::SlotId;
 use crate::store::QueryResult;
@@ -34,9 +31,9 @@ impl CallTimer {
             Self::Deadlines => calls.on_timer(env.ctx, env.chat),
             Self::PageItems => calls.on_page_items_timer(env.ctx),
             Self::ReactionHints => env.chat.reaction_hints.on_timer(env.ctx, env.slots),
-            Self::ProfileHints => ProfileHints::on_timer(env),
-            Self::IndexPass => IndexPass::on_timer(env),
-            Self::Notices => notices::on_timer(env),
+            Self::ProfileHints => ChatState::on_profile_hints_timer(env),
+            Self::IndexPass => ChatState::on_index_pass_timer(env),
+            Self::Notices => ChatState::on_notices_timer(env),
         }
         calls.start_spawned(env);
         calls.start_unblocked(env);
@@ -70,7 +67,7 @@ impl CallLoad {
             }
             // Earlier steps of the call may have taken effect.
             Self::NoReplica { call } => calls.resume(env, call, CallInput::Aborted(Refusal::Timeout)),
-            Self::Notices { slot } => notices::on_page(env, slot, results),
+            Self::Notices { slot } => ChatState::on_notices_page(env, slot, results),
         }
     }
 }

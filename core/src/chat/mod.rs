@@ -16,6 +16,10 @@ pub(crate) mod users;
 
 pub use receipts::ReceiptCounters;
 
+use crate::call::CallEnv;
+use crate::ids::SlotId;
+use crate::store::QueryResult;
+use alloc::vec::Vec;
 use conversations::commands::NewestSyncs;
 use conversations::page_orders::PageOrders;
 use members::notices::Notices;
@@ -32,4 +36,23 @@ pub struct ChatState {
     pub reaction_hints: ReactionHints,
     pub profile_hints: ProfileHints,
     pub index_pass: IndexPass,
+}
+
+/// The handlers of the features' timers and loads. [`crate::call`] imports nothing else from this module.
+impl ChatState {
+    pub(crate) fn on_profile_hints_timer(env: &mut CallEnv<'_>) {
+        ProfileHints::on_timer(env);
+    }
+
+    pub(crate) fn on_index_pass_timer(env: &mut CallEnv<'_>) {
+        IndexPass::on_timer(env);
+    }
+
+    pub(crate) fn on_notices_timer(env: &mut CallEnv<'_>) {
+        members::notices::on_timer(env);
+    }
+
+    pub(crate) fn on_notices_page(env: &mut CallEnv<'_>, slot: SlotId, results: Option<Vec<QueryResult>>) {
+        members::notices::on_page(env, slot, results);
+    }
 }

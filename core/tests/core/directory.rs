@@ -297,7 +297,8 @@ fn new_name_is_hinted_to_partners_and_own_devices_at_a_limited_rate() {
     }
     send(&mut n, message("bob", ("ann", 1)));
     let hints = |n: &mut Node| {
-        let is_hint = |frame: &Frame| matches!(frame, Frame::Event(event) if Hint::parse(event) == Some(("ann".into(), 1, Hint::ChannelUpdated)));
+        let expected = Some(("ann".into(), 1, Hint::ChannelUpdated));
+        let is_hint = |frame: &Frame| matches!(frame, Frame::Event(event) if Hint::parse(event) == expected);
         [1, 2, 3].map(|conn| n.take_frames(conn).into_iter().filter(is_hint).count())
     };
     n.request(rename("ann", "Ann"));

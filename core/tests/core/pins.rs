@@ -6,15 +6,15 @@ use crate::updates::{chat, recall};
 use std::collections::BTreeSet;
 use wukong_core::api::retention::{Deletion, RowSubject, Selection};
 use wukong_core::api::{
-    ApiRequest, ApiResponse, BlockUsers, ChangeGroup, ChangeList, ChannelLocator, CreateGroup, GroupOp, GroupPatch,
-    ListChange, PinMessage, ReadPins, Role, SendRequest, SetSendBan, UpdateMessage,
+    ApiRequest, ApiResponse, BlockUsers, ChangeGroup, ChangeList, ChannelLocator, GroupOp, GroupPatch, ListChange,
+    PinMessage, ReadPins, Role, SendRequest, SetChannel, SetSendBan, UpdateMessage,
 };
 use wukong_core::config::{FeatureLevels, HistoryVisibility};
 use wukong_core::error::{ErrorCode, Refusal};
 use wukong_core::ids::{ChannelKey, channel};
 use wukong_core::limits::PAYLOAD_MAX;
 use wukong_core::store::keys::table;
-use wukong_core::store::lists::ListKind;
+use wukong_core::store::lists::{ChannelFlags, ListKind};
 use wukong_core::store::retention::RetentionRule;
 use wukong_core::tables::pins::PINS_MAX;
 use wukong_proto::hints::{Hint, HintTopic};
@@ -43,10 +43,13 @@ struct Team {
 impl Team {
     fn new() -> Self {
         let mut n = Node::new(config(1));
-        let uids = vec!["bob".into(), "cat".into()];
-        let key =
-            n.request(CreateGroup { owner: "ann".into(), request_id: "r".into(), uids, patch: <_>::default() }).channel;
+        // The backend's changes store no notices, so the first message has seq 1.
+        let key = ChannelKey { id: "team".into(), kind: 2 };
+        let flags = ChannelFlags { history: Some(HistoryVisibility::Joined), ..<_>::default() };
+        n.request(SetChannel { channel: key.clone(), flags });
         let mut team = Self { n, key };
+        ["ann", "bob", "cat"].into_iter().for_each(|uid| team.change(GroupOp::Add, uid));
+        team.change(GroupOp::SetRole(Role::Owner), "ann");
         team.change(GroupOp::SetRole(Role::Admin), "bob");
         team
     }

@@ -118,7 +118,9 @@ fn features_are_off_unless_listed_and_names_can_come_from_the_jwt() {
     }
     let read =
         call_as(&server, "bob", "/profile/get", &json!({"channels": [{"channel_id": "ann", "channel_type": 1}]}));
-    let expected = json!({"channel_id": "ann", "channel_type": 1, "name": "Ann", "skeleton": "ann", "avatar": "", "extra": "busy"});
+    let expected = json!({
+        "channel_id": "ann", "channel_type": 1, "name": "Ann", "skeleton": "ann", "avatar": "", "extra": "busy",
+    });
     assert_eq!(read.json()["profiles"][0], expected);
 }
 

@@ -6,6 +6,8 @@ import { type Channel, newId } from "./conversation.js";
 import { BATCH_SIZE, LIST_PAGES_MAX, MEMBERS_PAGE_SIZE } from "./limits.js";
 import type { ProfileFields } from "./profiles.js";
 
+type PagedPath = "/group/members" | "/group/list" | "/group/moderation";
+
 export const Role = { member: 0, owner: 1, admin: 2 } as const;
 
 export interface GroupFields extends ProfileFields {
@@ -42,7 +44,7 @@ export class Groups {
     return this.change("/group/remove", group, { uids });
   }
 
-  /** `Role.owner` transfers the group, and makes the previous owner an admin. Returns false if that needs an invitation. */
+  /** `Role.owner` transfers the group, and makes the previous owner an admin. Returns false for an invitation. */
   async setRole(group: Channel, uid: string, role: number) {
     return (await this.change("/group/role", group, { member_uid: uid, role })).invited.length === 0;
   }
@@ -129,7 +131,7 @@ export class Groups {
     return pages.flatMap((page) => page.groups);
   }
 
-  private async readPages<P extends "/group/members" | "/group/list" | "/group/moderation">(path: P, body: RequestOf<P>) {
+  private async readPages<P extends PagedPath>(path: P, body: RequestOf<P>) {
     const pages: ResponseOf<P>[] = [];
     do {
       const cursor = pages.at(-1)?.next_cursor;

@@ -207,7 +207,8 @@ requests! { self:
     // A user must be able to hide while disk space is low.
     ChangePrivacy -> Privacy = cleanup(Key(&self.uid)), level 2;
     RequestConsent(Box<RequestConsent>) -> Consent = write(Key(&self.uid)).reading_slot(), level 2;
-    PreviewGroup(Box<PreviewGroup>) -> Option<Box<GroupPreview>> = read_slot(Key(&self.channel.id), NO_MESSAGES), level 2;
+    PreviewGroup(Box<PreviewGroup>) -> Option<Box<GroupPreview>> =
+        read_slot(Key(&self.channel.id), NO_MESSAGES), level 2;
     ListInvitations -> Vec<GroupPreview> = read_slot(Key(&self.uid), NO_MESSAGES), level 2;
     ReadModeration(Box<ReadModeration>) -> ModerationPage = read_slot(Key(&self.channel.id), NO_MESSAGES), level 2;
     ListLogins -> Vec<DeviceLogin> = read_slot(Key(&self.uid), NO_MESSAGES), level 2;

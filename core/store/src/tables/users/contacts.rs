@@ -99,7 +99,7 @@ pub enum ConsentCommand {
         /// The user who has sent it.
         inviter: Text,
     },
-    /// Replaces [`ContactRow::group`] (type 192). Stale if the user is in another group of the row, or may still join it.
+    /// Replaces [`ContactRow::group`] (type 192). Stale if the user is in the row's group, or may still join it.
     Reserve {
         /// The user who is to be added.
         uid: Text,

@@ -33,7 +33,7 @@ pub struct TermRow;
 
 row!(TermRow {});
 
-/// The progress of the pass that indexes the profiles from feature level 1. Later profiles are indexed when they change.
+/// The progress of the pass that indexes the profiles from feature level 1. Later ones are indexed when they change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct IndexProgress {
     /// The last uid that the pass has indexed. Empty at the start and at the end.
