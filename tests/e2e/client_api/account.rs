@@ -178,7 +178,7 @@ fn deletion_finishes_by_itself_after_a_crash() {
     server.kill9();
     server.launch();
     server.wait_for_log("erased a deleted account");
-    wait_until("no deletion is pending", || server.metric("wukongim_account_deletions_pending") == 0);
+    wait_until("no deletion is pending", || server.metric("account_deletions_pending") == 0);
     assert_eq!(outcome(&call_as(&server, "ann", "/account/devices", &json!({}))), "403 user_banned");
     assert_eq!(backend(&server, "/profile/get", &channels)["profiles"][1]["group"]["owner"], "bob");
     let pages = export(&server, "bob");
