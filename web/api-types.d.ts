@@ -5,9 +5,26 @@ export type paths = Record<string, never>;
 export type webhooks = Record<string, never>;
 export interface components {
   schemas: {
+    AcceptRequest: {
+      channel_id: string;
+      channel_type: number;
+      login_uid: string;
+      ownership?: boolean;
+    };
     AcceptedChange: {
       moves: components["schemas"]["PlannedMove"][];
       topology_version: number;
+    };
+    AccountDevice: {
+      connections: components["schemas"]["DeviceConnection"][];
+      device_id: string;
+      push?: components["schemas"]["DevicePush"];
+    };
+    AccountDevicesRequest: {
+      uid: string;
+    };
+    AccountDevicesResponse: {
+      devices: components["schemas"]["AccountDevice"][];
     };
     AckCommandsRequest: {
       device_id?: string;
@@ -333,6 +350,21 @@ export interface components {
       request_id: string;
       uids?: string[];
     };
+    CreateGroupResponse: {
+      channel_id: string;
+      channel_type: number;
+      invited: string[];
+    };
+    CreateLinkRequest: {
+      channel_id: string;
+      channel_type: number;
+      login_uid?: string;
+      seconds?: number;
+      uses?: number;
+    };
+    CreateLinkResponse: {
+      link: string;
+    };
     DataInfo: {
       cluster: string;
       node_id: number;
@@ -380,6 +412,9 @@ export interface components {
           channel_id: string;
           channel_type: number;
           version: number;
+        }
+      | {
+          report_id: string;
         };
     DeadLetterSummary: {
       at: string;
@@ -394,6 +429,15 @@ export interface components {
     DeadLetterSummaryPage: {
       items: components["schemas"]["DeadLetterSummary"][];
       next: string;
+    };
+    DeclineRequest: {
+      channel_id: string;
+      channel_type: number;
+      login_uid: string;
+    };
+    DeleteAccountRequest: {
+      confirm_uid: string;
+      uid: string;
     };
     DeleteConversationRequest: {
       channel_id: string;
@@ -427,9 +471,31 @@ export interface components {
       device_level: number;
       has_token: boolean;
     };
+    DeviceConnection: {
+      device_flag: number;
+      token_issued_at_ms?: number;
+    };
+    DevicePush: {
+      platform: string;
+      token_issued_at_ms?: number;
+    };
+    DirectorySearchRequest: {
+      login_uid?: string;
+      query?: string;
+    };
+    DirectorySearchResponse: {
+      more: boolean;
+      profiles: components["schemas"]["Profile"][];
+    };
     Empty: Record<string, never>;
     EndBackupRequest: {
       snapshot: string;
+    };
+    EndDeviceRequest: {
+      all?: boolean;
+      device_id?: string;
+      token_issued_at_ms?: number;
+      uid: string;
     };
     EraseChannelRequest: {
       channel_id: string;
@@ -485,6 +551,29 @@ export interface components {
       payload: unknown;
       visibility: string;
     };
+    ExportPage: {
+      account?: components["schemas"]["ExportedAccount"];
+      conversation?: components["schemas"]["ExportedConversation"];
+      messages: components["schemas"]["Message"][];
+      more: boolean;
+      next_cursor: string;
+    };
+    ExportRequest: {
+      cursor?: string;
+      uid: string;
+    };
+    ExportedAccount: {
+      blocked: string[];
+      devices: components["schemas"]["AccountDevice"][];
+      privacy: components["schemas"]["PrivacySettings"];
+      profile: components["schemas"]["Profile"];
+    };
+    ExportedConversation: {
+      channel_id: string;
+      channel_type: number;
+      profile?: components["schemas"]["Profile"];
+      settings?: components["schemas"]["ConversationSettings"];
+    };
     FeedStatus: {
       accepted: number;
       calls: number;
@@ -525,6 +614,11 @@ export interface components {
       role: number;
       version: number;
     };
+    GroupLink: {
+      expires_at_ms: number;
+      link: string;
+      uses: number;
+    };
     GroupMember: {
       joined_at_ms: number;
       role: number;
@@ -543,10 +637,22 @@ export interface components {
       next_cursor: string;
       version: number;
     };
+    GroupMute: {
+      uid: string;
+      until_ms: number;
+    };
     GroupParam: {
       channel_id: string;
       channel_type: number;
       login_uid?: string;
+    };
+    GroupPreview: {
+      avatar: string;
+      channel_id: string;
+      channel_type: number;
+      invitation?: components["schemas"]["Invitation"];
+      member_count: number;
+      name: string;
     };
     Health: {
       code: components["schemas"]["HealthCode"];
@@ -638,6 +744,22 @@ export interface components {
       receiver: string;
       unanswered: number;
     };
+    Invitation: {
+      expires_at_ms: number;
+      inviter_uid: string;
+      ownership: boolean;
+      uid: string;
+    };
+    InvitationsRequest: {
+      login_uid: string;
+    };
+    InvitationsResponse: {
+      invitations: components["schemas"]["GroupPreview"][];
+    };
+    InvitedResponse: {
+      invited: string[];
+      status: number;
+    };
     LaneSummary: {
       end_reason?: number;
       error?: string;
@@ -651,6 +773,10 @@ export interface components {
     LeaveGroupRequest: {
       channel_id: string;
       channel_type: number;
+      login_uid: string;
+    };
+    LinkRequest: {
+      link: string;
       login_uid: string;
     };
     ListConversationsRequest: {
@@ -864,11 +990,32 @@ export interface components {
       step: string;
       try_count: number;
     };
+    ModerationRequest: {
+      channel_id: string;
+      channel_type: number;
+      cursor?: string;
+      login_uid?: string;
+    };
+    ModerationResponse: {
+      banned: string[];
+      invitations: components["schemas"]["Invitation"][];
+      links: components["schemas"]["GroupLink"][];
+      more: boolean;
+      muted: components["schemas"]["GroupMute"][];
+      next_cursor: string;
+    };
     MoveReplicaRequest: {
       dry_run?: boolean;
       from_node_id: number;
       slot: number;
       to_node_id: number;
+    };
+    MuteRequest: {
+      channel_id: string;
+      channel_type: number;
+      login_uid?: string;
+      seconds: number;
+      uids: string[];
     };
     NodeCoverage: {
       error: string;
@@ -1006,6 +1153,19 @@ export interface components {
       running: boolean;
       starts: number;
     };
+    PrivacyChange: {
+      hide_receipts?: boolean;
+      login_uid: string;
+      online?: string;
+      require_invitations?: boolean;
+      unlisted?: boolean;
+    };
+    PrivacySettings: {
+      hide_receipts: boolean;
+      online: string;
+      require_invitations: boolean;
+      unlisted: boolean;
+    };
     Profile: {
       avatar: string;
       channel_id: string;
@@ -1015,6 +1175,7 @@ export interface components {
       name: string;
       online?: boolean;
       settings?: components["schemas"]["ConversationSettings"];
+      skeleton: string;
     };
     ProfilesRequest: {
       channels?: components["schemas"]["ChannelParam"][];
@@ -1145,6 +1306,42 @@ export interface components {
       node_id: number;
       store_id?: string;
     };
+    Report: {
+      created_at_ms: number;
+      id: string;
+      message?: components["schemas"]["ReportedMessage"] | null;
+      payload: string;
+      payload_bytes: number;
+      reason: string;
+      reported_uid: string;
+      reporter_uid: string;
+    };
+    ReportIdParam: {
+      id: string;
+    };
+    ReportMessageRequest: {
+      channel_id: string;
+      channel_type: number;
+      login_uid: string;
+      message_id?: components["schemas"]["LargeInteger"];
+      message_idstr?: string;
+      reason?: string;
+    };
+    ReportPage: {
+      items: components["schemas"]["Report"][];
+      next: string;
+    };
+    ReportUserRequest: {
+      login_uid: string;
+      reason?: string;
+      reported_uid: string;
+    };
+    ReportedMessage: {
+      channel_id: string;
+      channel_type: number;
+      message_idstr: string;
+      message_seq: number;
+    };
     RestoreEpoch: {
       restore_epoch: number;
       skipped_seqs: number;
@@ -1163,6 +1360,10 @@ export interface components {
       channels: components["schemas"]["ChannelParam"][];
       peer_channel_id?: boolean;
       uid: string;
+    };
+    RevokeLinkRequest: {
+      link: string;
+      login_uid?: string;
     };
     RouteGroup: {
       tcp_addr: string;
@@ -1773,6 +1974,30 @@ export interface components {
       renewed: boolean;
     };
     ClientRoutes: {
+      "/account/delete": {
+        request: {
+          confirm_uid: string;
+        };
+        response: components["schemas"]["Status"];
+      };
+      "/account/devices": {
+        request: Record<string, never>;
+        response: components["schemas"]["AccountDevicesResponse"];
+      };
+      "/account/devices/end": {
+        request: {
+          all?: boolean;
+          device_id?: string;
+          token_issued_at_ms?: number;
+        };
+        response: components["schemas"]["Status"];
+      };
+      "/account/export": {
+        request: {
+          cursor?: string;
+        };
+        response: components["schemas"]["ExportPage"];
+      };
       "/channel/messagesync": {
         request: {
           channel_id: string;
@@ -1914,6 +2139,12 @@ export interface components {
         };
         response: components["schemas"]["ConversationSettingsResponse"];
       };
+      "/directory/search": {
+        request: {
+          query?: string;
+        };
+        response: components["schemas"]["DirectorySearchResponse"];
+      };
       "/file/upload": {
         request: {
           avatar?: boolean;
@@ -1925,7 +2156,23 @@ export interface components {
         };
         response: components["schemas"]["UploadResponse"];
       };
+      "/group/accept": {
+        request: {
+          channel_id: string;
+          channel_type: number;
+          ownership?: boolean;
+        };
+        response: components["schemas"]["Status"];
+      };
       "/group/add": {
+        request: {
+          channel_id: string;
+          channel_type: number;
+          uids: string[];
+        };
+        response: components["schemas"]["InvitedResponse"];
+      };
+      "/group/ban": {
         request: {
           channel_id: string;
           channel_type: number;
@@ -1943,7 +2190,14 @@ export interface components {
           request_id: string;
           uids?: string[];
         };
-        response: components["schemas"]["ChannelRef"];
+        response: components["schemas"]["CreateGroupResponse"];
+      };
+      "/group/decline": {
+        request: {
+          channel_id: string;
+          channel_type: number;
+        };
+        response: components["schemas"]["Status"];
       };
       "/group/disband": {
         request: {
@@ -1952,10 +2206,35 @@ export interface components {
         };
         response: components["schemas"]["Status"];
       };
+      "/group/invitations": {
+        request: Record<string, never>;
+        response: components["schemas"]["InvitationsResponse"];
+      };
+      "/group/join": {
+        request: {
+          link: string;
+        };
+        response: components["schemas"]["ChannelRef"];
+      };
       "/group/leave": {
         request: {
           channel_id: string;
           channel_type: number;
+        };
+        response: components["schemas"]["Status"];
+      };
+      "/group/link/create": {
+        request: {
+          channel_id: string;
+          channel_type: number;
+          seconds?: number;
+          uses?: number;
+        };
+        response: components["schemas"]["CreateLinkResponse"];
+      };
+      "/group/link/revoke": {
+        request: {
+          link: string;
         };
         response: components["schemas"]["Status"];
       };
@@ -1975,6 +2254,29 @@ export interface components {
         };
         response: components["schemas"]["GroupMembersResponse"];
       };
+      "/group/moderation": {
+        request: {
+          channel_id: string;
+          channel_type: number;
+          cursor?: string;
+        };
+        response: components["schemas"]["ModerationResponse"];
+      };
+      "/group/mute": {
+        request: {
+          channel_id: string;
+          channel_type: number;
+          seconds: number;
+          uids: string[];
+        };
+        response: components["schemas"]["Status"];
+      };
+      "/group/preview": {
+        request: {
+          link: string;
+        };
+        response: components["schemas"]["GroupPreview"];
+      };
       "/group/remove": {
         request: {
           channel_id: string;
@@ -1989,6 +2291,22 @@ export interface components {
           channel_type: number;
           member_uid: string;
           role: number;
+        };
+        response: components["schemas"]["InvitedResponse"];
+      };
+      "/group/unban": {
+        request: {
+          channel_id: string;
+          channel_type: number;
+          uids: string[];
+        };
+        response: components["schemas"]["Status"];
+      };
+      "/group/uninvite": {
+        request: {
+          channel_id: string;
+          channel_type: number;
+          uids: string[];
         };
         response: components["schemas"]["Status"];
       };
@@ -2020,6 +2338,16 @@ export interface components {
           message_idstr?: string;
         };
         response: components["schemas"]["UpdateMessageResponse"];
+      };
+      "/message/report": {
+        request: {
+          channel_id: string;
+          channel_type: number;
+          message_id?: components["schemas"]["LargeInteger"];
+          message_idstr?: string;
+          reason?: string;
+        };
+        response: components["schemas"]["Status"];
       };
       "/message/search": {
         request: {
@@ -2134,6 +2462,22 @@ export interface components {
         };
         response: components["schemas"]["UidsResponse"];
       };
+      "/user/privacy": {
+        request: {
+          hide_receipts?: boolean;
+          online?: string;
+          require_invitations?: boolean;
+          unlisted?: boolean;
+        };
+        response: components["schemas"]["PrivacySettings"];
+      };
+      "/user/report": {
+        request: {
+          reason?: string;
+          reported_uid: string;
+        };
+        response: components["schemas"]["Status"];
+      };
       "/user/unblock": {
         request: {
           uids: string[];
@@ -2148,7 +2492,11 @@ export interface components {
   headers: never;
   pathItems: never;
 }
+export type AcceptRequest = components["schemas"]["AcceptRequest"];
 export type AcceptedChange = components["schemas"]["AcceptedChange"];
+export type AccountDevice = components["schemas"]["AccountDevice"];
+export type AccountDevicesRequest = components["schemas"]["AccountDevicesRequest"];
+export type AccountDevicesResponse = components["schemas"]["AccountDevicesResponse"];
 export type AckCommandsRequest = components["schemas"]["AckCommandsRequest"];
 export type AddSubscribersRequest = components["schemas"]["AddSubscribersRequest"];
 export type AppendEventRequest = components["schemas"]["AppendEventRequest"];
@@ -2191,6 +2539,9 @@ export type ConversationSettingsResponse = components["schemas"]["ConversationSe
 export type CountUnreadRequest = components["schemas"]["CountUnreadRequest"];
 export type CreateChannelRequest = components["schemas"]["CreateChannelRequest"];
 export type CreateGroupRequest = components["schemas"]["CreateGroupRequest"];
+export type CreateGroupResponse = components["schemas"]["CreateGroupResponse"];
+export type CreateLinkRequest = components["schemas"]["CreateLinkRequest"];
+export type CreateLinkResponse = components["schemas"]["CreateLinkResponse"];
 export type DataInfo = components["schemas"]["DataInfo"];
 export type DeadLetterCount = components["schemas"]["DeadLetterCount"];
 export type DeadLetterDetails = components["schemas"]["DeadLetterDetails"];
@@ -2198,13 +2549,20 @@ export type DeadLetterSelection = components["schemas"]["DeadLetterSelection"];
 export type DeadLetterSubject = components["schemas"]["DeadLetterSubject"];
 export type DeadLetterSummary = components["schemas"]["DeadLetterSummary"];
 export type DeadLetterSummaryPage = components["schemas"]["DeadLetterSummaryPage"];
+export type DeclineRequest = components["schemas"]["DeclineRequest"];
+export type DeleteAccountRequest = components["schemas"]["DeleteAccountRequest"];
 export type DeleteConversationRequest = components["schemas"]["DeleteConversationRequest"];
 export type DeleteMessagesRequest = components["schemas"]["DeleteMessagesRequest"];
 export type DeletedMessages = components["schemas"]["DeletedMessages"];
 export type DeletedSeqs = components["schemas"]["DeletedSeqs"];
 export type Device = components["schemas"]["Device"];
+export type DeviceConnection = components["schemas"]["DeviceConnection"];
+export type DevicePush = components["schemas"]["DevicePush"];
+export type DirectorySearchRequest = components["schemas"]["DirectorySearchRequest"];
+export type DirectorySearchResponse = components["schemas"]["DirectorySearchResponse"];
 export type Empty = components["schemas"]["Empty"];
 export type EndBackupRequest = components["schemas"]["EndBackupRequest"];
+export type EndDeviceRequest = components["schemas"]["EndDeviceRequest"];
 export type EraseChannelRequest = components["schemas"]["EraseChannelRequest"];
 export type EraseReport = components["schemas"]["EraseReport"];
 export type EraseStats = components["schemas"]["EraseStats"];
@@ -2213,14 +2571,21 @@ export type ErrorBody = components["schemas"]["ErrorBody"];
 export type EventMeta = components["schemas"]["EventMeta"];
 export type EventPage = components["schemas"]["EventPage"];
 export type EventRow = components["schemas"]["EventRow"];
+export type ExportPage = components["schemas"]["ExportPage"];
+export type ExportRequest = components["schemas"]["ExportRequest"];
+export type ExportedAccount = components["schemas"]["ExportedAccount"];
+export type ExportedConversation = components["schemas"]["ExportedConversation"];
 export type FeedStatus = components["schemas"]["FeedStatus"];
 export type FindMessageRequest = components["schemas"]["FindMessageRequest"];
 export type FindMessagesRequest = components["schemas"]["FindMessagesRequest"];
 export type GroupInfo = components["schemas"]["GroupInfo"];
+export type GroupLink = components["schemas"]["GroupLink"];
 export type GroupMember = components["schemas"]["GroupMember"];
 export type GroupMembersRequest = components["schemas"]["GroupMembersRequest"];
 export type GroupMembersResponse = components["schemas"]["GroupMembersResponse"];
+export type GroupMute = components["schemas"]["GroupMute"];
 export type GroupParam = components["schemas"]["GroupParam"];
+export type GroupPreview = components["schemas"]["GroupPreview"];
 export type Health = components["schemas"]["Health"];
 export type HealthCode = components["schemas"]["HealthCode"];
 export type HealthProblem = components["schemas"]["HealthProblem"];
@@ -2232,9 +2597,14 @@ export type HookStatus = components["schemas"]["HookStatus"];
 export type ImportRequest = components["schemas"]["ImportRequest"];
 export type ImportedMessage = components["schemas"]["ImportedMessage"];
 export type InterceptorStatus = components["schemas"]["InterceptorStatus"];
+export type Invitation = components["schemas"]["Invitation"];
+export type InvitationsRequest = components["schemas"]["InvitationsRequest"];
+export type InvitationsResponse = components["schemas"]["InvitationsResponse"];
+export type InvitedResponse = components["schemas"]["InvitedResponse"];
 export type LaneSummary = components["schemas"]["LaneSummary"];
 export type LargeInteger = components["schemas"]["LargeInteger"];
 export type LeaveGroupRequest = components["schemas"]["LeaveGroupRequest"];
+export type LinkRequest = components["schemas"]["LinkRequest"];
 export type ListConversationsRequest = components["schemas"]["ListConversationsRequest"];
 export type ListEntry = components["schemas"]["ListEntry"];
 export type ListEntryPage = components["schemas"]["ListEntryPage"];
@@ -2265,7 +2635,10 @@ export type MessageUpdatesResponse = components["schemas"]["MessageUpdatesRespon
 export type MessageVersion = components["schemas"]["MessageVersion"];
 export type MigrateSlotRequest = components["schemas"]["MigrateSlotRequest"];
 export type MigrationResult = components["schemas"]["MigrationResult"];
+export type ModerationRequest = components["schemas"]["ModerationRequest"];
+export type ModerationResponse = components["schemas"]["ModerationResponse"];
 export type MoveReplicaRequest = components["schemas"]["MoveReplicaRequest"];
+export type MuteRequest = components["schemas"]["MuteRequest"];
 export type NodeCoverage = components["schemas"]["NodeCoverage"];
 export type NodeSettings = components["schemas"]["NodeSettings"];
 export type NodeStats = components["schemas"]["NodeStats"];
@@ -2286,6 +2659,8 @@ export type PlannerRequest = components["schemas"]["PlannerRequest"];
 export type Plugin = components["schemas"]["Plugin"];
 export type PluginBinding = components["schemas"]["PluginBinding"];
 export type PluginFile = components["schemas"]["PluginFile"];
+export type PrivacyChange = components["schemas"]["PrivacyChange"];
+export type PrivacySettings = components["schemas"]["PrivacySettings"];
 export type Profile = components["schemas"]["Profile"];
 export type ProfilesRequest = components["schemas"]["ProfilesRequest"];
 export type ProfilesResponse = components["schemas"]["ProfilesResponse"];
@@ -2308,10 +2683,17 @@ export type RemainingData = components["schemas"]["RemainingData"];
 export type RemoveNodesRequest = components["schemas"]["RemoveNodesRequest"];
 export type RepairNodeRequest = components["schemas"]["RepairNodeRequest"];
 export type ReplaceNodeRequest = components["schemas"]["ReplaceNodeRequest"];
+export type Report = components["schemas"]["Report"];
+export type ReportIdParam = components["schemas"]["ReportIdParam"];
+export type ReportMessageRequest = components["schemas"]["ReportMessageRequest"];
+export type ReportPage = components["schemas"]["ReportPage"];
+export type ReportUserRequest = components["schemas"]["ReportUserRequest"];
+export type ReportedMessage = components["schemas"]["ReportedMessage"];
 export type RestoreEpoch = components["schemas"]["RestoreEpoch"];
 export type RestoreHistory = components["schemas"]["RestoreHistory"];
 export type RetentionStatus = components["schemas"]["RetentionStatus"];
 export type RetryConversationsRequest = components["schemas"]["RetryConversationsRequest"];
+export type RevokeLinkRequest = components["schemas"]["RevokeLinkRequest"];
 export type RouteGroup = components["schemas"]["RouteGroup"];
 export type Rule = components["schemas"]["Rule"];
 export type RuleScope = components["schemas"]["RuleScope"];
