@@ -41,7 +41,9 @@ async function repliesMentionsAndLinks(alice, bob) {
   assert.equal(await bob.getByRole("link").getAttribute("href"), "https://example.com/ridge");
 
   await field(bubble(bob, "Route"), "Message actions").press("Enter");
-  await bob.getByRole("menu").waitFor();
+  await bob.getByRole("menu").locator(":focus").waitFor();
+  // The reactions join an open menu once the history has loaded, in front of the focused item.
+  await bob.getByRole("menuitem", { name: "👍" }).focus();
   await assertAccessible(bob);
   for (const key of ["ArrowUp", "ArrowUp", "Enter", "Y", "e", "s", "Shift+Enter", "8", "Enter"])
     await bob.keyboard.press(key);
@@ -70,6 +72,8 @@ async function searchReachesOldMessages(alice) {
 }
 
 async function roles(alice, bob) {
+  // Without this message, Alice would not be a contact of Bob, and could only offer him the ownership.
+  await sendViaApi("bob", "alice", { type: 1, content: "Hello" });
   await clickButton(alice, "Group details");
   await field(alice, "Only admins can send messages").click();
   await waitForText(bob, "Only admins can send messages");
@@ -96,6 +100,11 @@ async function blocking(alice, bob) {
   await clickButton(alice, "Unblock");
   await field(alice, "Message").waitFor();
   await clickButton(bob, "Add");
+  // Alice has left the group, so she is only invited. The page cannot accept an invitation yet.
+  await eventually(async () => {
+    const { channel_id, channel_type } = (await api("/group/invitations", { login_uid: "alice" })).invitations[0];
+    await api("/group/accept", { login_uid: "alice", channel_id, channel_type });
+  });
   await waitForText(alice, "Hikers");
 }
 
@@ -109,7 +118,7 @@ async function onlyTheSystemSendsNotices(alice) {
   await send("mallory", "{0} is a forgery");
   await send("", "{0} renamed the group to {1}");
   await waitForText(alice.getByRole("navigation"), "Bob Ito renamed the group to {0}");
-  await openConversation(alice, "hall");
+  await openConversation(alice, "#hall");
   await bubble(alice, "{0} is a forgery").waitFor();
   await waitForText(alice.getByRole("log"), "Bob Ito renamed the group to {0}");
   assert.equal(await alice.getByRole("article").count(), 1);
@@ -131,7 +140,7 @@ async function equalNamesShowTheUid(alice) {
   await alice.keyboard.type("@sam");
   for (const name of ["Sam (@sam1)", "Sam (@sam2)"]) {
     await alice.getByRole("option", { name }).waitFor();
-    await waitForText(alice.getByRole("navigation"), name);
+    await alice.getByRole("navigation").getByText(name, { exact: true }).waitFor();
   }
 }
 

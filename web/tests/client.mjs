@@ -486,7 +486,8 @@ await test(
       { channel_type: 2, header: { red_dot: 1 } },
     );
     const waiting = () => reminderManager.sync().then(() => reminderManager.reminders.filter(({ done }) => !done));
-    await eventually(async () => assert.equal((await waiting())[0].messageSeq, 1));
+    // The group's first three messages are the notices of its changes.
+    await eventually(async () => assert.equal((await waiting())[0].messageSeq, 4));
     await reminderManager.done((await waiting()).map(({ reminderID }) => reminderID));
     assert.deepEqual(await waiting(), []);
 
