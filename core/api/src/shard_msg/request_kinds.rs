@@ -184,6 +184,7 @@ request_kinds! {
             is_valid: matches!(subcall.request, ApiRequest::RecordReceipt(_) | ApiRequest::ReadChannel(_))
                 || matches!(subcall.request, ApiRequest::ScanDirectory(_) | ApiRequest::ReadCandidates(_))
                 || matches!(subcall.request, ApiRequest::RequestConsent(_) | ApiRequest::PreviewGroup(_))
+                || matches!(subcall.request, ApiRequest::RequireKnownUser(_))
                 || matches!(subcall.request, ApiRequest::ReadGroupMentions(_) | ApiRequest::ChargeStoredBytes(_)),
         }
         Self::Event(job) => {
