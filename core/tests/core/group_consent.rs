@@ -4,7 +4,7 @@ use crate::group_roles::{INITIAL, Team, create, numbered, refused, take_hints, t
 use crate::receipts::{erase, message, row_count, send};
 use crate::support::{Node, SECOND, config};
 use wukong_core::api::GroupOp::{Accept, Add, Ban, CreateLink, DropInvitation, Join, Mute, Remove, SetRole, Unban};
-use wukong_core::api::Role::{Member, Owner};
+use wukong_core::api::Role::{Admin, Member, Owner};
 use wukong_core::api::retention::RowSubject;
 use wukong_core::api::{
     ApiResponse, BlockUsers, ChangePrivacy, GroupOp, ListChange, ListInvitations, ModerationPage, PreviewGroup,
@@ -204,6 +204,38 @@ fn ownership_from_a_non_contact_needs_an_acceptance() {
 }
 
 #[test]
+fn member_who_is_muted_during_the_transfer_does_not_become_the_owner() {
+    let mut t = Team::new();
+    t.apply("ann", Add, "eve");
+    t.call("ann", SetRole(Owner), "eve");
+    t.n.hold_writes = true;
+    let responses = t.race([("eve", ACCEPT_OWNERSHIP, "eve"), ("bob", Mute { seconds: 60 }, "eve")]);
+    assert!(responses.contains(&refused(ErrorCode::MemberRestricted)), "{responses:?}");
+    assert_eq!(t.members(), "ann1 bob2 cat0 dan0 eve0");
+}
+
+#[test]
+fn repeated_creation_reveals_no_invitation_of_another_admin() {
+    let mut t = Team::new();
+    t.apply("dan", Remove, "dan");
+    assert_eq!(t.call("bob", Add, "dan"), invited("dan"));
+    assert_eq!(t.n.request(create("ann", "team", "dan")).invited, uids(""));
+}
+
+#[test]
+fn blocked_users_do_not_use_up_the_invitations() {
+    let mut n = Node::new(config(2));
+    let spammers = numbered(0..20);
+    for owner in spammers.split(' ') {
+        (0..6).for_each(|id| _ = n.request(create(owner, &id.to_string(), "bob")));
+    }
+    n.request(BlockUsers { uid: "bob".into(), uids: uids(&spammers) });
+    assert_eq!(inviters(&mut n, "bob"), uids(""));
+    n.request(create("ann", "1", "bob"));
+    assert_eq!(n.request(create("ann", "2", "bob")).invited, uids("bob"));
+}
+
+#[test]
 fn link_ends_with_its_uses_its_time_a_revocation_or_the_role_of_its_creator() {
     let mut t = Team::new();
     assert_eq!(t.call("cat", link("x", 1), ""), refused(RoleRequired));
@@ -221,6 +253,8 @@ fn link_ends_with_its_uses_its_time_a_revocation_or_the_role_of_its_creator() {
     t.apply("ann", SetRole(Member), "bob");
     assert_eq!(Vec::from_iter(t.moderation("ann", "").links.into_iter().map(|link| link.secret)), uids("late"));
     assert_eq!(["revoked", "bobs"].map(|secret| t.join("fay", secret)), [LinkNotFound; 2].map(refused));
+    t.apply("ann", SetRole(Admin), "bob");
+    assert_eq!(t.join("fay", "bobs"), refused(LinkNotFound));
     skip(&mut t.n, 100);
     assert_eq!(t.join("fay", "late"), refused(LinkNotFound));
     (0..20).for_each(|i| t.apply("ann", link(&i.to_string(), 1), ""));

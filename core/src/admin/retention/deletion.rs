@@ -28,6 +28,7 @@ use crate::store::access::Action;
 use crate::store::retention::{Deletions, RetentionRule, SeqSet};
 use crate::store::rows::ChannelHead;
 use crate::store::{Family, Query, Record, keys};
+use crate::tables::members::notices::Notice;
 use crate::tables::messages::updates::DeleteCommand;
 use crate::tables::retention::RetentionCommand;
 use crate::tables::table;
@@ -170,13 +171,14 @@ impl DeleteMessagesCall {
                 let sender = table::sender::get(slot, self.head.channel_no, uid);
                 let [from, to] = [0, u64::MAX].map(|seq| keys::audience(slot, self.head.channel_no, uid, seq));
                 let addressed = Query::page(Family::Index, (from, to), 1, 1);
+                let erased = uid.clone();
                 let rows = env.load(((sender, addressed), table::group_user::get(slot, &self.deletion.channel, uid)));
                 rows.while_leading(slot).then(move |env, ((sender, addressed), state)| {
                     if state.is_some_and(|state| state.is_in_notices) {
                         let channel = self.deletion.channel.clone();
-                        return notices::require_none_pending(env, &channel, |env, ()| {
-                            self.fix_range(env, 1, u64::MAX)
-                        });
+                        let names_user = move |_, notice: &Notice| notice.users().any(|named| *named == erased);
+                        let scan_all = |env: &mut CallEnv<'_>, ()| self.fix_range(env, 1, u64::MAX);
+                        return notices::require_appended(env, &channel, names_user, scan_all);
                     }
                     let is_in_no_audience = addressed.into_page().is_ok_and(|(rows, _)| rows.is_empty());
                     // A user without a row in the sender index has sent nothing up to `head.hw`.
@@ -294,31 +296,36 @@ impl DeleteMessagesCall {
     /// Deletes the selected messages among those that a read returns.
     fn delete(self: Box<Self>, env: &mut CallEnv<'_>, kind: ReadKind) -> StepResult {
         self.read(env, kind, |env, (call, read): (Box<Self>, Box<ReadResponse>)| {
-            if read.records.iter().all(|record| record.notice_index().is_none()) {
+            let Some(newest) = read.records.iter().filter_map(Record::notice_index).max() else {
                 return call.on_messages(env, &read);
+            };
+            if let Selection::User(uid) = call.deletion.selection.clone() {
+                return call.erase_user(env, &uid, read);
             }
+            // A notice that is deleted while it is still pending could be appended again.
             let channel = call.deletion.channel.clone();
-            notices::require_none_pending(env, &channel, move |env, ()| call.on_messages_with_notices(env, read))
+            let is_in_page = move |index, _: &Notice| index <= newest;
+            notices::require_appended(env, &channel, is_in_page, move |env, ()| call.on_messages(env, &read))
         })
     }
 
-    /// Edits the first message of the page if it is a notice that names the erased user. Otherwise deletes among the
-    /// messages before such a notice.
-    fn on_messages_with_notices(mut self: Box<Self>, env: &mut CallEnv<'_>, mut read: Box<ReadResponse>) -> StepResult {
-        let payloads = read.records.iter().map(|record| notices::erased_payload(&self.deletion, record));
-        let named = Vec::from_iter(payloads.enumerate().filter_map(|(index, payload)| Some((index, payload?))));
-        match named.first().cloned() {
-            _ if self.deletion.dry_run => self.deletion.count += named.len() as u64,
-            Some((0, payload)) => {
-                let deletion = self.deletion.clone();
-                self.deletion.count += 1;
-                self.deletion.progress.from = read.records[0].seq.saturating_add(1);
-                let finish = move |_: &mut CallEnv<'_>, ()| self.finish_step(DeletionStage::Scan);
-                return notices::edit(env, &deletion, (&read.records[0], payload), finish);
-            }
-            Some((index, _)) => read.records.truncate(index),
-            None => {}
+    /// Either edits the notices that name `uid` or deletes that user's messages, whichever come first in the page.
+    fn erase_user(mut self: Box<Self>, env: &mut CallEnv<'_>, uid: &Text, mut read: Box<ReadResponse>) -> StepResult {
+        let names_user = |record: &&Record| notices::names(record, uid);
+        if self.deletion.dry_run {
+            self.deletion.count += read.records.iter().filter(names_user).count() as u64;
+            return self.on_messages(env, &read);
         }
+        let kept = read.records.iter().take_while(|record| record.from_uid != *uid && !record.is_only_for(uid));
+        let named = Vec::from_iter(kept.filter(names_user).take(notices::EDITS_MAX));
+        if let Some(last) = named.last() {
+            self.deletion.count += named.len() as u64;
+            self.deletion.progress.from = last.seq.saturating_add(1);
+            let log = (self.deletion.channel.clone(), self.deletion.progress.generation);
+            return notices::edit(env, log, uid, &named, move |_, ()| self.finish_step(DeletionStage::Scan));
+        }
+        let end = read.records.iter().position(|record| notices::names(record, uid));
+        read.records.truncate(end.unwrap_or(usize::MAX));
         self.on_messages(env, &read)
     }
 

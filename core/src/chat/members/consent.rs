@@ -7,7 +7,7 @@ use super::admission::{GroupRows, UserRows, load_group};
 use super::groups::{Decision, change_members};
 use super::limits;
 use super::ownership::find_owner;
-use crate::api::{ChangeGroup, Consent, ConsentSubject, GroupOp, Invited, RequestConsent};
+use crate::api::{ChangeGroup, Consent, ConsentSubject, GroupOp, Invitation, Invited, RequestConsent};
 use crate::call::list_order::ListHold;
 use crate::call::{CallEnv, StepResult, check_outcome, respond};
 use crate::error::{ErrorCode, Refusal};
@@ -32,7 +32,9 @@ fn require_capacity(record: &ChannelRecord, new_members: usize) -> Result<(), Re
 pub(super) fn create(env: &mut CallEnv<'_>, request: ChangeGroup) -> StepResult {
     load_group(env, request.channel.clone(), request.uids.clone(), move |env, GroupRows { record, users, .. }| {
         if record.is_some() {
-            let invited = users.into_iter().filter(|user| user.invitation.as_ref().is_some_and(|i| !i.is_ownership));
+            // The creator may have left since, and must not learn of the invitations that others have made.
+            let is_own = |offer: &Invitation| !offer.is_ownership && request.actor.is_user(&offer.inviter);
+            let invited = users.into_iter().filter(|user| user.invitation.as_ref().is_some_and(is_own));
             let invited = invited.map(|user| user.uid).collect();
             return change_members(env, request, Decision { other_uids: invited, ..Decision::default() });
         }

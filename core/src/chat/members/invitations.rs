@@ -60,13 +60,14 @@ fn decide(env: &mut CallEnv<'_>, request: RequestConsent, is_contact: bool) -> S
 fn invite(env: &mut CallEnv<'_>, request: RequestConsent, is_contact: bool) -> StepResult {
     let RequestConsent { uid, inviter, channel, .. } = request;
     let slot = env.led_slot_of(&uid)?;
-    env.load(table::invitation_list::get(slot, &uid)).while_leading(slot).then(move |env, list| {
+    let rows = (table::invitation_list::get(slot, &uid), table::record::get(slot, &person_key(&uid)));
+    env.load(rows).while_leading(slot).then(move |env, (list, record)| {
         let list = list.unwrap_or_default();
         let now_ms = env.ctx.steady_ms();
         let new = ListedInvitation { channel, inviter: hash(&inviter), at_ms: now_ms };
         let has_capacity = list.has_capacity(&new, is_contact);
         let checked = list.entries.into_iter().filter(|entry| !has_capacity && has_outcome(entry, now_ms)).collect();
-        check_entries(env, uid.clone(), checked, move |env, (_, obsolete)| {
+        check_entries(env, (uid.clone(), DenyList::of(record.as_ref())), checked, move |env, (_, obsolete)| {
             let command = ConsentCommand::List { uid: uid.clone(), obsolete, new: Some(new), is_contact };
             env.propose(slot, Command::Consent(command))?.unchecked().then(move |_, outcome| match outcome {
                 Outcome::Rejected(code @ ErrorCode::InvitationsFull) => Err(Refusal::CodedForUser(code, uid)),
@@ -81,10 +82,11 @@ const fn has_outcome(entry: &ListedInvitation, now_ms: u64) -> bool {
     now_ms >= entry.at_ms.saturating_add(GROUP_CHANGE_TIMEOUT_MS)
 }
 
-/// Passes to `next` the valid invitations among `entries`, and the entries that will never have one.
+/// Passes to `next` the valid invitations among `entries`, and the obsolete entries: those that will never have an
+/// invitation, or whose inviter the user has blocked.
 fn check_entries(
     env: &mut CallEnv<'_>,
-    uid: Text,
+    (uid, deny_list): (Text, DenyList),
     entries: Vec<ListedInvitation>,
     next: impl Step<(Vec<GroupPreview>, Vec<ListedInvitation>)>,
 ) -> StepResult {
@@ -93,11 +95,27 @@ fn check_entries(
         (env.slot_of(&channel.id), PreviewGroup { uid: uid.clone(), channel: channel.clone(), secret: Text::EMPTY })
     }));
     env.call_at_leaders(requests, move |env, previews: Vec<Option<Box<GroupPreview>>>| {
-        let checked = entries.into_iter().zip(&previews);
-        let obsolete = checked.filter(|(entry, preview)| preview.is_none() && has_outcome(entry, now_ms));
-        let obsolete = obsolete.map(|(entry, _)| entry).collect();
-        next(env, (previews.into_iter().flatten().map(|preview| *preview).collect(), obsolete))
+        let inviters = previews.iter().flatten().filter_map(|preview| inviter_of(preview)).cloned().collect();
+        deny_list.find(env, &uid, inviters, move |env, blocked: BTreeSet<Text>| {
+            let mut valid = Vec::new();
+            let mut obsolete = Vec::new();
+            for (entry, preview) in entries.into_iter().zip(previews) {
+                let blocked_inviter = preview.as_deref().and_then(inviter_of).filter(|uid| blocked.contains(*uid));
+                match (blocked_inviter.map(|uid| hash(uid)), preview) {
+                    (None, Some(preview)) => valid.push(*preview),
+                    (inviter, _) if inviter == Some(entry.inviter) || has_outcome(&entry, now_ms) => {
+                        obsolete.push(entry)
+                    }
+                    _ => {}
+                }
+            }
+            next(env, (valid, obsolete))
+        })
     })
+}
+
+fn inviter_of(preview: &GroupPreview) -> Option<&Text> {
+    preview.invitation.as_ref().map(|invitation| &invitation.inviter)
 }
 
 impl Execute for ListInvitations {
@@ -106,27 +124,15 @@ impl Execute for ListInvitations {
         let slot = env.led_slot_of(&uid)?;
         let rows = (table::invitation_list::get(slot, &uid), table::record::get(slot, &person_key(&uid)));
         env.load(rows).while_leading(slot).then(move |env, (list, record)| {
-            let deny_list = DenyList::of(record.as_ref());
-            check_entries(
-                env,
-                uid.clone(),
-                list.unwrap_or_default().entries,
-                move |env, (previews, obsolete): (_, Vec<_>)| {
-                    if !obsolete.is_empty() {
-                        let command = ConsentCommand::List { uid: uid.clone(), obsolete, new: None, is_contact: false };
-                        env.spawn(move |env, ()| env.propose(slot, Command::Consent(command))?.then_respond(()));
-                    }
-                    omit_blocked(env, &uid, deny_list, previews)
-                },
-            )
+            let user = (uid.clone(), DenyList::of(record.as_ref()));
+            let entries = list.unwrap_or_default().entries;
+            check_entries(env, user, entries, move |env, (previews, obsolete): (Vec<GroupPreview>, Vec<_>)| {
+                if !obsolete.is_empty() {
+                    let command = ConsentCommand::List { uid, obsolete, new: None, is_contact: false };
+                    env.spawn(move |env, ()| env.propose(slot, Command::Consent(command))?.then_respond(()));
+                }
+                respond(previews)
+            })
         })
     }
-}
-
-fn omit_blocked(env: &mut CallEnv<'_>, uid: &Text, deny_list: DenyList, mut previews: Vec<GroupPreview>) -> StepResult {
-    let inviters = previews.iter().filter_map(|preview| Some(preview.invitation.as_ref()?.inviter.clone())).collect();
-    deny_list.find(env, uid, inviters, move |_, blocked: BTreeSet<Text>| {
-        previews.retain(|preview| preview.invitation.as_ref().is_some_and(|offer| !blocked.contains(&offer.inviter)));
-        respond(previews)
-    })
 }

@@ -107,14 +107,18 @@ impl<'a> GroupUsers<'a> {
         self.stored.get(uid).is_some_and(|rows| rows.member.is_some())
     }
 
-    /// Checks the operation, which the actor's role allows, and changes the rows and `record`. Returns the outcome if
-    /// nothing changes.
-    pub fn apply(&mut self, record: &mut ChannelRecord) -> Result<(), Outcome> {
+    /// Checks the operation, which the actor's role allows, and changes the rows and `record`, which was `stored`
+    /// before the command. Returns the outcome if nothing changes.
+    pub fn apply(&mut self, stored: Option<&ChannelRecord>, record: &mut ChannelRecord) -> Result<(), Outcome> {
         let GroupCommand { actor, op, edit, .. } = self.command;
         let AdmissionParams { steady_ms, other_uids, .. } = self.params;
         let is_muted = self.stored_state(actor.login_uid()).muted_until_ms > *steady_ms;
         if is_muted && !op.concerns_only_actor(actor, &self.command.uids()) {
             return Err(Outcome::Refused(ReasonCode::IN_BLACKLIST));
+        }
+        // A promotion must not revive the links that have ended with an earlier role.
+        if let (GroupOp::SetRole(_), Some(stored)) = (op, stored) {
+            self.group.links = self.group.usable_links(stored, *steady_ms);
         }
         match op {
             GroupOp::Create(_) | GroupOp::Add => self.add()?,
@@ -141,7 +145,10 @@ impl<'a> GroupUsers<'a> {
             GroupOp::RevokeLink { secret } => self.group.links.retain(|link| link.secret != *secret),
             GroupOp::SetRole(_) | GroupOp::Update(_) | GroupOp::Disband => {}
         }
-        Ok(())
+        // The proposer has checked the new owner, but a mute may have been applied since.
+        let new_owner = record.owner().filter(|owner| stored.and_then(ChannelRecord::owner) != Some(owner));
+        let is_usable = new_owner.is_none_or(|owner| self.stored_state(owner).muted_until_ms <= *steady_ms);
+        require(is_usable, ErrorCode::MemberRestricted)
     }
 
     fn set_bans(&mut self, uids: &'a [Text], is_banned: bool) -> Result<(), Outcome> {

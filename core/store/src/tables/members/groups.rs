@@ -364,7 +364,9 @@ impl SlotCommand for Box<GroupCommand> {
         } else {
             self.modify(stored.as_ref(), actor_row.is_some(), edit_rows)
         };
-        let admit = |mut record| users.as_mut().map_or(Ok(()), |users| users.apply(&mut record)).map(|()| record);
+        let admit = |mut record| {
+            users.as_mut().map_or(Ok(()), |users| users.apply(stored.as_ref(), &mut record)).map(|()| record)
+        };
         let mut record = match changed.and_then(admit) {
             Ok(record) => record,
             Err(outcome) => return Ok(ApplyResult::new(outcome, Vec::new())),

@@ -236,7 +236,10 @@ impl Rule for ListInvitations {
                 let offer = m.valid_offer(&group, uid).filter(|offer| !m.user(uid).denied.contains(&offer.inviter));
                 preview.map_or(offer.is_none(), |preview| offer.is_some() && describes(preview, &group, offer))
             };
-            let is_excused = may_be_forgotten && preview.is_none();
+            let was_blocked = |m: &Model<'_>| {
+                m.get::<Channel>(&key).offers.get(uid).is_some_and(|offer| m.user(uid).denied.contains(&offer.inviter))
+            };
+            let is_excused = preview.is_none() && (may_be_forgotten || m.could_since(0, was_blocked));
             ensure(is_excused || m.could(is_expected), format_args!("another invitation to {}", key.id))?;
         }
         Ok(())

@@ -75,7 +75,7 @@ fn edit_notices(m: &Model<'_>, deletion: &Deletion, next: Option<&Deletion>) -> 
         Some(next) => {
             named.retain(|(record, _)| record.seq < next.progress.from || next.progress.stage != DeletionStage::Scan)
         }
-        None => named.truncate(m.choose(named.len().min(2) + 1)),
+        None => named.truncate(m.choose(named.len().min(8) + 1)),
     }
     let count = named.len() as u64;
     if !deletion.dry_run && count > 0 {

@@ -92,6 +92,7 @@ impl GroupChange<'_> {
     pub fn set_role(&self, group: &mut Channel, role: Role) -> Result {
         let uid = self.uids[0];
         require(group.members.contains_key(uid), ErrorCode::MemberNotFound)?;
+        group.links = self.m.usable_links(group);
         if let Some(request) = self.consent_request(true).filter(|_| role == Role::Owner && !self.actor.is_user(uid))
             && request.run(self.m, group, self.uids)?.is_empty()
         {
