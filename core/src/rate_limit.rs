@@ -152,6 +152,12 @@ pub fn throttle(ctx: &mut Router, uid: &Text, conn: ConnRef, until: Instant) {
     }
 }
 
+/// The bytes to charge for the rows of a channel that a transient message creates.
+pub const NEW_CHAT_BYTES: u32 = 1_024;
+/// The number of new chats as which one counts while the budget is exceeded. Transient messages then still create
+/// channels, but at that fraction of the rate.
+pub const EXCEEDED_BUDGET_NEW_CHATS: usize = 100;
+
 /// Returns whether users have a daily budget of stored bytes. Its shard messages need feature level 2.
 pub fn has_byte_budget(ctx: &Router) -> bool {
     ctx.config.user_limits.daily_bytes > 0 && ctx.feature_level() >= 2

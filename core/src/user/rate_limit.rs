@@ -9,7 +9,7 @@ use super::limits;
 use crate::config::UserLimits;
 use crate::ids::ConnRef;
 use crate::map::{BTreeMap, BTreeSet};
-use crate::rate_limit::{Quota, RateLimiter, throttle};
+use crate::rate_limit::{EXCEEDED_BUDGET_NEW_CHATS, Quota, RateLimiter, throttle};
 use crate::router::Router;
 use crate::shard_msg::Notification;
 use crate::time::Instant;
@@ -88,7 +88,10 @@ impl Users {
 
     /// Charges a user for a message that created a new channel.
     pub fn on_new_chat(&mut self, ctx: &mut Router, uid: &Text, conn: ConnRef) {
-        self.charge(ctx, uid, conn, RateLimiter::add_new_chat);
+        self.charge(ctx, uid, conn, |limiter, now, quota| {
+            let count = if limiter.budget_wait_ms(now).is_some() { EXCEEDED_BUDGET_NEW_CHATS } else { 1 };
+            (0..count).for_each(|_| limiter.add_new_chat(now, quota));
+        });
     }
 
     /// Charges a user for adding `count` members to a group, and returns whether that is within the limit.

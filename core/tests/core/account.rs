@@ -213,3 +213,13 @@ fn level_1_replaces_tokens_but_neither_ends_devices_nor_deletes_accounts() {
     assert_eq!(n.call(end("phone")), too_low);
     assert_eq!(n.call(DeleteAccount { uid: "ann".into() }), too_low);
 }
+
+#[test]
+fn ending_a_registration_without_a_token_and_a_type_logs_out_all_types() {
+    let n = &mut node();
+    let claims = jwt(n, 1_000);
+    set_token(n, "desktop", 2);
+    n.request(registration("phone", None));
+    n.request(end("phone"));
+    assert_eq!((authenticate(n, claims), accepts_stored(n, "desktop", 2)), (REVOKED, false));
+}

@@ -3,8 +3,9 @@
 use crate::receipts::{Chat, change_members, key, message, send};
 use crate::support::{Node, config};
 use wukong_core::ShardConfig;
-use wukong_core::api::{BlockUsers, ChangeList, CommandAck, CommandSync, ListChange, SendRequest};
+use wukong_core::api::{ApiResponse, BlockUsers, ChangeList, CommandAck, CommandSync, ListChange, SendRequest};
 use wukong_core::config::AccessRules;
+use wukong_core::error::Refusal;
 use wukong_core::ids::slot_of;
 use wukong_core::store::lists::ListKind;
 use wukong_core::store::{Family, keys};
@@ -119,4 +120,16 @@ fn sync_skips_blocked_commands_without_hiding_later_ones() {
     let change = ListChange::Remove(vec!["eve".into()]);
     n.request(ChangeList { channel: key(("bob", 1)), list: ListKind::Denied, change });
     assert!(sync(&mut n, "bob", 0).is_empty(), "the acknowledgment must cover the skipped commands");
+}
+
+#[test]
+fn sync_passes_more_blocked_commands_than_it_can_read_without_an_acknowledgment() {
+    let mut n = node();
+    for _ in 0..40 {
+        send(&mut n, from_user("eve", Flags::SYNC_ONCE, WAVE));
+    }
+    send(&mut n, from_user("ann", Flags::SYNC_ONCE, WAVE));
+    let first = n.call(CommandSync { uid: "bob".into(), limit: 1, device: None });
+    assert_eq!(first, ApiResponse::Refused(Refusal::Busy));
+    assert_eq!(sync(&mut n, "bob", 1), [41]);
 }

@@ -101,3 +101,17 @@ fn edits_use_the_budget_and_a_recall_needs_none() {
     n.request(edit(id, 2, "by the backend"));
     assert!(n.request(by_user(recall(id))).revision.is_recalled);
 }
+
+#[test]
+fn chats_that_transient_messages_create_use_the_budget_and_are_then_throttled() {
+    let user_limits = UserLimits { daily_bytes: 10_500, strict: true, new_chats: 10, ..UserLimits::NONE };
+    let mut n = Node::new(ShardConfig { user_limits, ..config(2) });
+    n.log_in(0, 1, "alice");
+    let created = (0..40).map(|peer| {
+        n.send_bytes(1, &transient_send(&format!("peer{peer}"), "typing"));
+        n.advance(SECOND / 5);
+        n.take_acks(1).len()
+    });
+    let created: usize = created.sum();
+    assert!((11..20).contains(&created), "{created}");
+}

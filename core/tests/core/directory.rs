@@ -310,4 +310,22 @@ fn new_name_is_hinted_to_partners_and_own_devices_at_a_limited_rate() {
     n.advance(6 * SECOND);
     n.request(rename("ann", "Anne"));
     assert_eq!(hints(&mut n), [0; 3], "an app may repeat the name at each login");
+    for (blocker, blocked, name) in [("bob", "ann", "Annie"), ("ann", "bob", "Nan")] {
+        let n = &mut n.clone();
+        n.request(BlockUsers { uid: blocker.into(), uids: vec![blocked.into()] });
+        hints(n);
+        n.request(rename("ann", name));
+        assert_eq!(hints(n), [1, 0, 0], "{blocker} has blocked {blocked}");
+    }
+}
+
+#[test]
+fn rejected_message_to_another_channel_type_makes_no_user_known() {
+    let mut n = Node::new(ShardConfig { directory: true, access: AccessRules::new(true), ..config(2) });
+    n.log_in(0, 1, "ann");
+    for chat in [("typo|desk", 3), ("typo", 10), ("typo", 11)] {
+        let payload = r#"{"type":1,"content":"hi"}"#.into();
+        n.call(SendRequest { check: true, payload, ..message("ann", chat) });
+        assert_eq!(row_count(&n, table::MEMBERSHIP), 0, "{chat:?}");
+    }
 }

@@ -19,6 +19,7 @@ use crate::map::BTreeSet;
 use crate::pools::Handler;
 use crate::raft::group::RaftGroup;
 use crate::raft::leader::Progress;
+use crate::rate_limit::{NEW_CHAT_BYTES, has_byte_budget};
 use crate::router::{Router, ack_unstored};
 use crate::shard_msg::{ChannelRef, Notification, SendEvent, SendOutcome};
 use crate::slot::Slots;
@@ -279,6 +280,10 @@ impl Channel {
         if let Some(event) = first_send.filter(|_| self.lifecycle.control.is_new()) {
             let to = ctx.leader_for_key(&event.from_uid).shard;
             ctx.notify(to, Notification::NewChat { conn: event.conn, uid: event.from_uid.clone() });
+            // The owner charges nothing for a transient message.
+            if event.flags.no_persist() && has_byte_budget(ctx) && !ctx.is_system_uid(&event.from_uid) {
+                ctx.notify(to, Notification::StoredBytes { uid: event.from_uid.clone(), bytes: NEW_CHAT_BYTES });
+            }
         }
     }
 }

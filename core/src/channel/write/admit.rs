@@ -14,7 +14,7 @@ use super::policy::SendDecision;
 use super::queues::{AdmittedSend, DedupLookup, ParkedSend};
 use crate::channel::{Channel, ChannelLoad, Channels};
 use crate::ctx::Ctx;
-use crate::ids::channel_type;
+use crate::ids::kind;
 use crate::pools::Handler;
 use crate::router::{Router, ack_unstored};
 use crate::shard_msg::{Delivery, SendEvent, SendOutcome};
@@ -42,10 +42,10 @@ enum DedupDecision {
 }
 
 impl Channel {
-    /// Returns whether this channel is created only after a SEND has been authorized. The membership rows of a new
-    /// direct chat would otherwise make a mistyped uid known to the directory.
+    /// Returns whether this channel is created only after a SEND has been authorized. The membership rows of its
+    /// participants would otherwise make a mistyped uid known to the directory.
     pub(in crate::channel) fn needs_authorized_send(&self, ctx: &Ctx) -> bool {
-        has_directory(ctx) && self.key.kind == channel_type::PERSON
+        has_directory(ctx) && kind::participants(&self.key).next().is_some()
     }
 
     /// Rejects the queued SENDs up to the first allowed one, which stays queued. Returns `false` if a decision needs

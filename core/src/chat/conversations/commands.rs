@@ -52,6 +52,8 @@ struct CommandSyncCall {
     unchecked: Vec<(usize, u64)>,
     /// The number of further reads that the sync may make because a read has found only blocked commands.
     extra_reads_left: usize,
+    /// Whether the reads of a group have ended among blocked commands, because no further read was left.
+    has_unread_commands: bool,
 }
 
 /// Maps each uid and device to the call number of its newest sync. A sync is recorded here once it has selected the
@@ -89,6 +91,7 @@ impl Execute for CommandSync {
             deny_list: DenyList::default(),
             unchecked: Vec::new(),
             extra_reads_left: limits::BLOCKED_COMMAND_READS_MAX,
+            has_unread_commands: false,
             device,
         };
         Box::new(sync).load_page(env)
@@ -202,6 +205,7 @@ impl CommandSyncCall {
                     self.extra_reads_left -= 1;
                     self.unchecked.push((index, response.scanned.1 + 1));
                 } else {
+                    self.has_unread_commands |= commands.is_empty() && response.full;
                     // The last read may have found nothing, but the cursor must pass the skipped commands.
                     let scanned = if response.scanned.1 == 0 { (start - 1, start - 1) } else { response.scanned };
                     self.oldest.add(&self.channels[index].0, ReadResponse { records: commands, scanned, ..*response });
@@ -227,12 +231,26 @@ impl CommandSyncCall {
         let next = if up_to.is_empty() && !self.must_write {
             respond(page)
         } else {
-            let command = UserCommand::SetUnackedCommands { uid: self.uid.clone(), up_to, device: self.device };
-            env.propose(env.slot_of(&self.uid), Command::User(command))?.then_respond(page)
+            let is_incomplete = page.commands.is_empty() && self.has_unread_commands;
+            let skipped = is_incomplete.then(|| up_to.clone());
+            let (uid, device) = (self.uid.clone(), self.device);
+            let command = UserCommand::SetUnackedCommands { uid: uid.clone(), up_to, device };
+            env.propose(env.slot_of(&uid), Command::User(command))?.then(move |env, _| match skipped {
+                Some(up_to) => skip_blocked(env, uid, up_to, device),
+                None => respond(page),
+            })
         };
         env.chat.newest_syncs.0.insert((self.uid.detached(), self.device), env.call);
         next
     }
+}
+
+/// Advances the cursors past blocked commands, and makes the client repeat the sync. A client does not acknowledge an
+/// empty response, so every sync would otherwise read the same blocked commands.
+fn skip_blocked(env: &mut CallEnv<'_>, uid: Text, up_to: Vec<(ChannelKey, u64)>, device: Option<u64>) -> StepResult {
+    let slot = env.slot_of(&uid);
+    let command = UserCommand::AckCommands { uid, up_to, clear_unacked: false, device };
+    env.propose(slot, Command::User(command))?.then(|_, _| Err(Refusal::Busy))
 }
 
 /// A command that may be included in the response.

@@ -20,6 +20,9 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wukong_proto::Text;
 
+/// The highest device type of the SDKs: 0 is an app, 1 a browser and 2 a desktop.
+const DEVICE_FLAG_MAX: u8 = 2;
+
 /// The logins of a user. A push registration comes with the ID of its target.
 type Logins = Vec<(DeviceLogin, Option<TargetId>)>;
 
@@ -76,7 +79,10 @@ impl Execute for EndDevice {
             let mut command = RevokeLogins { uid: uid.clone(), now_ms: env.ctx.now.wall.0, ..RevokeLogins::default() };
             for (login, target) in logins {
                 command.jwts.extend(login.jwt());
-                command.flags.extend(login.device_flag.filter(|_| login.jwt().is_none()));
+                if login.jwt().is_none() {
+                    // A registration of feature level 1 or of the backend may name neither a token nor a type.
+                    command.flags.extend(login.device_flag.map_or(0..=DEVICE_FLAG_MAX, |flag| flag..=flag));
+                }
                 command.targets.extend(target);
             }
             command.flags.sort_unstable();

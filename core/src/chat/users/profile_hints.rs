@@ -2,9 +2,11 @@
 //!
 //! Each hint makes its recipients read the profile, so the changes of one user cause at most one hint per [`INTERVAL`].
 
+use crate::call::authorize::require_lookup_ok;
 use crate::call::rows::Scan;
-use crate::call::{CallEnv, CallTimer, StepResult, respond};
+use crate::call::{CallEnv, CallTimer, StepResult, respond, wait};
 use crate::channel::hint_users;
+use crate::chat::notifications::blocks::DenyList;
 use crate::ctx::TimerState;
 use crate::ids::{ChannelKey, channel, channel_type};
 use crate::map::{BTreeMap, BTreeSet};
@@ -12,6 +14,7 @@ use crate::store::keys;
 use crate::tables::table;
 use crate::time::Instant;
 use alloc::collections::VecDeque;
+use alloc::vec;
 use alloc::vec::Vec;
 use core::time::Duration;
 use wukong_proto::Text;
@@ -22,6 +25,8 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const PAUSED_MAX: usize = 4_096;
 /// Maximum number of a user's conversations in which the partners are looked up.
 const CONVERSATIONS_MAX: u32 = 1_000;
+/// Maximum number of concurrent lookups in the deny lists of one user's partners.
+const CHECKS_IN_FLIGHT_MAX: usize = 32;
 
 /// The users whose change has caused a hint less than [`INTERVAL`] ago.
 #[derive(Clone, Debug, Default)]
@@ -66,18 +71,52 @@ impl ProfileHints {
     }
 }
 
+/// Sends the hint to the user and to the partners. A block in either direction excludes a partner.
 fn hint_partners(env: &mut CallEnv<'_>, uid: Text) -> StepResult {
     let slot = env.led_slot_of(&uid)?;
-    env.load(Scan::new(keys::user_rows_range(slot, table::MEMBERSHIP, &uid), CONVERSATIONS_MAX)).then(
-        move |env, page| {
-            let conversations = page.keys(table::membership::parse)?;
-            let chats = conversations.iter().filter(|(_, key)| key.kind == channel_type::PERSON);
-            let partners = chats.filter_map(|(_, key)| channel::peer(&key.id, &uid));
-            let recipients = BTreeSet::from_iter(partners.chain([uid.as_str()]));
+    let scan = Scan::new(keys::user_rows_range(slot, table::MEMBERSHIP, &uid), CONVERSATIONS_MAX);
+    env.load((scan, table::record::get(slot, &channel::person_key(&uid)))).then(move |env, (page, record)| {
+        let conversations = page.keys(table::membership::parse)?;
+        let chats = conversations.iter().filter(|(_, key)| key.kind == channel_type::PERSON);
+        let peers = chats.filter_map(|(_, key)| channel::peer(&key.id, &uid));
+        let partners = BTreeSet::from_iter(peers.filter(|peer| *peer != uid.as_str()).map(Text::from));
+        let deny_list = DenyList::of(record.as_ref());
+        deny_list.find(env, &uid.clone(), partners.clone(), move |env, blocked: BTreeSet<Text>| {
+            let unchecked = partners.difference(&blocked).cloned().collect();
+            Recipients { accepted: vec![uid.clone()], uid, unchecked, in_flight: 0 }.check(env)
+        })
+    })
+}
+
+/// The recipients of the hint about `uid`, while their deny lists are checked.
+#[derive(Clone, Debug)]
+struct Recipients {
+    uid: Text,
+    unchecked: Vec<Text>,
+    in_flight: usize,
+    accepted: Vec<Text>,
+}
+
+impl Recipients {
+    fn check(mut self, env: &mut CallEnv<'_>) -> StepResult {
+        while self.in_flight < CHECKS_IN_FLIGHT_MAX
+            && let Some(partner) = self.unchecked.pop()
+        {
+            env.check_contact(&partner, &self.uid, false);
+            self.in_flight += 1;
+        }
+        if self.in_flight == 0 {
             // Every recipient knows the user's chat with itself by the user's uid, so one hint serves all of them.
-            let chat = ChannelKey { id: channel::compose(&uid, &uid), kind: channel_type::PERSON };
-            hint_users(env.ctx, &chat, &Vec::from_iter(recipients.into_iter().map(Text::from)), &Hint::ChannelUpdated);
-            respond(())
-        },
-    )
+            let chat = ChannelKey { id: channel::compose(&self.uid, &self.uid), kind: channel_type::PERSON };
+            hint_users(env.ctx, &chat, &self.accepted, &Hint::ChannelUpdated);
+            return respond(());
+        }
+        wait::CONTACT.then(move |env, (partner, found)| {
+            self.in_flight -= 1;
+            if require_lookup_ok(&found).is_ok() && !found.denied {
+                self.accepted.push(partner);
+            }
+            self.check(env)
+        })
+    }
 }

@@ -69,14 +69,18 @@ fn author_recalls_without_access_and_learns_nothing_about_other_messages() {
 }
 
 #[test]
-fn former_member_cannot_repeat_the_hint_of_a_recall() {
-    let mut n = node();
-    let id = send_to(&mut n, "alice", GROUP);
-    remove_alice(&mut n);
-    n.log_in(0, 1, "bob");
-    for expected_hints in [1, 0] {
-        n.request(recall_as("alice", GROUP, id));
-        assert_eq!(n.take_recvs(1).len(), expected_hints);
+fn author_cannot_repeat_the_hint_of_a_recall() {
+    for has_left in [false, true] {
+        let mut n = node();
+        let id = send_to(&mut n, "alice", GROUP);
+        if has_left {
+            remove_alice(&mut n);
+        }
+        n.log_in(0, 1, "bob");
+        for expected_hints in [1, 0] {
+            n.request(recall_as("alice", GROUP, id));
+            assert_eq!(n.take_recvs(1).len(), expected_hints);
+        }
     }
 }
 

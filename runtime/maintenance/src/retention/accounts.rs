@@ -65,6 +65,11 @@ impl Retention {
         };
         let started = Instant::now();
         let report = self.erase_and_verify(Subject::User(uid.clone()), false).await?;
+        let left = &report.left;
+        if left.stored.messages > 0 || left.search_entries > 0 || left.unchecked_nodes > 0 {
+            tracing::warn!(?left, "data of a deleted account remains, or a node could not be checked");
+            return Err(Refusal::Busy);
+        }
         self.call_with_retries(FinishAccountDeletion { uid, index: deletion.index }).await?;
         let took_ms = started.elapsed().as_millis() as u64;
         tracing::info!(took_ms, erased = ?report.erased, left = ?report.left, "erased a deleted account");

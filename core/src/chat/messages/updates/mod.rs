@@ -90,7 +90,7 @@ impl Execute for UpdateMessage {
                 let found =
                     check_access(&read).and_then(|()| Ok(read.records.pop().ok_or(ErrorCode::MessageNotFound)?));
                 match found {
-                    Ok(record) => start_update(env, self, log, record, true),
+                    Ok(record) => start_update(env, self, log, record),
                     Err(refusal) if self.author_rule.is_some() && self.change == MessageChange::Recall => {
                         recall_hidden(env, self, log, refusal)
                     }
@@ -112,16 +112,15 @@ fn recall_hidden(
     let from_uid = request.locator.actor.login_uid().clone();
     let kind = ReadKind::Find { seqs: Vec::new(), ids: vec![request.message_id], client_msg_nos: Vec::new(), from_uid };
     env.read(env.read_job(0, log.0.clone(), &Actor::Backend, kind))
-        .then(move |env, mut read| start_update(env, request, log, read.records.pop().ok_or(refusal)?, false))
+        .then(move |env, mut read| start_update(env, request, log, read.records.pop().ok_or(refusal)?))
 }
 
-/// Continues `request` with its message. `is_readable` is `false` if the requester may only recall it.
+/// Continues `request` with its message.
 fn start_update(
     env: &mut CallEnv<'_>,
     request: UpdateMessage,
     (channel, generation): (ChannelKey, u64),
     record: Record,
-    is_readable: bool,
 ) -> StepResult {
     let slot = env.slot_of(&channel.id);
     let row = table::message_update::get(slot, generation, record.seq);
@@ -133,8 +132,8 @@ fn start_update(
         }
         let edit = check_message(&request, &channel, &record)?;
         let UpdateMessage { author_rule, locator, .. } = request;
-        // A former member could otherwise send hints to the group by repeating the request.
-        let hint = if !is_readable && record.is_recalled() { HintScope::Author } else { HintScope::Viewers };
+        // A muted, blocked or former member could otherwise send hints to the group by repeating the request.
+        let hint = if author_rule.is_some() && record.is_recalled() { HintScope::Author } else { HintScope::Viewers };
         let requester = locator.actor;
         UpdateCall { author_rule, requester, is_moderation, hint, channel, slot, generation, record, edit }
             .check(env, row)

@@ -45,17 +45,18 @@ impl Rule for EndDevice {
         let jwt = token.and_then(LoginToken::jwt);
         require(self.issued_ms.is_none() || self.issued_ms == jwt.map(|jwt| jwt.issued_ms), ErrorCode::DeviceNotFound)?;
         // Any other token is shared by its device type, which is logged out.
-        let flag = target.device_flag.filter(|_| jwt.is_none());
+        let flags = Vec::from_iter(target.device_flag.map_or(0..=2, |flag| flag..=flag).filter(|_| jwt.is_none()));
+        let ended_flags = flags.clone();
         m.update(&self.uid, move |targets: &mut Targets| {
             targets.retain(|(other, other_token)| {
-                let is_logged_out = flag.is_some() && (other.device_flag.is_none() || other.device_flag == flag);
+                let is_logged_out = ended_flags.iter().any(|flag| other.device_flag.is_none_or(|other| other == *flag));
                 other.address != target.address && !is_logged_out && (jwt.is_none() || *other_token != token)
             });
         });
         m.update(&self.uid, move |credentials: &mut Credentials| {
             credentials.revoked_jwts.extend(jwt);
-            credentials.tokens.retain(|other, _| Some(*other) != flag);
-            credentials.logouts.extend(flag.map(Some));
+            credentials.tokens.retain(|other, _| !flags.contains(other));
+            credentials.logouts.extend(flags.iter().copied().map(Some));
         });
         Ok(())
     }
