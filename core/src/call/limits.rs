@@ -14,5 +14,7 @@ pub const PAGE_ITEM_LEADER_WAIT: Duration = Duration::from_millis(300);
 /// Number of pending calls from which a shard starts no subcall and no spawned call. All shards may send subcalls to
 /// one, which must still serve its API calls.
 pub const DEPENDENT_CALLS_MAX: usize = CALLS_MAX / 2;
+/// Maximum number of subcalls that one call has in flight at other slots, so that a few calls cannot reach that limit.
+pub const SUBCALLS_IN_FLIGHT_MAX: usize = 16;
 /// Maximum number of messages, or of rows of deleted seqs, in one load of a call. Each can exceed 500 KiB.
 pub const LARGE_ROWS_PER_LOAD_MAX: usize = 8;

@@ -15,6 +15,7 @@ use crate::router::Router;
 use crate::shard_msg::{CallPart, ShardRequest, ShardResponse, Subcall};
 use crate::time::Instant;
 use alloc::boxed::Box;
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::time::Duration;
 
@@ -106,12 +107,9 @@ impl CallEnv<'_> {
         requests: Vec<(SlotId, R)>,
         next: impl Step<Vec<R::Response>>,
     ) -> StepResult {
-        let count = requests.len();
-        for (part, (slot, request)) in (0..).zip(requests) {
-            let request = self.subcall(part, request.into(), false);
-            self.ctx.send_to_leader(self.ctx.slot_leader(slot), request);
-        }
-        collect_all(self, count, alloc::vec![None; count], next)
+        let responses = alloc::vec![None; requests.len()];
+        let unsent = requests.into_iter().map(|(slot, request)| (slot, request.into())).collect();
+        collect_all(self, unsent, 0, responses, next)
     }
 
     /// Runs a page, and passes the responses to `next` in request order. A response is `None` if its request is `None`,
@@ -135,12 +133,21 @@ impl CallEnv<'_> {
     }
 }
 
+/// `unsent` has the requests for the last of the `responses`, and `pending` is the number of requests in flight.
 fn collect_all<T: ResponseData + Clone>(
     env: &mut CallEnv<'_>,
-    pending: usize,
+    mut unsent: VecDeque<(SlotId, ApiRequest)>,
+    mut pending: usize,
     mut responses: Vec<Option<T>>,
     next: impl Step<Vec<T>>,
 ) -> StepResult {
+    while pending < limits::SUBCALLS_IN_FLIGHT_MAX
+        && let Some((slot, request)) = unsent.pop_front()
+    {
+        let request = env.subcall((responses.len() - unsent.len() - 1) as u32, request, false);
+        env.ctx.send_to_leader(env.ctx.slot_leader(slot), request);
+        pending += 1;
+    }
     if pending == 0 {
         let responses = responses.into_iter().collect::<Option<_>>().ok_or_else(|| env.unexpected_result())?;
         return next(env, responses);
@@ -149,7 +156,7 @@ fn collect_all<T: ResponseData + Clone>(
     let response = Pending::new(|input| subcall_result::<T>(input).map(Ok)).holding_list(ListHold::UntilDeadline);
     response.then(move |env, (part, result)| {
         *responses.get_mut(part as usize).ok_or_else(|| env.unexpected_result())? = Some(result?);
-        collect_all(env, pending - 1, responses, next)
+        collect_all(env, unsent, pending - 1, responses, next)
     })
 }
 
