@@ -95,6 +95,20 @@ fn get_example(api: &Api, path: &str, operation: &Value) -> HttpResponse {
     api.get(&example_url(path, parameters, ""))
 }
 
+/// Creates a group of Ann and Bob, and puts its ID or a link to it into `example`.
+fn use_new_group(api: &Api, path: &str, example: &mut Value) {
+    let group = json!({"login_uid": "ann", "request_id": path, "uids": ["bob"]});
+    let id = api.post("/group/create", &group).json()["channel_id"].take();
+    let accepted = api.post("/group/accept", &json!({"login_uid": "bob", "channel_id": id, "channel_type": 2}));
+    assert_eq!(accepted.status, 200, "{path}: {accepted:?}");
+    if example["link"].is_string() {
+        let request = json!({"channel_id": id, "channel_type": 2});
+        example["link"] = api.post("/group/link/create", &request).json()["link"].take();
+    } else if example["channel_id"].is_string() {
+        example["channel_id"] = id;
+    }
+}
+
 /// Checks the effect of omitting each field, then returns the response to the complete example.
 fn post_example(api: &Api, path: &str, operation: &Value) -> HttpResponse {
     let mut body = operation["requestBody"]["content"]["application/json"].clone();
@@ -111,9 +125,8 @@ fn post_example(api: &Api, path: &str, operation: &Value) -> HttpResponse {
         body["example"]["message_id"] = api.post("/message/send", &message).json()["data"]["message_idstr"].take();
         body["example"]["channel_id"] = message["channel_id"].clone();
     }
-    if path.starts_with("/group/") && body["example"]["channel_id"].is_string() {
-        let group = json!({"login_uid": "ann", "request_id": path, "uids": ["bob"]});
-        body["example"]["channel_id"] = api.post("/group/create", &group).json()["channel_id"].take();
+    if path.starts_with("/group/") {
+        use_new_group(api, path, &mut body["example"]);
     }
     let required = string_list(&body["schema"]["required"]);
     for name in &required {
