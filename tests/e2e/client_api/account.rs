@@ -179,7 +179,9 @@ fn deletion_finishes_by_itself_after_a_crash() {
     server.launch();
     server.wait_for_log("erased a deleted account");
     wait_until("no deletion is pending", || server.metric("account_deletions_pending") == 0);
-    assert_eq!(outcome(&call_as(&server, "ann", "/account/devices", &json!({}))), "403 user_banned");
+    // The erasure has revoked the JWTs of the current second.
+    let later_token = jwt::sign(&json!({"sub": "ann", "iat": jwt::now() + 2, "exp": jwt::now() + 60}), jwt::SECRET);
+    assert_eq!(outcome(&call(&server, &bearer(&later_token), "/account/devices", &json!({}))), "403 user_banned");
     assert_eq!(backend(&server, "/profile/get", &channels)["profiles"][1]["group"]["owner"], "bob");
     let pages = export(&server, "bob");
     assert_eq!(["by ann", "by bob"].map(|text| payloads(&pages).contains(&payload(text).as_str())), [false, true]);

@@ -144,7 +144,7 @@ impl Scene {
 
     /// Returns the name, the `Authorization` header, the body and the expected outcome of each unauthorized call.
     fn unauthorized_calls(&self, row: &Row) -> Vec<(&'static str, String, Value, &'static str)> {
-        let Row(_, body, _, outsider) = row;
+        let Row(path, body, _, outsider) = row;
         let valid = |uid: &str| bearer(&jwt::token(uid));
         let with = |fields: &[(&str, Value)]| {
             let mut body = body.clone();
@@ -153,6 +153,8 @@ impl Scene {
         };
         // These callers try to change their own messages, so that the author check cannot hide a missing check.
         let own = |uid: &str| with(&[("message_id", json!(self.message_ids[uid]))]);
+        // An author can always recall a message, so a former member tries that of another user.
+        let as_former_member = if path.ends_with("/recall") { body.clone() } else { own("fay") };
         let unsigned = jwt::encode(&json!({"alg": "none"}), &jwt::claims("ann"), |_| "");
         let (invalid, mismatch) = ("401 token_invalid", "403 uid_mismatch");
         let mut calls = vec![
@@ -161,7 +163,7 @@ impl Scene {
             ("non-member", valid("eve"), body.clone(), *outsider),
             ("non-member as backend", valid("eve"), with(&[("login_uid", json!("____system"))]), mismatch),
             ("non-member without uid", valid("eve"), with(&[("uid", json!("")), ("login_uid", json!(""))]), *outsider),
-            ("former member", valid("fay"), own("fay"), *outsider),
+            ("former member", valid("fay"), as_former_member, *outsider),
             ("banned user", valid("ben"), own("ben"), "403 user_banned"),
             ("banned user with stored token", basic("ben", "stored"), own("ben"), "403 user_banned"),
             ("revoked token", bearer(&self.revoked_token), own("quit"), "401 token_revoked"),

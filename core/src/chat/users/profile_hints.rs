@@ -14,7 +14,6 @@ use crate::store::keys;
 use crate::tables::table;
 use crate::time::Instant;
 use alloc::collections::VecDeque;
-use alloc::vec;
 use alloc::vec::Vec;
 use core::time::Duration;
 use wukong_proto::Text;
@@ -25,8 +24,6 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const PAUSED_MAX: usize = 4_096;
 /// Maximum number of a user's conversations in which the partners are looked up.
 const CONVERSATIONS_MAX: u32 = 1_000;
-/// Maximum number of concurrent lookups in the deny lists of one user's partners.
-const CHECKS_IN_FLIGHT_MAX: usize = 32;
 
 /// The users whose change has caused a hint less than [`INTERVAL`] ago.
 #[derive(Clone, Debug, Default)]
@@ -82,41 +79,26 @@ fn hint_partners(env: &mut CallEnv<'_>, uid: Text) -> StepResult {
         let partners = BTreeSet::from_iter(peers.filter(|peer| *peer != uid.as_str()).map(Text::from));
         let deny_list = DenyList::of(record.as_ref());
         deny_list.find(env, &uid.clone(), partners.clone(), move |env, blocked: BTreeSet<Text>| {
-            let unchecked = partners.difference(&blocked).cloned().collect();
-            Recipients { accepted: vec![uid.clone()], uid, unchecked, in_flight: 0 }.check(env)
+            send_hint(env, &uid, &uid);
+            hint_unless_blocked(env, uid, partners.difference(&blocked).cloned().collect())
         })
     })
 }
 
-/// The recipients of the hint about `uid`, while their deny lists are checked.
-#[derive(Clone, Debug)]
-struct Recipients {
-    uid: Text,
-    unchecked: Vec<Text>,
-    in_flight: usize,
-    accepted: Vec<Text>,
+/// Checks the deny lists of `partners` one at a time, because the result of a check does not name its list.
+fn hint_unless_blocked(env: &mut CallEnv<'_>, uid: Text, mut partners: Vec<Text>) -> StepResult {
+    let Some(partner) = partners.pop() else { return respond(()) };
+    env.check_contact(&partner, &uid, false);
+    wait::CONTACT.then(move |env, (_, found)| {
+        if require_lookup_ok(&found).is_ok() && !found.denied {
+            send_hint(env, &uid, &partner);
+        }
+        hint_unless_blocked(env, uid, partners)
+    })
 }
 
-impl Recipients {
-    fn check(mut self, env: &mut CallEnv<'_>) -> StepResult {
-        while self.in_flight < CHECKS_IN_FLIGHT_MAX
-            && let Some(partner) = self.unchecked.pop()
-        {
-            env.check_contact(&partner, &self.uid, false);
-            self.in_flight += 1;
-        }
-        if self.in_flight == 0 {
-            // Every recipient knows the user's chat with itself by the user's uid, so one hint serves all of them.
-            let chat = ChannelKey { id: channel::compose(&self.uid, &self.uid), kind: channel_type::PERSON };
-            hint_users(env.ctx, &chat, &self.accepted, &Hint::ChannelUpdated);
-            return respond(());
-        }
-        wait::CONTACT.then(move |env, (partner, found)| {
-            self.in_flight -= 1;
-            if require_lookup_ok(&found).is_ok() && !found.denied {
-                self.accepted.push(partner);
-            }
-            self.check(env)
-        })
-    }
+fn send_hint(env: &mut CallEnv<'_>, uid: &Text, recipient: &Text) {
+    // Every recipient knows the user's chat with itself by the user's uid.
+    let chat = ChannelKey { id: channel::compose(uid, uid), kind: channel_type::PERSON };
+    hint_users(env.ctx, &chat, core::slice::from_ref(recipient), &Hint::ChannelUpdated);
 }
