@@ -25,8 +25,8 @@
 # Base directory, as in upstream WuKongIM. It changes the defaults of dataDir and plugin.dir. Default: not set.
 #rootDir: "/var/lib/wukongim"
 
-# Change the defaults of clientApi.addr (to 127.0.0.1:5400), clientApi.features (all), clientApi.reactions, readReceipts
-# and search.on. Default: false.
+# Change the defaults of clientApi.addr (to 127.0.0.1:5400), clientApi.features (all), clientApi.reactions,
+# directory.on, readReceipts and search.on. Default: false.
 #messenger: false
 
 # Number of shards. Each shard is a thread that serves a subset of the users and channels. Default: one per CPU, minus
@@ -156,17 +156,22 @@
 # Time after sending for which users may edit their messages through the client API. Default: 24h.
 #clientApi.editWindow: "24h"
 
-# Time after sending for which users may recall their messages through the client API. Default: 24h.
+# Time after sending for which users may recall their messages through the client API. Default: no limit.
 #clientApi.recallWindow: "24h"
 
 # Reactions that users may set through the client API. Interceptors do not see reactions. Default: users cannot react.
 #clientApi.reactions: ["+1", "heart"]
 
-# Optional client API features: profiles, groups, blocking, online and pins (docs/guide/groups.md). Default: none.
+# Optional client API features: account, profiles, groups, blocking, online, pins and reports
+# (docs/guide/client-api.md). Default: none.
 #clientApi.features: ["profiles", "groups"]
 
 # Take a user's name and avatar from the JWT claims name and picture, so that users cannot choose them. Default: false.
 #clientApi.jwtProfiles: false
+
+# Let users delete their own account, which also erases their direct chats for the other side. Needs account in
+# clientApi.features (docs/guide/account.md). Default: false.
+#clientApi.accountDeletion: false
 
 # Maximum sustained requests per second from one user to this node, with a burst of five times as many. 0 means
 # unlimited. Default: 20.
@@ -284,6 +289,11 @@
 # Reloadable.
 #limits.newChatsPerUser: 100
 
+# Approximate maximum of the bytes that one user's messages and edits store per day. 0 means unlimited. Above it, they
+# are rejected. The HTTP API and system accounts are exempt. Needs feature level 2. Default: 256MiB with access.strict,
+# otherwise 0. Reloadable.
+#limits.dailyBytesPerUser: "1GiB"
+
 # Maximum total size of client output buffers. Above it, the client with the largest buffer is disconnected. That client
 # syncs the missed messages later. Default: 256MiB, or down to 32MiB with less than 4GiB of memory. Reloadable.
 #limits.maxOutputBuffer: "256MiB"
@@ -392,6 +402,10 @@
 
 # Record read receipts, so that users can see who has read a message. Use the same value on all nodes. Default: false.
 #readReceipts: false
+
+# Let users find each other by name, and reject their messages to unknown uids (docs/guide/directory.md). Default:
+# false.
+#directory.on: false
 
 # Report edits, recalls, reads and ended streams to the full SDKs as commands, such as messageRevoke. Turn this off if
 # your backend sends these commands. Use the same value on all nodes. Default: true with clientApi.addr.
@@ -675,6 +689,10 @@
 
 # Listen address of the chat page. Default: 127.0.0.1:5172, if that port is free.
 #demo.addr: "127.0.0.1:5172"
+
+# Users who get a name at startup unless they have one, so that the directory knows them. make run sets this. Default:
+# none.
+#demo.users: ["alice=Alice", "bob=Bob"]
 
 # Client ID with which the chat page signs users in at the OIDC provider loginJwt.issuer. Default: users enter their
 # token.

@@ -104,7 +104,7 @@ fn use_new_group(api: &Api, path: &str, example: &mut Value) {
     if example["link"].is_string() {
         let request = json!({"channel_id": id, "channel_type": 2});
         example["link"] = api.post("/group/link/create", &request).json()["link"].take();
-    } else if example["channel_id"].is_string() {
+    } else {
         example["channel_id"] = id;
     }
 }
@@ -125,7 +125,7 @@ fn post_example(api: &Api, path: &str, operation: &Value) -> HttpResponse {
         body["example"]["message_id"] = api.post("/message/send", &message).json()["data"]["message_idstr"].take();
         body["example"]["channel_id"] = message["channel_id"].clone();
     }
-    if path.starts_with("/group/") {
+    if path.starts_with("/group/") && ["channel_id", "link"].iter().any(|name| body["example"][name].is_string()) {
         use_new_group(api, path, &mut body["example"]);
     }
     let required = string_list(&body["schema"]["required"]);

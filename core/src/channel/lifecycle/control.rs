@@ -126,7 +126,7 @@ impl Channels {
         slots.propose_batched(ctx, slot, command, SlotWaiter::Channel { index, activation });
     }
 
-    /// Retries a creation that the slot did not accept during a leadership transfer, or that waits for an authorization.
+    /// Retries a creation that the slot did not accept during a leadership transfer, or that awaits authorization.
     pub(in crate::channel) fn retry_reconcile(&mut self, ctx: &mut Router, slots: &mut Slots, index: u32) {
         let control = &mut self.slab[index as usize].lifecycle.control;
         if core::mem::take(&mut control.retry_proposal) {

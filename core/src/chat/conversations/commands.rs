@@ -233,7 +233,8 @@ impl CommandSyncCall {
         } else {
             let is_incomplete = page.commands.is_empty() && self.has_unread_commands;
             let skipped = is_incomplete.then(|| up_to.clone());
-            let (uid, device) = (self.uid.clone(), self.device);
+            let uid = self.uid.clone();
+            let device = self.device;
             let command = UserCommand::SetUnackedCommands { uid: uid.clone(), up_to, device };
             env.propose(env.slot_of(&uid), Command::User(command))?.then(move |env, _| match skipped {
                 Some(up_to) => skip_blocked(env, uid, up_to, device),
