@@ -490,7 +490,8 @@ tables! {
             group_admission(channel: Channel) -> members::admission::GroupAdmission, owner: Channel;
         /// The notices that are yet to be appended, by the index of the command that caused them.
         PENDING_NOTICE = 0x8f, "pending notices",
-            pending_notice(channel: Channel, index: U64) -> members::notices::Notice, owner: System;
+            pending_notice(channel: Channel, index: U64) -> members::notices::Notice, owner: Channel
+            .removed_by("the command that follows their append, which an erasure waits for");
         /// The deleted accounts whose erasure has not finished.
         PENDING_DELETION = 0xa0, "pending account deletions",
             pending_deletion(uid: UidTail) -> users::account::PendingDeletion, owner: User
