@@ -145,6 +145,9 @@ impl Model {
                 let allow_stranger = self.flag(other, |f| f.allow_stranger, from, to);
                 v.check(allowed.or(allow_stranger).or(is_staff).not(), ReasonCode::NOT_IN_WHITELIST);
             }
+            if self.strict && key.kind == t::PERSON {
+                v.check(self.flag(other, |f| f.ban, from, to), ReasonCode::BAN);
+            }
         }
         v.pass(Maybe::YES);
     }

@@ -4,7 +4,7 @@ use super::messages::View;
 use super::{INVALID, Reply, Result, Rule, ensure, expect, require};
 use crate::model::execution::Model;
 use crate::model::state::{Channel, Conversation, Log, Receipts, Settings};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use wukong_api::api::{
     ActivateConversation, ApiResponse, ConversationSettingsRow, CursorMove, Floor, MarkRead, MarkReadAsUser,
     MoveCursor, NotifyLevel, ReadConversationFloor, ReadConversationSettings, ReadReceipts, RecordReceipt,
@@ -271,7 +271,11 @@ impl Rule for ReadReceipts {
         let message = view.by_seq(self.seq);
         require(self.seq == 0 || message.is_some(), ErrorCode::MessageNotFound)?;
         let page = reply.get()?;
-        let receipts = m.get::<Receipts>(&key);
+        // The server reads the receipts page by page, so each of them may be from another moment.
+        let listed = page.readers.iter().map(|reader| reader.uid.clone());
+        let uids = BTreeSet::from_iter(m.get::<Receipts>(&key).keys().cloned().chain(listed));
+        let seq_of = |uid: &Text| m.derive(|m| m.get::<Receipts>(&key).get(uid).copied());
+        let receipts = BTreeMap::from_iter(uids.into_iter().filter_map(|uid| seq_of(&uid).map(|seq| (uid, seq))));
         let is_reader = |uid: &Text, read_seq: u64| {
             // The server looks up the members page by page.
             let member_floor = |m: &Model<'_>| {
