@@ -668,6 +668,16 @@ fn missing_with_changes(coverage: &Coverage) -> Vec<String> {
 const ONLY_REJECTED_REQUESTS: [&str; 5] =
     ["DropDeadLetter", "Import", "ReadDeadLetter", "RetryDeadLetter", "TransferSlot"];
 
+/// The requests that need the directory, which only the scenarios of `--requests` enable.
+const DIRECTORY_REQUESTS: [&str; 1] = ["SearchDirectory"];
+
+/// Like [`missing_required`], for scenarios that have only requests.
+#[must_use]
+pub fn missing_with_only_requests(coverage: &Coverage) -> Vec<String> {
+    let missing = DIRECTORY_REQUESTS.into_iter().filter(|name| !coverage.variants.contains_key(&("success", *name)));
+    missing.map(|name| format!("success.{name}")).collect()
+}
+
 /// Returns the names of the required counters that are still 0. Every input, request and kind of register is required.
 /// In a cluster, a fault must also have started on every protocol phase. If some runs had membership changes, the
 /// result includes `missing_with_changes`.
@@ -682,7 +692,7 @@ pub fn missing_required(coverage: &Coverage) -> Vec<String> {
         .chain(
             generator::KINDS
                 .iter()
-                .filter(|name| !ONLY_REJECTED_REQUESTS.contains(name))
+                .filter(|name| !ONLY_REJECTED_REQUESTS.contains(name) && !DIRECTORY_REQUESTS.contains(name))
                 .map(|name| ("success", *name)),
         )
         .chain(Kind::ALL.map(|(_, name)| ("register", name)))

@@ -9,7 +9,7 @@ use super::seeds::{SweepOptions, run_seeds};
 use super::{GeneratorOptions, failures_dir};
 use crate::report;
 use crate::run::{Outcome, run_catching_panics};
-use crate::sometimes::{Coverage, missing_required};
+use crate::sometimes::{Coverage, missing_required, missing_with_only_requests};
 use crate::world::RunOptions;
 use std::time::Instant;
 use wukong_check::oracle::{self, Cases, Oracle};
@@ -63,12 +63,8 @@ impl Totals {
     /// were too few runs to require coverage.
     fn missing_coverage(&self) -> Vec<String> {
         let oracles = self.oracles_below_floor().into_iter().map(|name| format!("floor of {name}"));
-        missing_required(&self.coverage)
-            .into_iter()
-            .filter(|_| !self.has_only_requests)
-            .chain(oracles)
-            .filter(|_| self.runs >= COVERAGE_SEEDS_MIN)
-            .collect()
+        let missing = if self.has_only_requests { missing_with_only_requests } else { missing_required };
+        missing(&self.coverage).into_iter().chain(oracles).filter(|_| self.runs >= COVERAGE_SEEDS_MIN).collect()
     }
 
     fn print_progress(&self, started: Instant) {
