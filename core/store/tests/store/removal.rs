@@ -3,11 +3,15 @@
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use wukong_base::ids::{ChannelKey, ConnId, ConnRef, Epoch, Receiver, ShardAddr, SlotId};
+use wukong_proto::Actor;
 use wukong_store::keys::table;
 use wukong_store::lists::{ListKind, MembershipChange};
 use wukong_store::retention::{Deletions, RetentionRule};
 use wukong_store::tables::channel::ChannelCommand;
 use wukong_store::tables::hooks::{HookChange, HookCommand};
+use wukong_store::tables::members::group_users::AdmissionParams;
+use wukong_store::tables::members::groups::{GroupCommand, GroupOp, GroupPatch};
+use wukong_store::tables::members::notices::CompleteNotices;
 use wukong_store::tables::members::profiles::ProfilePatch;
 use wukong_store::tables::members::{ListCommand, ListEdit, ListOp};
 use wukong_store::tables::messages::updates::{DeleteCommand, UpdateCommand};
@@ -23,24 +27,42 @@ fn group() -> ChannelKey {
     ChannelKey { id: "g".into(), kind: 2 }
 }
 
+fn list_edit(list: ListKind, op: ListOp, generation: u64) -> ListEdit {
+    ListEdit {
+        channel: group(),
+        list,
+        op,
+        generation,
+        members_generation: 0,
+        membership_change: MembershipChange::default(),
+        now_ms: 1,
+        uids: vec!["u".into()],
+        floor: 0,
+        count_max: 0,
+        successor: None,
+        prefers_successor: false,
+        scanned_version: 0,
+    }
+}
+
 fn list_edits(list: ListKind) -> [Command; 2] {
-    [(ListOp::Add, 0), (ListOp::Remove, 2)].map(|(op, generation)| {
-        Command::Lists(ListCommand::Edit(ListEdit {
-            channel: group(),
-            list,
-            op,
-            generation,
-            members_generation: 0,
-            membership_change: MembershipChange::default(),
-            now_ms: 1,
-            uids: vec!["u".into()],
-            floor: 0,
-            count_max: 0,
-            successor: None,
-            prefers_successor: false,
-            scanned_version: 0,
-        }))
-    })
+    [(ListOp::Add, 0), (ListOp::Remove, 2)]
+        .map(|(op, generation)| Command::Lists(ListCommand::Edit(list_edit(list, op, generation))))
+}
+
+/// Returns the creation of another group by a user, which stores a notice, and the completion of that notice.
+fn notice_commands() -> [Command; 2] {
+    let channel = ChannelKey { id: "created".into(), ..group() };
+    let create = GroupCommand {
+        actor: Actor::from_login_uid("u"),
+        op: GroupOp::Create(GroupPatch::default()),
+        edit: ListEdit { channel: channel.clone(), ..list_edit(ListKind::Members, ListOp::Add, 0) },
+        hooks: Default::default(),
+        last_seq: 0,
+        is_joined_default: false,
+        admission: Some(AdmissionParams::default()),
+    };
+    [Command::Group(Box::new(create)), Command::Notices(CompleteNotices { channel, indexes: vec![2] })]
 }
 
 /// Returns the commands that add a row to the table `id` at index 2, and remove it. The group has generation 1.
@@ -69,6 +91,7 @@ fn add_and_remove(id: u8) -> [Command; 2] {
             let keys = vec![table::directory_entry::key(SLOT, "u").slice(2..)];
             [Command::Directory(set), Command::Retention(RetentionCommand::EraseRows { keys })]
         }
+        table::PENDING_NOTICE => notice_commands(),
         table::PENDING_DELETION => {
             let start = DeletionCommand::Start { uid: "u".into(), now_ms: 1 };
             [start, DeletionCommand::Finish { uid: "u".into(), index: 2 }].map(Command::AccountDeletion)
