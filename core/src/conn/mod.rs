@@ -4,8 +4,8 @@
 //! decided by the *user authority*, the shard that leads the user's slot. The user authority also keeps a registry of
 //! the user's connections.
 //!
-//! This module holds the connection state and handles opening, login results, output, SENDACKs and closing. The
-//! submodules add decoding, delivery, retries and limits to [`Conns`].
+//! This module holds the connection state and handles opening and closing. The submodules add logins, decoding,
+//! delivery, output, retries and limits to [`Conns`].
 
 pub mod address;
 mod anonymous;
@@ -21,13 +21,16 @@ mod hints;
 pub mod id_allocator;
 mod lagging;
 pub mod limits;
+mod login;
 mod mark_read;
+mod output;
 pub mod output_buffer;
 mod presence;
 mod rate_limit;
 mod refusal;
 mod retry;
 mod send;
+mod send_ack;
 mod shed;
 pub mod stats;
 pub(crate) mod subscriptions;
@@ -41,9 +44,8 @@ pub(crate) use counters::ConnCounters;
 pub(crate) use waiters::{ConnLoad, ConnPersist, ConnRun, ConnTimer};
 
 use crate::ctx::{Ctx, TimerState};
-use crate::error::{CloseReason, LoginError};
-use crate::histograms::since_send;
-use crate::ids::{ConnId, ConnRef, ShardAddr};
+use crate::error::CloseReason;
+use crate::ids::ConnId;
 use crate::input::Transport;
 use crate::instrument::Site;
 use crate::map::{BTreeSet, Map, hasher};
@@ -51,17 +53,14 @@ use crate::observation::Observation;
 use crate::output::{Frames, Output};
 use crate::rng::RngStream;
 use crate::router::Router;
-use crate::shard_msg::ConnectVerdict;
 use crate::store::presence::LoginSeq;
 use crate::time::Instant;
-use crate::timeline::StepKind;
 use address::{AddressLimiter, Network};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use core::net::IpAddr;
-use core::time::Duration;
 use crypto::{CryptoBuffers, SessionKeys};
 use deleted_ids::DeletedIds;
 use drain::Drain;
@@ -80,7 +79,7 @@ use unauthenticated::UnauthenticatedConns;
 use wire::{ConnDecoder, WireFormat};
 pub use wukong_crypto as crypto;
 use wukong_proto::hints::HintTopic;
-use wukong_proto::{ConnAck, Disconnect, Flags, ReasonCode, SendAck, Text};
+use wukong_proto::{Flags, ReasonCode, Text};
 
 /// The lifecycle state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -521,272 +520,6 @@ impl Conns {
         }
         ctx.observe(Observation::Closed { conn: id, reason });
         ctx.push_output(Output::Close { conn: id, reason });
-    }
-
-    /// Records that the runtime has written `bytes` of the connection's output to the socket. This may end the lagging
-    /// state.
-    pub fn on_drained(&mut self, ctx: &mut Router, id: ConnId, bytes: u32) {
-        if let Some(conn) = self.map.get_mut(&id) {
-            let before = conn.output_bytes;
-            conn.output_bytes = before.saturating_sub(bytes as usize);
-            self.output_buffers.update(id, before, conn.output_bytes);
-            if conn.lagging && conn.output_bytes < ctx.config.outbound_lagging / 2 {
-                self.set_lagging(ctx, id, false);
-            }
-        }
-    }
-
-    /// Queues one encoded frame. If the output buffer grows too large, marks the connection as lagging or closes it.
-    fn write(&mut self, ctx: &mut Router, id: ConnId, frame: Bytes) {
-        let Some(conn) = self.map.get_mut(&id) else {
-            return;
-        };
-        if conn.state == ConnState::Closing {
-            return;
-        }
-        // The frames of many connections are slices of one shared chunk of memory (see `Self::encode`). For a slow
-        // connection, copy small frames out of their chunks. Otherwise each waiting frame would keep a whole chunk
-        // allocated.
-        let should_copy =
-            conn.output_bytes >= limits::FRAME_CHUNK_BYTES / 2 && frame.len() < limits::FRAME_CHUNK_BYTES / 2;
-        let frame = if should_copy { Bytes::copy_from_slice(&frame) } else { frame };
-        self.output_buffers.update(id, conn.output_bytes, conn.output_bytes + frame.len());
-        conn.output_bytes += frame.len();
-        conn.traffic.out_packets += 1;
-        conn.traffic.out_packet_bytes += frame.len() as u64;
-        if conn.frames.is_empty() {
-            self.dirty.push(id);
-        } else if conn.frames.len() == conn.frames.inline_size() {
-            // The connection is busy, so skip the smallest allocation.
-            conn.frames.reserve(3 * conn.frames.len());
-        }
-        conn.frames.push(frame);
-        if conn.output_bytes > ctx.config.outbound_max {
-            // The client is not reading, so close the connection. After the client reconnects, it fetches the messages
-            // that it has missed.
-            self.close(ctx, id, CloseReason::SlowReader);
-        } else if conn.output_bytes > ctx.config.outbound_lagging && !conn.lagging && conn.state == ConnState::Active {
-            self.set_lagging(ctx, id, true);
-        }
-        self.enforce_output_buffer_limit(ctx);
-    }
-
-    fn flush_one(&mut self, ctx: &mut Ctx, id: ConnId) {
-        if let Some(conn) = self.map.get_mut(&id)
-            && !conn.frames.is_empty()
-        {
-            let frames = core::mem::take(&mut conn.frames);
-            ctx.push_output(Output::Write { conn: id, frames });
-        }
-    }
-
-    /// Passes the frames queued in this turn to the runtime, as one output per connection.
-    pub fn flush(&mut self, ctx: &mut Ctx) {
-        let mut dirty = core::mem::take(&mut self.dirty);
-        dirty.drain(..).for_each(|id| self.flush_one(ctx, id));
-        self.dirty = dirty;
-    }
-
-    /// Handles the verdict of the user authority `from` on a CONNECT.
-    pub fn on_connect_verdict(&mut self, ctx: &mut Router, from: ShardAddr, id: ConnId, verdict: ConnectVerdict) {
-        // If `from` no longer leads, the resync with the next leader repeats the login.
-        if matches!(verdict, ConnectVerdict::Unavailable)
-            && (self.synced_leader(ctx, id) != Some(from) || self.retry_login_if_time_remains(ctx, id))
-        {
-            return;
-        }
-        if !self.apply_verdict(ctx, id, verdict) {
-            return;
-        }
-        if ctx.config.hooks.token_check.is_some()
-            && !matches!(verdict, ConnectVerdict::Refused(_))
-            && let Some(network) = self.map.get(&id).and_then(|conn| conn.handshake.as_ref()?.network)
-        {
-            self.address_limiter.refund_token_check(network);
-        }
-        match verdict {
-            ConnectVerdict::Accepted { .. } if !self.admit_if_anonymous(ctx, id) => {}
-            ConnectVerdict::Accepted { level, send_ban, .. } => self.accept(ctx, id, level, send_ban),
-            ConnectVerdict::Refused(error) => self.on_login_refused(ctx, id, error),
-            ConnectVerdict::Unavailable => self.close(ctx, id, CloseReason::ConnectUnavailable),
-        }
-    }
-
-    /// Completes a successful login: derives the session keys, sends the CONNACK, and resumes decoding.
-    fn accept(&mut self, ctx: &mut Router, id: ConnId, level: u8, send_ban: Option<bool>) {
-        let Some(conn) = self.map.get_mut(&id) else {
-            return;
-        };
-        let Some(handshake) = conn.handshake.as_ref().filter(|_| conn.state == ConnState::Authenticating) else {
-            return;
-        };
-        // JSON-RPC connections have no client key and are not encrypted.
-        let mut server_key = Text::EMPTY;
-        if let Some(client_key) = handshake.client_key {
-            // 32 bytes for the server's secret key, and 16 bytes for the salt.
-            let mut random = [0; 48];
-            self.secret_rng.fill(&mut random);
-            let secret: [u8; 32] = core::array::from_fn(|i| random[i]);
-            let salt = crypto::make_salt(core::array::from_fn(|i| random[32 + i]));
-            match crypto::exchange_keys(client_key, secret, salt) {
-                Ok((keys, public_key)) => {
-                    conn.keys = Some(keys);
-                    server_key = public_key;
-                }
-                Err(_) => return self.refuse(ctx, id, LoginError::InvalidClientKey),
-            }
-        }
-        let ack = ConnAck {
-            // The binary CONNACK reports the server's version only to clients of version 4 or later.
-            server_version: (handshake.client_version > 3 || conn.decoder.is_json()).then_some(conn.version),
-            time_diff: (ctx.now.wall.0 as i64).wrapping_sub(handshake.client_timestamp),
-            reason: ReasonCode::SUCCESS,
-            server_key,
-            salt: conn.keys.as_ref().map_or(Text::EMPTY, SessionKeys::salt),
-            node_id: u64::from(ctx.config.node.0),
-        };
-        conn.state = ConnState::Active;
-        conn.level = level;
-        conn.send_ban.banned = send_ban;
-        conn.before_connack = conn.decoder.buffered() > 0;
-        conn.deadline = self.presence.expires_at(ctx, &conn.uid, id);
-        self.finish_handshake(id);
-        let Some(conn) = self.map.get_mut(&id) else { return };
-        ctx.counters.conn.connects_accepted += 1;
-        ctx.record_step(|| conn.timeline_step(id, StepKind::Connected { level }));
-        ctx.observe(Observation::Connected { conn: id, uid: conn.uid.clone() });
-        let version = conn.version;
-        conn.decoder.set_version(version);
-        self.rearm(ctx, id);
-        self.put_conn_ack(ctx, id, &ack);
-        self.run(ctx, id);
-    }
-
-    /// Encodes one frame into the shared buffer and queues it. Returns its length in bytes, or 0 if encoding fails.
-    fn encode<E>(&mut self, ctx: &mut Router, id: ConnId, write: impl FnOnce(&mut BytesMut) -> Result<(), E>) -> u64 {
-        debug_assert!(self.encode_buffer.is_empty());
-        // Frames are split off large chunks, so most of them need no allocation.
-        if self.encode_buffer.capacity() < limits::FRAME_CHUNK_BYTES / 8 {
-            self.encode_buffer.reserve(limits::FRAME_CHUNK_BYTES);
-        }
-        if write(&mut self.encode_buffer).is_ok() {
-            let frame = self.encode_buffer.split().freeze();
-            let length = frame.len() as u64;
-            self.write(ctx, id, frame);
-            length
-        } else {
-            // Drop a frame that this protocol version cannot represent, such as a seq above `u32::MAX` (wire-protocol
-            // 4.5).
-            self.encode_buffer.clear();
-            ctx.counters.conn.frames_ignored += 1;
-            0
-        }
-    }
-
-    /// Kicks an active connection: stops delivering messages to it, and closes it after `close_delay` (semantics 3.4).
-    ///
-    /// If `disconnect` is `Some`, a DISCONNECT frame with that text is sent first.
-    pub fn on_kick(
-        &mut self,
-        ctx: &mut Router,
-        conn_ref: ConnRef,
-        disconnect: Option<Text>,
-        close_delay: Duration,
-        reason: CloseReason,
-    ) {
-        let id = conn_ref.id;
-        let Some(conn) = self.map.get_mut(&id) else {
-            return;
-        };
-        if conn.state != ConnState::Active {
-            return;
-        }
-        conn.state = ConnState::Draining(reason);
-        self.retries.release(&mut conn.unacked);
-        conn.lag = None;
-        let format = conn.wire_format();
-        // A kicked connection leaves the registry, so a later JWT of the visitor could not stop it from sending.
-        let is_replaced = reason == CloseReason::Kicked && disconnect.is_none();
-        let closes_now = is_replaced && ctx.config.jwt_login && self.presence.is_anonymous(ctx, &conn.uid, id);
-        let close_delay = if closes_now { Duration::ZERO } else { close_delay };
-        conn.deadline = ctx.now.mono + close_delay;
-        if let Some(text) = disconnect {
-            let frame = Disconnect { flags: Flags::default(), reason: ReasonCode::CONNECT_KICK, text };
-            self.put_disconnect(ctx, id, &frame, format);
-        }
-        // Unregister now. Otherwise the connection would be reported as logged in to the slot's next leader.
-        self.unregister(ctx, id);
-        self.rearm(ctx, id);
-    }
-
-    /// Writes the SENDACK for a pending SEND. A SEND gets at most one SENDACK, so later results for the same SEND are
-    /// ignored.
-    ///
-    /// `ack_id` is the message ID that was assigned when the SEND was decoded. `message_id` is the ID to report to the
-    /// client. The two IDs differ if, for example, the SEND is a duplicate of a stored message.
-    pub fn on_send_ack(
-        &mut self,
-        ctx: &mut Router,
-        conn: ConnId,
-        ack_id: i64,
-        message_id: i64,
-        seq: u64,
-        reason: ReasonCode,
-    ) {
-        let Some(c) = self.map.get_mut(&conn) else {
-            return;
-        };
-        let Ok(at) = c.pending_acks.binary_search_by_key(&ack_id, |pending| pending.message_id) else {
-            return;
-        };
-        let version = c.version;
-        let format = c.wire_format();
-        let pending = &mut c.pending_acks[at];
-        if core::mem::replace(&mut pending.acked, true) {
-            return;
-        }
-        // The mobile SDKs resend after a reconnect, but not after `SystemError`.
-        if reason == ReasonCode::SYSTEM_ERROR
-            && version == limits::MOBILE_SDK_VERSION
-            && pending.deadline <= ctx.now.mono
-            && ((c.state == ConnState::Active && !self.presence.has_quorum())
-                || c.state == ConnState::Draining(CloseReason::Partitioned))
-        {
-            return self.close(ctx, conn, CloseReason::Partitioned);
-        }
-        let payload_bytes = pending.bytes as usize;
-        // Binary protocol versions below 6 have only 32 bits for the seq (semantics 4.9.4).
-        let seq_overflows = version < 6 && seq > u64::from(u32::MAX) && matches!(format, WireFormat::Binary(_));
-        let (seq, reason) = if seq_overflows { (0, ReasonCode::MESSAGE_SEQ_EXHAUSTED) } else { (seq, reason) };
-        let ack = SendAck {
-            flags: pending.flags,
-            message_id,
-            client_seq: pending.client_seq,
-            message_seq: seq,
-            reason: reason.for_version(version),
-            client_msg_no: pending.echo.clone(),
-        };
-        let latency_us = since_send(ctx.now.mono, pending.deadline, ctx.config.timeouts.send);
-        ctx.record_send_ack(ack_id, (message_id, seq), reason, Some(latency_us));
-        let was_full = c.is_at_pending_ack_limit();
-        c.pending_ack_count -= 1;
-        c.pending_ack_bytes -= payload_bytes;
-        while c.pending_acks.front().is_some_and(|pending| pending.acked) {
-            c.pending_acks.pop_front();
-        }
-        if reason == ReasonCode::SUCCESS {
-            ctx.counters.conn.sendacks_success += 1;
-        } else {
-            ctx.counters.conn.sendacks_refused += 1;
-        }
-        self.put_send_ack(ctx, conn, &ack, format);
-        if was_full {
-            // The pending ack limit had stopped decoding. Resume it.
-            ctx.run_queue.push_back(ConnRun::Input(conn));
-        }
-        if self.shutting_down && self.map.get(&conn).is_some_and(|c| c.pending_ack_count == 0) {
-            self.close(ctx, conn, CloseReason::Stopping);
-        }
     }
 
     /// Starts a graceful shutdown and closes every connection that has no pending acks. With `force`, closes all
