@@ -5,7 +5,8 @@ use super::{backend, basic, bearer, call, call_as, client_addr, in_team, options
 use serde_json::{Value, json};
 use wukong_client::blocking::Connection;
 use wukong_client::{Login, UserApi};
-use wukong_tests::support::{Options, Server, jwt, openapi, wait_until};
+use wukong_tests::support::hooks::cluster::kill_third;
+use wukong_tests::support::{Cluster, Options, Server, jwt, openapi, wait_until};
 
 pub const ROUTES: [&str; 4] = ["/account/devices", "/account/devices/end", "/account/export", "/account/delete"];
 
@@ -186,4 +187,19 @@ fn deletion_finishes_by_itself_after_a_crash() {
     let pages = export(&server, "bob");
     assert_eq!(["by ann", "by bob"].map(|text| payloads(&pages).contains(&payload(text).as_str())), [false, true]);
     assert!(pages[1]["conversation"]["profile"].is_null(), "users of this server cannot read profiles");
+}
+
+#[test]
+#[ignore = "slow: waits for a failover and for a repeated erasure"]
+fn deletion_is_pending_until_every_search_index_was_checked() {
+    let mut cluster = Cluster::start(&account_options("account").env("WK_SEARCH_ON", "true"));
+    backend(&cluster.nodes[0], "/channel", &in_team(json!({"subscribers": ["ann", "bob"]})));
+    send(&cluster.nodes[0], "ann", "by ann");
+    kill_third(&mut cluster);
+    backend(&cluster.nodes[0], "/account/delete", &json!({"uid": "ann", "confirm_uid": "ann"}));
+    let count_logs = |nodes: &[Server], text| nodes.iter().map(|node| node.log().matches(text).count()).sum::<usize>();
+    wait_until("a repeated erasure", || count_logs(&cluster.nodes[..2], "a node could not be checked") >= 2);
+    assert_eq!(count_logs(&cluster.nodes[..2], "erased a deleted account"), 0);
+    cluster.launch();
+    wait_until("the end of the deletion", || count_logs(&cluster.nodes, "erased a deleted account") > 0);
 }
