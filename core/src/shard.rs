@@ -578,7 +578,7 @@ impl Shard {
             calls,
             &mut CallEnv {
                 call: 0,
-                read_group: 0,
+                caller: Caller::Spawned,
                 spawned: Vec::new(),
                 batches: &mut self.outbound_batches,
                 ctx,

@@ -120,7 +120,7 @@ fn command(s: &Sampler<'_>) -> Command {
             Reserve { uid, inviter, group: build!(s, GroupReservation { channel, version, at_ms }), previous },
             List {
                 uid, obsolete: vec![build!(s, ListedInvitation { channel, inviter, at_ms })],
-                new: Some(build!(s, ListedInvitation { channel, inviter, at_ms })), is_contact,
+                new: Some(build!(s, ListedInvitation { channel, inviter, at_ms })), is_contact, checked_ms,
             },
         }) },
         RevokeLogins { 0: Box::new(build!(s, RevokeLogins { uid, jwts, flags, targets, now_ms })) },

@@ -212,7 +212,9 @@ fn add_meta_rows(suite: &mut Suite) {
         "group-user": keys::group_user(SLOT, &channel(), "u") => s.value::<GroupUser>();
         "invitation": keys::invitation(SLOT, &channel(), "u") => s.value::<Invitation>();
         "invitation-list": keys::invitation_list(SLOT, "u")
-            => InvitationList { entries: vec![build!(s, ListedInvitation { channel, inviter, at_ms })] };
+            => build!(s, InvitationList {
+                entries: vec![build!(s, ListedInvitation { channel, inviter, at_ms })], checked_ms,
+            });
         "group-admission": keys::group_admission(SLOT, &channel()) => build!(s, GroupAdmission { links, bans });
         "pending-notice": keys::pending_notice(SLOT, &channel(), 6) => s.value::<Notice>();
         "receipt": keys::receipt(SLOT, &channel(), "u") => build!(s, ReceiptRow { read_seq, read_at_ms });

@@ -70,8 +70,8 @@ struct PendingCall {
 pub struct CallEnv<'a> {
     /// The number of the running call. [`Calls`] sets it before each step.
     pub call: u64,
-    /// The number of the call in whose batches the reads of the running call travel.
-    pub read_group: u64,
+    /// The receiver of the running call's response.
+    pub caller: Caller,
     pub batches: &'a mut OutboundBatches,
     /// The first steps of the calls that the running step has spawned.
     pub(crate) spawned: Vec<Box<dyn Continuation>>,
@@ -230,7 +230,8 @@ impl CallEnv<'_> {
 
     /// Sends `read` to the leader of `slot` at the end of the turn, if possible in a batch.
     pub(crate) fn queue_read(&mut self, slot: SlotId, read: BatchedRead, give_up_at: Instant) {
-        self.batches.push(self.ctx, self.read_group, PendingRead { call: self.call, slot, read, give_up_at });
+        let group = self.caller.read_group(self.call);
+        self.batches.push(self.ctx, group, PendingRead { call: self.call, slot, read, give_up_at });
     }
 
     /// Invalidates cached data on all shards, and ends the call with `data` once no stale copy can be used.
@@ -320,7 +321,7 @@ impl Calls {
     fn assign_number(&mut self, env: &mut CallEnv<'_>, reply_to: Caller) {
         self.last_call += 1;
         env.call = self.last_call;
-        env.read_group = reply_to.read_group(env.call);
+        env.caller = reply_to;
     }
 
     /// Sets the deadline of the new call.
@@ -425,7 +426,7 @@ impl Calls {
     fn run_step(&mut self, env: &mut CallEnv<'_>, call: u64, input: CallInput) {
         let Some(PendingCall { reply_to, next, .. }) = self.pending.remove(&call) else { return };
         env.call = call;
-        env.read_group = reply_to.read_group(call);
+        env.caller = reply_to;
         let is_load = matches!(input, CallInput::Rows(_));
         let result = match input {
             CallInput::Aborted(refusal) => Err(refusal),

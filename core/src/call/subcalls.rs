@@ -50,6 +50,14 @@ impl Caller {
         }
     }
 
+    /// Returns the number of subcalls that a call for this caller may have in flight at other slots.
+    const fn subcalls_max(self) -> usize {
+        match self {
+            Self::Api(_) | Self::Spawned => limits::SUBCALLS_IN_FLIGHT_MAX,
+            Self::Parent(_) | Self::Page(_) => limits::NESTED_SUBCALLS_IN_FLIGHT_MAX,
+        }
+    }
+
     pub(super) fn respond(self, ctx: &mut Router, response: ApiResponse) {
         match self {
             Self::Api(to) if to.shard == ctx.me() => ctx.push_output(Output::ApiResponse { call: to.id, response }),
@@ -85,7 +93,7 @@ impl CallEnv<'_> {
 
     /// Returns whether the running call is an item of a page.
     pub(crate) const fn is_page_item(&self) -> bool {
-        self.read_group != self.call
+        matches!(self.caller, Caller::Page(_))
     }
 
     /// Returns the end of a `wait` for a missing leader that starts now. An item of a page waits less.
@@ -141,7 +149,7 @@ fn collect_all<T: ResponseData + Clone>(
     mut responses: Vec<Option<T>>,
     next: impl Step<Vec<T>>,
 ) -> StepResult {
-    while pending < limits::SUBCALLS_IN_FLIGHT_MAX
+    while pending < env.caller.subcalls_max()
         && let Some((slot, request)) = unsent.pop_front()
     {
         let request = env.subcall((responses.len() - unsent.len() - 1) as u32, request, false);

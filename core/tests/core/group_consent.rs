@@ -176,6 +176,25 @@ fn invitations_are_limited_per_recipient_but_do_not_exclude_contacts() {
 }
 
 #[test]
+fn inviters_cause_one_check_of_a_full_list_per_minute() {
+    let mut n = Node::new(config(2));
+    let full = ApiResponse::Refused(Refusal::CodedForUser(ErrorCode::InvitationsFull, "bob".into()));
+    for owner in numbered(0..20).split(' ') {
+        (0..6).for_each(|id| drop(n.request(create(owner, &id.to_string(), "bob"))));
+    }
+    n.request(create("eve", "1", "bob"));
+    for _ in 0..2 {
+        skip(&mut n, 60);
+        let [first, second] = [(); 2].map(|()| {
+            let before = n.queries;
+            assert_eq!(n.call(create("eve", "2", "bob")), full);
+            n.queries - before
+        });
+        assert!(first > 100 && second < 50, "{first} and {second} queries");
+    }
+}
+
+#[test]
 fn user_without_the_role_writes_nothing_to_other_users() {
     let mut t = Team::new();
     let rows = |t: &Team| [table::CONTACT, table::INVITATION_LIST].map(|table| row_count(&t.n, table));

@@ -75,9 +75,12 @@ message!(ListedInvitation { 1 channel, 2 inviter, 3 at_ms });
 pub struct InvitationList {
     /// One entry per group.
     pub entries: Vec<ListedInvitation>,
+    /// The time at which an inviter last caused a search for obsolete entries, on the steady clock in Unix
+    /// milliseconds. 0 if there was none.
+    pub checked_ms: u64,
 }
 
-row!(InvitationList { 1 entries });
+row!(InvitationList { 1 entries, 2 checked_ms });
 
 impl InvitationList {
     /// Returns whether the limits allow `new`, which replaces an entry of the same group.
@@ -120,13 +123,15 @@ pub enum ConsentCommand {
         new: Option<ListedInvitation>,
         /// Whether the inviter of `new` is a contact.
         is_contact: bool,
+        /// The new [`InvitationList::checked_ms`], or 0 to keep it.
+        checked_ms: u64,
     },
 }
 
 oneof!(ConsentCommand {
     191 Accept { 1 uid, 2 inviter },
     192 Reserve { 1 uid, 2 inviter, 3 group, 4 previous },
-    193 List { 1 uid, 2 obsolete, 3 new, 4 is_contact },
+    193 List { 1 uid, 2 obsolete, 3 new, 4 is_contact, 5 checked_ms },
 });
 
 impl SlotCommand for ConsentCommand {
@@ -164,9 +169,10 @@ impl SlotCommand for ConsentCommand {
                 }
                 table::contact::put(slot, uid, hash(inviter), &ContactRow { group: Some(group), ..row })
             }
-            Self::List { uid, obsolete, new, is_contact } => {
+            Self::List { uid, obsolete, new, is_contact, checked_ms } => {
                 let mut list: InvitationList = decode(&rows[0])?.unwrap_or_default();
                 list.entries.retain(|entry| !obsolete.contains(entry));
+                list.checked_ms = list.checked_ms.max(*checked_ms);
                 if let Some(new) = new {
                     if !list.has_capacity(new, *is_contact) {
                         return Ok(ApplyResult::new(Outcome::Rejected(ErrorCode::InvitationsFull), Vec::new()));
