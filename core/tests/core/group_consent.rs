@@ -325,6 +325,32 @@ fn ban_removes_a_member_and_closes_every_way_back() {
 }
 
 #[test]
+fn member_sync_of_the_backend_skips_banned_users() {
+    let mut t = Team::new();
+    t.apply("ann", Mute { seconds: 60 }, "dan");
+    t.apply("bob", Ban, "cat eve");
+    assert_eq!(t.edit_list(ListChange::Add, &["cat", "eve", "fay"]), "ann1 bob2 dan0 fay0");
+    assert_eq!(t.edit_list(ListChange::Set, &["ann", "bob", "cat", "dan", "eve", "gus"]), "ann1 bob2 dan0 gus0");
+    assert_eq!(["cat", "eve"].map(|uid| groups_of(&mut t.n, uid).len()), [0, 0]);
+    assert_eq!([t.send("dan"), t.send("gus")], [ReasonCode::IN_BLACKLIST, ReasonCode::SUCCESS]);
+    t.apply("", Unban, "cat");
+    assert_eq!(t.edit_list(ListChange::Add, &["cat", "eve"]), "ann1 bob2 cat0 dan0 gus0");
+}
+
+#[test]
+fn mute_outlasts_a_removal_by_the_backend() {
+    let mut t = Team::new();
+    t.apply("ann", Mute { seconds: 60 }, "cat dan");
+    t.edit_list(ListChange::Set, &["ann", "bob", "cat"]);
+    t.edit_list(ListChange::Set, &["ann", "bob", "cat", "dan"]);
+    t.edit_list(ListChange::Remove, &["cat"]);
+    assert_eq!(t.edit_list(ListChange::Add, &["cat"]), INITIAL);
+    assert_eq!([t.send("cat"), t.send("dan")], [ReasonCode::IN_BLACKLIST; 2]);
+    skip(&mut t.n, 60);
+    assert_eq!([t.send("cat"), t.send("dan")], [ReasonCode::SUCCESS; 2]);
+}
+
+#[test]
 fn bans_are_limited_and_listed_in_pages() {
     let mut t = Team::new();
     let rows = row_count(&t.n, table::GROUP_USER);

@@ -79,8 +79,6 @@ pub(super) struct Member {
     pub floor: u64,
     /// The index of the call that has added the member. It is `None` only in the default value.
     pub added_by: Option<usize>,
-    /// The end of the mute. The backend's list changes do not restore it from [`GroupUser`].
-    pub muted_until: Deadline,
     /// The user who has added the member, if that user certainly was not a contact.
     pub unsolicited_by: Option<Text>,
 }

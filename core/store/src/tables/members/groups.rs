@@ -327,7 +327,7 @@ impl GroupCommand {
         if self.op != GroupOp::Ban {
             return self.edit.apply(slot, index, record, rows);
         }
-        let (edit, rows) = self.edit.without_unlisted(rows);
+        let (edit, rows) = self.edit.filter_users(rows, |user| user.is_listed);
         edit.apply(slot, index, record, &rows)
     }
 }

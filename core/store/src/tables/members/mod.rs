@@ -20,6 +20,7 @@ pub mod group_users;
 pub mod groups;
 pub mod notices;
 pub mod profiles;
+mod restrictions;
 pub mod send_ban;
 
 use super::attributes::decode;
@@ -180,7 +181,7 @@ impl SlotCommand for ListCommand {
                 vec![keys::record(slot, channel), revocations::key(slot, &channel.id)]
             }
             Self::SetRecord { channel, .. } | Self::Disband { channel, .. } => vec![keys::record(slot, channel)],
-            Self::Edit(e) => e.read_keys(slot),
+            Self::Edit(e) => restrictions::read_keys(slot, e),
             Self::System { uids, .. } => uids.iter().map(|u| keys::system(slot, u)).collect(),
             Self::CompleteOutbox { indexes } => indexes.iter().map(|i| keys::outbox_entry(slot, *i)).collect(),
             Self::PurgeObsolete { generation, obsolete, uids, .. } => {
@@ -214,7 +215,7 @@ impl SlotCommand for ListCommand {
                     write_record(slot, channel, record, index, *now_ms, Vec::new())
                 }
             },
-            Self::Edit(e) => e.apply(slot, index, record()?.unwrap_or_default(), rows),
+            Self::Edit(e) => restrictions::apply((slot, index), e, record()?.unwrap_or_default(), rows)?,
             Self::System { uids, add } => {
                 let row = add.then(|| ListEntryRow::default().to_bytes());
                 let written = uids.iter().map(|u| (keys::system(slot, u), row.clone())).collect();
@@ -290,6 +291,11 @@ impl ListEdit {
         self.generation == 0 || matches!(self.op, ListOp::Set { first: true, .. })
     }
 
+    /// Returns the generation of the list that the edit at the log `index` changes.
+    fn edited_generation(&self, index: u64) -> u64 {
+        if self.starts_generation() { index } else { self.generation }
+    }
+
     pub(super) fn entry_key(&self, slot: SlotId, uid: &str) -> Bytes {
         keys::list_entry(slot, &self.channel, self.list, self.generation, uid)
     }
@@ -321,12 +327,14 @@ impl ListEdit {
         self.users(rows).all(|user| user.is_listed)
     }
 
-    /// Returns the edit without the users who are not on the list, and its rows.
-    pub(super) fn without_unlisted(&self, rows: &ReadRows) -> (Self, Vec<Option<Bytes>>) {
+    /// Returns the edit with only the users for whom `keeps` holds, and its rows.
+    fn filter_users(&self, rows: &ReadRows, keeps: impl Fn(&UserEntries<'_>) -> bool) -> (Self, Vec<Option<Bytes>>) {
         let (head, entries) = rows.split_at(1 + usize::from(self.successor.is_some()));
-        let uids = self.users(rows).filter(|user| user.is_listed).map(|user| user.uid.clone()).collect();
-        let rows = head.iter().chain(entries.iter().filter(|entry| entry.is_some())).cloned().collect();
-        (Self { uids, ..self.clone() }, rows)
+        let is_kept = Vec::from_iter(self.users(rows).map(|user| keeps(&user)));
+        let uids = self.uids.iter().zip(&is_kept).filter(|(_, is_kept)| **is_kept).map(|(uid, _)| uid.clone());
+        // `entries` has one row per user for each list that the edit reads.
+        let entries = entries.iter().zip(is_kept.iter().cycle()).filter(|(_, is_kept)| **is_kept).map(|(row, _)| row);
+        (Self { uids: uids.collect(), ..self.clone() }, head.iter().chain(entries).cloned().collect())
     }
 
     /// Takes the roles from the users who have left the member list of `record`. Returns `false` if the group needs
@@ -371,7 +379,7 @@ impl ListEdit {
         if !precondition_holds || (depends_on_members && members_generation != self.members_generation) {
             return ApplyResult::new(Outcome::Stale, Vec::new());
         }
-        let generation = if self.starts_generation() { index } else { self.generation };
+        let generation = self.edited_generation(index);
         let add = self.op != ListOp::Remove;
         let mut changed = Vec::new();
         let mut obsolete_generations = Vec::new();

@@ -143,7 +143,7 @@ impl Rules<'_> {
                 _ => false,
             };
             require(is_open || self.is_member(), ReasonCode::SUBSCRIBER_NOT_EXIST)?;
-            let muted_until = channel.members.get(uid).and_then(|member| member.muted_until);
+            let muted_until = channel.users.get(uid).filter(|_| self.is_member()).and_then(|user| user.muted_until);
             require(!m.is_before(muted_until), ReasonCode::IN_BLACKLIST)?;
             require(self.is_allowed(), ReasonCode::NOT_IN_WHITELIST)?;
             require(!channel.is_announcement || channel.role_of(uid) != Role::Member, ReasonCode::NOT_ALLOW_SEND)?;

@@ -51,11 +51,7 @@ impl GroupChange<'_> {
         let count = group.members.len() + uids.len();
         require(self.actor.is_backend() || uids.is_empty() || count <= 500, ErrorCode::GroupFull)?;
         self.m.add_members(self.key, group, uids, admission);
-        for &uid in uids {
-            group.offers.remove(uid);
-            let muted_until = group.users.get(uid).and_then(|user| user.muted_until);
-            group.members.entry(uid.clone()).and_modify(|member| member.muted_until = muted_until);
-        }
+        group.offers.retain(|uid, _| !uids.contains(&uid));
         Ok(())
     }
 
@@ -106,9 +102,8 @@ impl GroupChange<'_> {
 
     pub fn mute(&self, group: &mut Channel, seconds: u32) -> Result {
         for &uid in self.uids {
-            let muted_until = self.m.deadline(seconds);
-            group.members.get_mut(uid).ok_or(ErrorCode::MemberNotFound)?.muted_until = muted_until;
-            group.users.entry(uid.clone()).or_default().muted_until = muted_until;
+            require(group.members.contains_key(uid), ErrorCode::MemberNotFound)?;
+            group.users.entry(uid.clone()).or_default().muted_until = self.m.deadline(seconds);
         }
         Ok(())
     }

@@ -242,10 +242,12 @@ fn change_list(m: &Model<'_>, ChangeList { channel: key, list, change }: &Change
     let admission = adds_members.then(|| m.admission(key));
     m.modify(key, |channel: &mut Channel| {
         channel.exists = true;
+        let is_banned = |uid: &Text| channel.users.get(uid).is_some_and(|user| user.is_banned);
+        let admitted = Vec::from_iter(uids.iter().copied().filter(|uid| !is_banned(uid)));
         let entries = if *list == ListKind::Denied { &mut channel.denied } else { &mut channel.allowed };
         match (change, admission) {
-            (ListChange::Add(_), Some(admission)) => m.add_members(key, channel, uids, admission),
-            (_, Some(admission)) => m.replace_members(key, channel, uids, admission),
+            (ListChange::Add(_), Some(admission)) => m.add_members(key, channel, &admitted, admission),
+            (_, Some(admission)) => m.replace_members(key, channel, &admitted, admission),
             _ if *list == ListKind::Members => m.remove_members(key, channel, uids),
             (ListChange::Add(_), None) => entries.extend(uids.iter().copied().cloned()),
             (ListChange::Remove(_), None) => entries.retain(|uid| !uids.contains(&uid)),
