@@ -160,6 +160,8 @@ fn add_meta_rows(suite: &mut Suite) {
         "record": keys::record(SLOT, &channel()) => s.value::<ChannelRecord>();
         "record-with-floor-of-later-members": keys::record(SLOT, &channel())
             => ChannelRecord { floors: ChannelFloors { later_members: 9, ..<_>::default() }, ..<_>::default() };
+        "record-of-managed-group": keys::record(SLOT, &channel())
+            => ChannelRecord { is_managed: true, ..<_>::default() };
         "list-entry": keys::list_entry(SLOT, &channel(), s.value(), 6, "u")
             => build!(s, ListEntryRow { since_ms, floor: 0, muted_until_ms: 0 });
         "member-with-floor": keys::list_entry(SLOT, &channel(), s.value(), 6, "u")

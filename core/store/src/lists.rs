@@ -131,10 +131,14 @@ pub struct ChannelRecord {
     pub roles: Option<Box<GroupRoles>>,
     /// Whether only the owner and the admins may send.
     pub is_announcement: bool,
+    /// Whether a group command has changed the channel, from feature level 2. Only the slot's leader needs it.
+    #[serde(skip)]
+    pub is_managed: bool,
 }
 
 row!(ChannelRecord {
     1 flags, 2 version, 3 created_ms, 4 updated_ms, 5 lists, 6 floors, 7 send_ban_version, 8 roles, 9 is_announcement,
+    10 is_managed,
 });
 
 impl ChannelRecord {
@@ -148,6 +152,13 @@ impl ChannelRecord {
     #[must_use]
     pub fn owner(&self) -> Option<&Text> {
         self.roles.as_ref()?.holders.first()
+    }
+
+    /// Returns the version that conversation syncs follow. It is 0 for an active channel that only the `/channel`
+    /// routes change, so that a backend's periodic member sync does not make devices sync all channels again.
+    #[must_use]
+    pub const fn group_version(&self) -> u64 {
+        if self.is_managed || self.roles.is_some() || self.flags.disband { self.version } else { 0 }
     }
 
     /// Returns the metadata of the given list.

@@ -7,8 +7,9 @@ use crate::updates::{edit, recall};
 use std::collections::BTreeMap;
 use wukong_core::api::retention::RowSubject;
 use wukong_core::api::{
-    ActivateConversation, ApiResponse, Conversation, ConversationState, ConversationSync, CountUnread, CursorMove,
-    ListChange, ListConversations, SendRequest, SetChannel, SetConversationSettings, SyncByChannels,
+    ActivateConversation, ApiResponse, ChangeGroup, Conversation, ConversationState, ConversationSync, CountUnread,
+    CursorMove, Disband, GroupOp, GroupPatch, ListChange, ListConversations, ProfilePatch, Role, SendRequest,
+    SetChannel, SetConversationSettings, SyncByChannels,
 };
 use wukong_core::config::HistoryVisibility;
 use wukong_core::error::Refusal;
@@ -21,7 +22,7 @@ use wukong_core::store::rows::RowFormat;
 use wukong_core::tables::conversations::settings::SettingsPatch;
 use wukong_core::tables::conversations::versions::UserStamps;
 use wukong_core::{Input, ShardConfig};
-use wukong_proto::Text;
+use wukong_proto::{Actor, Text};
 
 /// A device that syncs like Flutter 1.7.9 and Android 1.5.5: with its highest version, and the highest seq of each chat
 /// that it has ever stored.
@@ -103,6 +104,33 @@ fn each_change_by_the_user_is_returned_once() {
     change_members(n, group, ListChange::Remove, &["bob"]);
     phone.gets_once(n, "-g");
     Phone::of("bob").gets_once(n, "eve:0[1] ann:1[2] cat:1[1]");
+}
+
+#[test]
+fn each_change_of_a_group_by_the_backend_is_returned_once() {
+    let (n, mut phone) = (&mut node(), Phone::of("bob"));
+    for group in [("renamed", 2), ("owned", 2), ("plain", 2)] {
+        change_members(n, group, ListChange::Add, &["ann", "bob"]);
+        n.advance(SECOND / 100);
+        send(n, message("ann", group));
+    }
+    phone.gets_once(n, "plain:1[1] owned:1[1] renamed:1[1]");
+    let profile = ProfilePatch { name: Some("Team".into()), ..ProfilePatch::default() };
+    for (id, op, uids) in [
+        ("renamed", GroupOp::Update(GroupPatch { profile, ..GroupPatch::default() }), vec![]),
+        ("owned", GroupOp::SetRole(Role::Owner), vec!["ann".into()]),
+        ("renamed", GroupOp::Disband, vec![]),
+    ] {
+        n.request(ChangeGroup { actor: Actor::Backend, channel: key((id, 2)), op, uids });
+        phone.gets_once(n, &format!("{id}:1[]"));
+    }
+    // A member sync matters only in a group with an owner.
+    for id in ["owned", "plain"] {
+        change_members(n, (id, 2), ListChange::Remove, &["ann"]);
+    }
+    phone.gets_once(n, "owned:1[]");
+    n.request(Disband { channel: key(("plain", 2)) });
+    phone.gets_once(n, "plain:1[]");
 }
 
 #[test]

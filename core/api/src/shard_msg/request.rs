@@ -422,6 +422,9 @@ pub struct ReadJob {
     /// Whether the channel authority has converted a [`ReadKind::Count`] into this job.
     #[serde(skip)]
     pub is_count: bool,
+    /// The value for [`ReadResponse::group_version`], which the authorization sets.
+    #[serde(skip)]
+    pub group_version: u64,
 }
 
 impl ReadJob {
@@ -440,6 +443,7 @@ impl ReadJob {
             overlapped_recall: false,
             skips_confirmation: false,
             is_count: false,
+            group_version: 0,
         }
     }
 
@@ -504,7 +508,7 @@ pub struct ReadResponse {
     /// The seq up to which messages are hidden from the viewer.
     pub floor: u64,
     /// The floor of each user of [`Access::ForRecipients`], which is `u64::MAX` for a user without permission. Empty if
-    /// nothing is hidden from these users.
+    /// nothing is hidden from these users. A read for one viewer has [`Self::group_version`] here instead.
     pub recipient_floors: Vec<u64>,
     /// The generation of the log if its messages may have reactions, and otherwise 0.
     pub reactions_generation: u64,
@@ -517,6 +521,20 @@ impl ReadResponse {
     #[must_use]
     pub const fn is_outsider(&self) -> bool {
         self.denial.is_some()
+    }
+
+    /// Returns the `ChannelRecord::group_version` for the viewer of a [`ReadKind::Newest`], or `None` if it is 0.
+    #[must_use]
+    pub fn group_version(&self) -> Option<u64> {
+        self.recipient_floors.first().copied()
+    }
+
+    /// Sets [`Self::group_version`]. Feature level 1 fixes the fields of this type, so the version uses one that is
+    /// otherwise empty in such a read, and that older nodes ignore.
+    pub fn set_group_version(&mut self, version: u64) {
+        if version > 0 {
+            self.recipient_floors = alloc::vec![version];
+        }
     }
 
     /// Creates a response without messages.

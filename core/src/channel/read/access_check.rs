@@ -6,7 +6,7 @@ use crate::channel::access_rows::{AccessRows, ListGenerations};
 use crate::error::Refusal;
 use crate::ids::slot_of;
 use crate::router::Router;
-use crate::shard_msg::{Access, AccessCheck, MemberHint, ReadJob};
+use crate::shard_msg::{Access, AccessCheck, MemberHint, ReadJob, ReadKind};
 use crate::slot::Slots;
 use crate::store::QueryResult;
 use crate::store::access::{AccessInput, ListEntries};
@@ -85,6 +85,9 @@ impl Channels {
         if let (Access::Unchecked(_), &[decision]) = (&job.access, &decisions[..]) {
             job.floor = job.floor.max(decision.unwrap_or(0));
             job.access = decision.map_or_else(Access::Denied, |_| Access::Granted);
+            if matches!(job.kind, ReadKind::Newest { .. }) && !job.is_count && decision.is_ok() {
+                job.group_version = rows.record.as_ref().map_or(0, ChannelRecord::group_version);
+            }
             return self.read_confirmed(ctx, slots, job);
         }
         job.access = Access::RecipientFloors(decisions.into_iter().map(|floor| floor.unwrap_or(u64::MAX)).collect());

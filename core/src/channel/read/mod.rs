@@ -174,6 +174,7 @@ fn respond(ctx: &mut Router, job: &ReadJob, mut response: ReadResponse) {
         Access::Granted | Access::Unchecked(_) | Access::ForRecipients(..) => response.floor = job.floor,
     }
     response.mark = job.mark;
+    response.set_group_version(job.group_version);
     if job.is_count
         && let Some(newest) = response.records.last_mut()
     {

@@ -68,7 +68,7 @@ pub(super) fn observe(env: &CallEnv<'_>, row: &Membership, read: &ReadResponse, 
     };
     let floor = read.floor.min(read.last);
     let user_hash = user_hash(env, row);
-    let channel_hash = hash([read.last, seq, unread, message_hash, floor]);
+    let channel_hash = hash([read.last, seq, unread, message_hash, floor].into_iter().chain(read.group_version()));
     let is_same = (user_hash, channel_hash) == (old.user_hash, old.channel_hash);
     // The change filter does not see stream events.
     let mark = read.mark.filter(|_| !read.records.last().is_some_and(|newest| newest.setting.stream()));

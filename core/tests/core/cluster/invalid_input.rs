@@ -221,6 +221,7 @@ impl FakePeer {
             overlapped_recall: false,
             skips_confirmation: false,
             is_count: false,
+            group_version: 0,
         })))
     }
 

@@ -371,6 +371,7 @@ impl SlotCommand for Box<GroupCommand> {
             Ok(record) => record,
             Err(outcome) => return Ok(ApplyResult::new(outcome, Vec::new())),
         };
+        record.is_managed |= self.admission.is_some();
         let mut new_name = None;
         if let GroupOp::Create(patch) | GroupOp::Update(patch) = &self.op {
             let old: Profile = decode(profile_row)?.unwrap_or_default();

@@ -2,6 +2,7 @@
 
 use super::messages::{View, expect_messages};
 use super::{Failure, INVALID, Reply, Result, Rule, ensure, expect, limit, require};
+use crate::history::requests::RequestCall;
 use crate::model::execution::Model;
 use crate::model::state::{Channel, Conversation, Log, Settings};
 use std::collections::BTreeSet;
@@ -97,12 +98,30 @@ impl Listed {
     }
 }
 
+/// Returns the entry for `key` that a device has received from `call`.
+fn received_entry<'a>(call: &'a RequestCall, key: &ChannelKey) -> Option<&'a api::Conversation> {
+    let Some(ApiResponse::Conversations(entries)) = &call.response else { return None };
+    entries.iter().find(|entry| stored_key(entry) == *key && entry.state != ConversationState::Unresolved)
+}
+
 /// Returns the newest entry for `key` that the device has received before this sync.
 fn known_entry<'a>(m: &Model<'a>, key: &ChannelKey) -> Option<&'a api::Conversation> {
-    m.chain().skip(1).find_map(|call| {
-        let Some(ApiResponse::Conversations(entries)) = &call.response else { return None };
-        entries.iter().find(|entry| stored_key(entry) == *key && entry.state != ConversationState::Unresolved)
-    })
+    m.chain().skip(1).find_map(|call| received_entry(call, key))
+}
+
+/// Checks that a group has no new profile or roles, and was not disbanded, since the device has last received it.
+fn expect_unchanged_group(m: &Model<'_>, key: &ChannelKey) -> Result {
+    // Feature level 1 does not report these changes.
+    let is_covered = key.kind == channel_type::GROUP && !m.h.requests.has_upgrade;
+    let received = m.chain().skip(1).find(|call| is_covered && received_entry(call, key).is_some());
+    let Some(call) = received else { return Ok(()) };
+    let known = m.possible((call.started, call.ended), |m| m.get::<Channel>(key));
+    let is_known = |m: &Model<'_>| {
+        let new = m.get::<Channel>(key);
+        let mut candidates = known.iter().filter(|old| old.flags.disband || !new.flags.disband);
+        candidates.any(|old| old.profile == new.profile && old.holders == new.holders)
+    };
+    ensure(m.could(is_known), format_args!("the changed group"))
 }
 
 /// Checks one channel of a sync. `may_omit` is `true` if the response has no capacity for it.
@@ -148,6 +167,7 @@ fn check_synced(
                 return ensure(false, format_args!("a conversation"));
             };
             listed.expect_state(known)?;
+            expect_unchanged_group(m, key)?;
             let newest = known.recents.first().filter(|record| !record.is_tombstone());
             newest.map_or(Ok(()), |record| listed.view.expect_visible(record).map(drop))
         }
