@@ -17,6 +17,7 @@ use wukong_api::store::redaction::{RedactionCursor, Replacements};
 use wukong_api::store::replica::{ConfigRow, ReplicaRow, ReplicaState};
 use wukong_api::store::reports::{Report, ReportQuota};
 use wukong_api::store::retention::{Deletions, RetentionRule, SeqSet};
+use wukong_api::store::roles::{GroupRoles, RoleGrant};
 use wukong_api::store::rows::*;
 use wukong_api::store::tables::changes::{FeedEntry, FeedHead};
 use wukong_api::store::topology::{SlotTarget, Topology};
@@ -151,6 +152,12 @@ fn store_versions(s: &Sampler<'_>) -> StoreVersions {
     versions
 }
 
+fn record_with_grant() -> ChannelRecord {
+    let grants = vec![RoleGrant { id: 9, holder: "u".into(), needs_ownership: true }];
+    let roles = GroupRoles { holders: vec!["u".into()], staged: Vec::new(), grants };
+    ChannelRecord { roles: Some(Box::new(roles)), ..<_>::default() }
+}
+
 fn add_meta_rows(suite: &mut Suite) {
     rows! { suite, s, Meta;
         "applied": keys::singleton(SLOT, table::APPLIED) => build!(s, AppliedIndex { index });
@@ -162,6 +169,7 @@ fn add_meta_rows(suite: &mut Suite) {
             => ChannelRecord { floors: ChannelFloors { later_members: 9, ..<_>::default() }, ..<_>::default() };
         "record-of-managed-group": keys::record(SLOT, &channel())
             => ChannelRecord { is_managed: true, ..<_>::default() };
+        "record-with-grant": keys::record(SLOT, &channel()) => record_with_grant();
         "list-entry": keys::list_entry(SLOT, &channel(), s.value(), 6, "u")
             => build!(s, ListEntryRow { since_ms, floor: 0, muted_until_ms: 0 });
         "member-with-floor": keys::list_entry(SLOT, &channel(), s.value(), 6, "u")

@@ -40,11 +40,53 @@ pub struct GroupRoles {
     pub holders: Vec<Text>,
     /// The holders who are also on the staged member list.
     pub staged: Vec<Text>,
+    /// The current grants, at most one per holder and a second one for the owner. Only the slot's leader needs them.
+    #[serde(skip)]
+    pub grants: Vec<RoleGrant>,
 }
 
-message!(GroupRoles { 1 holders, 2 staged });
+message!(GroupRoles { 1 holders, 2 staged, 3 grants });
+
+/// The period in which a user holds a role without interruption, from the first invitation or link that needs the role.
+/// These refer to the grant, so a later promotion does not make them valid again. It needs feature level 2.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RoleGrant {
+    /// The log index of the command that has started the grant.
+    pub id: u64,
+    /// The user.
+    pub holder: Text,
+    /// Whether the user must remain the owner. Otherwise the role of an admin is sufficient.
+    pub needs_ownership: bool,
+}
+
+message!(RoleGrant { 1 id, 2 holder, 3 needs_ownership });
 
 impl GroupRoles {
+    /// Returns the ID of the grant of `holder`. A missing grant starts at the log `index`.
+    pub(crate) fn grant(&mut self, holder: &Text, needs_ownership: bool, index: u64) -> u64 {
+        let is_wanted = |grant: &&RoleGrant| grant.holder == *holder && grant.needs_ownership == needs_ownership;
+        if let Some(grant) = self.grants.iter().find(is_wanted) {
+            return grant.id;
+        }
+        self.grants.push(RoleGrant { id: index, holder: holder.clone(), needs_ownership });
+        index
+    }
+
+    /// Returns whether the grant with this ID has not ended.
+    pub(crate) fn has_grant(&self, id: u64) -> bool {
+        self.grants.iter().any(|grant| grant.id == id)
+    }
+
+    /// Ends the grants whose holders have lost the role.
+    pub(crate) fn end_lost_grants(&mut self) {
+        let Self { holders, grants, .. } = self;
+        grants.retain(
+            |RoleGrant { holder, needs_ownership, .. }| {
+                if *needs_ownership { holders.first() == Some(holder) } else { holders.contains(holder) }
+            },
+        );
+    }
+
     /// Returns the role of `uid`, assuming that this user is a member.
     #[must_use]
     pub fn role_of(&self, uid: &str) -> Role {

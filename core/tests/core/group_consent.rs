@@ -142,6 +142,44 @@ fn invitation_ends_with_its_time_or_the_role_of_the_inviter() {
 }
 
 #[test]
+fn invitations_and_links_stay_invalid_if_their_author_regains_the_role() {
+    let regains: [fn(&mut Team); 3] = [
+        |t| [Member, Admin].into_iter().for_each(|role| t.apply("ann", SetRole(role), "bob")),
+        |t| {
+            t.edit_list(ListChange::Remove, &["bob"]);
+            t.edit_list(ListChange::Add, &["bob"]);
+            t.apply("", SetRole(Admin), "bob");
+        },
+        |t| {
+            t.apply("ann", SetRole(Member), "bob");
+            assert_eq!(t.edit_list(ListChange::Remove, &["ann"]), "bob1 dan0");
+        },
+    ];
+    for regain in regains {
+        let mut t = Team::new();
+        t.apply("cat", Remove, "cat");
+        t.call("bob", Add, "cat");
+        t.apply("bob", link("x", 9), "");
+        regain(&mut t);
+        assert_eq!(inviters(&mut t.n, "cat"), uids(""));
+        assert_eq!([t.call("cat", ACCEPT, "cat"), t.join("eve", "x")], [InvitationNotFound, LinkNotFound].map(refused));
+        assert_eq!(t.call("bob", Add, "cat"), invited("cat"));
+        t.apply("cat", ACCEPT, "cat");
+    }
+}
+
+#[test]
+fn owner_who_becomes_an_admin_loses_only_the_offers_of_the_ownership() {
+    let mut t = Team::new();
+    t.apply("cat", Remove, "cat");
+    assert_eq!(t.call("ann", Add, "cat eve"), invited("cat"));
+    assert_eq!(t.call("ann", SetRole(Owner), "eve"), invited("eve"));
+    ["bob", "ann"].into_iter().for_each(|uid| t.apply("", SetRole(Owner), uid));
+    assert_eq!(t.call("eve", ACCEPT_OWNERSHIP, "eve"), refused(InvitationNotFound));
+    t.apply("cat", ACCEPT, "cat");
+}
+
+#[test]
 fn block_and_erasure_remove_the_invitations_of_a_user() {
     let mut n = Node::new(config(2));
     for (owner, id) in [("eve", "1"), ("eve", "2"), ("ann", "1"), ("ann", "2")] {

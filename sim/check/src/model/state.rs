@@ -92,6 +92,15 @@ impl Channel {
         }
     }
 
+    /// Ends the invitations and links of the users who have lost the necessary role.
+    pub fn end_offers_without_role(&mut self) {
+        let Self { holders, offers, links, .. } = self;
+        offers.retain(|_, Offer { inviter, is_ownership, .. }| {
+            holders.first() == Some(inviter) || (!*is_ownership && holders.contains(inviter))
+        });
+        links.retain(|link| link.creator.as_ref().is_none_or(|uid| holders.contains(uid)));
+    }
+
     /// Returns the uids of a list in ascending order.
     pub fn list(&self, list: ListKind) -> Vec<&Text> {
         match list {

@@ -2,9 +2,7 @@
 //! 6.13). All times are Unix milliseconds on the steady clock.
 
 use crate::lists::ChannelRecord;
-use crate::roles::Role;
 use crate::rows::codec::{message, row};
-use crate::tables::users::logouts::hash;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use wukong_proto::Text;
@@ -40,16 +38,17 @@ pub struct Invitation {
     pub is_ownership: bool,
     /// The end of the offer.
     pub expires_ms: u64,
+    /// The ID of the inviter's [`RoleGrant`](crate::roles::RoleGrant).
+    pub grant: u64,
 }
 
-row!(Invitation { 1 inviter, 2 is_ownership, 3 expires_ms });
+row!(Invitation { 1 inviter, 2 is_ownership, 3 expires_ms, 4 grant });
 
 impl Invitation {
     /// Returns whether the invited user can accept. An inviter who has lost the role can let no further user in.
     #[must_use]
     pub fn is_valid(&self, group: &ChannelRecord, is_member: bool, now_ms: u64) -> bool {
-        let role = group.role_of(&self.inviter);
-        let has_role = role == Role::Owner || (role == Role::Admin && !self.is_ownership);
+        let has_role = group.roles.as_ref().is_some_and(|roles| roles.has_grant(self.grant));
         has_role && is_member == self.is_ownership && !group.flags.disband && now_ms < self.expires_ms
     }
 }
@@ -59,15 +58,15 @@ impl Invitation {
 pub struct GroupLink {
     /// The random text that a joining user presents.
     pub secret: Text,
-    /// The hash of the uid of the link's creator, or `None` for the backend. The row thus names no erased user.
-    pub creator: Option<[u8; 16]>,
+    /// The ID of the creator's [`RoleGrant`](crate::roles::RoleGrant), or `None` for the backend.
+    pub grant: Option<u64>,
     /// The end of the link.
     pub expires_ms: u64,
     /// The number of users who can still join.
     pub uses: u32,
 }
 
-message!(GroupLink { 1 secret, 2 creator, 3 expires_ms, 4 uses });
+message!(GroupLink { 1 secret, 2 grant, 3 expires_ms, 4 uses });
 
 /// The links and the number of bans of one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -85,9 +84,9 @@ impl GroupAdmission {
     #[must_use]
     pub fn usable_links(&self, group: &ChannelRecord, now_ms: u64) -> Vec<GroupLink> {
         let Some(roles) = group.roles.as_ref().filter(|_| !group.flags.disband) else { return Vec::new() };
-        let has_role = |creator: [u8; 16]| roles.holders.iter().any(|uid| hash(uid) == creator);
+        let has_role = |grant: u64| roles.has_grant(grant);
         let is_usable =
-            |link: &&GroupLink| link.uses > 0 && now_ms < link.expires_ms && link.creator.is_none_or(has_role);
+            |link: &&GroupLink| link.uses > 0 && now_ms < link.expires_ms && link.grant.is_none_or(has_role);
         self.links.iter().filter(is_usable).cloned().collect()
     }
 }

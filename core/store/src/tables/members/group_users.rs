@@ -11,7 +11,6 @@ use crate::rows::codec::message;
 use crate::rows::{CorruptRow, RowFormat};
 use crate::tables::attributes::decode;
 use crate::tables::command::{Outcome, ReadRows, WrittenRow};
-use crate::tables::users::logouts::hash;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -47,6 +46,8 @@ struct UserRows {
 pub(super) struct GroupUsers<'a> {
     command: &'a GroupCommand,
     params: &'a AdmissionParams,
+    /// The log index of the command.
+    index: u64,
     stored: BTreeMap<&'a Text, UserRows>,
     users: BTreeMap<&'a Text, UserRows>,
     stored_group: GroupAdmission,
@@ -71,6 +72,7 @@ impl<'a> GroupUsers<'a> {
     pub fn take(
         command: &'a GroupCommand,
         params: &'a AdmissionParams,
+        index: u64,
         rows: &mut &ReadRows,
     ) -> Result<Self, CorruptRow> {
         let uids = users_of(command, params);
@@ -88,7 +90,7 @@ impl<'a> GroupUsers<'a> {
             );
         }
         let group: GroupAdmission = decode(group)?.unwrap_or_default();
-        Ok(Self { command, params, users: stored.clone(), stored, stored_group: group.clone(), group })
+        Ok(Self { command, params, index, users: stored.clone(), stored, stored_group: group.clone(), group })
     }
 
     fn rows(&mut self, uid: &'a Text) -> &mut UserRows {
@@ -116,12 +118,8 @@ impl<'a> GroupUsers<'a> {
         if is_muted && !op.concerns_only_actor(actor, &self.command.uids()) {
             return Err(Outcome::Refused(ReasonCode::IN_BLACKLIST));
         }
-        // A promotion must not revive the links that have ended with an earlier role.
-        if let (GroupOp::SetRole(_), Some(stored)) = (op, stored) {
-            self.group.links = self.group.usable_links(stored, *steady_ms);
-        }
         match op {
-            GroupOp::Create(_) | GroupOp::Add => self.add()?,
+            GroupOp::Create(_) | GroupOp::Add => self.add(record)?,
             GroupOp::SetRole(Role::Owner) => self.offer_ownership(record)?,
             GroupOp::Accept { is_ownership } => self.accept(record, *is_ownership)?,
             GroupOp::Join { secret } => self.join(record, secret)?,
@@ -160,13 +158,19 @@ impl<'a> GroupUsers<'a> {
         require(!is_limited || *bans <= BANS_MAX, ErrorCode::TooManyBans)
     }
 
-    fn invite(&mut self, uid: &'a Text, is_ownership: bool) {
-        let inviter = self.command.actor.login_uid().clone();
-        let expires_ms = self.params.steady_ms.saturating_add(INVITATION_LIFETIME_MS);
-        self.rows(uid).invitation = Some(Invitation { inviter, is_ownership, expires_ms });
+    /// Returns the ID of the actor's grant in `record`, or `None` for the backend.
+    fn grant(&self, record: &mut ChannelRecord, needs_ownership: bool) -> Option<u64> {
+        Some(record.roles.as_mut()?.grant(self.command.actor.uid()?, needs_ownership, self.index))
     }
 
-    fn add(&mut self) -> Result<(), Outcome> {
+    fn invite(&mut self, record: &mut ChannelRecord, uid: &'a Text, is_ownership: bool) {
+        let grant = self.grant(record, is_ownership).unwrap_or_default();
+        let inviter = self.command.actor.login_uid().clone();
+        let expires_ms = self.params.steady_ms.saturating_add(INVITATION_LIFETIME_MS);
+        self.rows(uid).invitation = Some(Invitation { inviter, is_ownership, expires_ms, grant });
+    }
+
+    fn add(&mut self, record: &mut ChannelRecord) -> Result<(), Outcome> {
         let GroupCommand { actor, edit, .. } = self.command;
         let AdmissionParams { other_uids, consenting, .. } = self.params;
         for uid in edit.uids.iter().chain(other_uids) {
@@ -176,7 +180,7 @@ impl<'a> GroupUsers<'a> {
             let state = self.stored_state(uid);
             require(!state.is_banned, ErrorCode::BannedFromGroup)?;
             if other_uids.contains(uid) {
-                self.invite(uid, false);
+                self.invite(record, uid, false);
             } else if actor.is_backend() || actor.is_user(uid) || (consenting.contains(uid) && !state.has_left) {
                 self.rows(uid).invitation = None;
             } else {
@@ -187,7 +191,7 @@ impl<'a> GroupUsers<'a> {
     }
 
     /// `record` already has the transfer, if the edit names a user.
-    fn offer_ownership(&mut self, record: &ChannelRecord) -> Result<(), Outcome> {
+    fn offer_ownership(&mut self, record: &mut ChannelRecord) -> Result<(), Outcome> {
         let GroupCommand { actor, edit, .. } = self.command;
         let AdmissionParams { other_uids, consenting, .. } = self.params;
         for uid in &edit.uids {
@@ -196,9 +200,11 @@ impl<'a> GroupUsers<'a> {
             }
             self.rows(uid).invitation = None;
         }
-        for uid in other_uids.iter().filter(|uid| record.owner() != Some(uid)) {
-            require(self.is_member(uid), ErrorCode::MemberNotFound)?;
-            self.invite(uid, true);
+        for uid in other_uids {
+            if record.owner() != Some(uid) {
+                require(self.is_member(uid), ErrorCode::MemberNotFound)?;
+                self.invite(record, uid, true);
+            }
         }
         Ok(())
     }
@@ -251,15 +257,21 @@ impl<'a> GroupUsers<'a> {
         Ok(())
     }
 
-    fn create_link(&mut self, record: &ChannelRecord, secret: &Text, seconds: u32, uses: u32) -> Result<(), Outcome> {
+    fn create_link(
+        &mut self,
+        record: &mut ChannelRecord,
+        secret: &Text,
+        seconds: u32,
+        uses: u32,
+    ) -> Result<(), Outcome> {
         require(record.roles.is_some(), ErrorCode::RoleRequired)?;
         let now_ms = self.params.steady_ms;
         let mut links = self.group.usable_links(record, now_ms);
         require_change(links.iter().all(|link| link.secret != *secret))?;
         require(links.len() < LINKS_MAX, ErrorCode::TooManyLinks)?;
-        let creator = self.command.actor.uid().map(|uid| hash(uid));
+        let grant = self.grant(record, false);
         let expires_ms = now_ms.saturating_add(u64::from(seconds) * 1_000);
-        links.push(GroupLink { secret: secret.clone(), creator, expires_ms, uses });
+        links.push(GroupLink { secret: secret.clone(), grant, expires_ms, uses });
         self.group.links = links;
         Ok(())
     }
@@ -267,7 +279,7 @@ impl<'a> GroupUsers<'a> {
     /// Adds the changed rows and the notice to `written`, which has the writes of the command's edit.
     pub fn write(
         mut self,
-        (slot, index): (SlotId, u64),
+        slot: SlotId,
         notice: Option<&Notice>,
         written: &mut Vec<WrittenRow>,
     ) -> Result<(), CorruptRow> {
@@ -276,7 +288,7 @@ impl<'a> GroupUsers<'a> {
         for (uid, rows) in &mut self.users {
             rows.state.is_in_notices |= notice.is_some_and(|notice| notice.users().any(|named| named == *uid));
         }
-        written.extend(notice.map(|notice| table::pending_notice::put(slot, group, index, notice)));
+        written.extend(notice.map(|notice| table::pending_notice::put(slot, group, self.index, notice)));
         if self.group != self.stored_group {
             written.push(table::group_admission::put(slot, group, &self.group));
         }

@@ -228,7 +228,7 @@ impl GroupCommand {
             return Err(Outcome::Done);
         }
         require(quota.is_allowed(), ErrorCode::TooManyGroups)?;
-        let roles = GroupRoles { holders: vec![self.actor.login_uid().clone()], staged: Vec::new() };
+        let roles = GroupRoles { holders: vec![self.actor.login_uid().clone()], ..GroupRoles::default() };
         let mut record = ChannelRecord { roles: Some(Box::new(roles)), ..ChannelRecord::default() };
         record.flags.history = Some(HistoryVisibility::Joined);
         Ok(record)
@@ -273,8 +273,11 @@ impl GroupCommand {
 
     /// Returns the hook event, or `None` if the members are unchanged. `edited` are the added or removed users.
     fn event(&self, old: &ChannelRecord, new: &ChannelRecord, edited: &[Text]) -> Option<MemberChange> {
+        let [old_holders, new_holders] = [old, new].map(|record| record.roles.as_ref().map(|roles| &roles.holders));
         let (action, uids) = match self.op {
-            _ if edited.is_empty() && old.roles == new.roles && old.flags.disband == new.flags.disband => return None,
+            _ if edited.is_empty() && old_holders == new_holders && old.flags.disband == new.flags.disband => {
+                return None;
+            }
             GroupOp::Create(_) => (MemberAction::Created, edited),
             GroupOp::Add | GroupOp::Accept { is_ownership: false } | GroupOp::Join { .. } => {
                 (MemberAction::Added, edited)
@@ -353,7 +356,8 @@ impl SlotCommand for Box<GroupCommand> {
     }
 
     fn apply(&self, slot: SlotId, index: u64, mut rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
-        let mut users = self.admission.as_ref().map(|params| GroupUsers::take(self, params, &mut rows)).transpose()?;
+        let take_users = |params| GroupUsers::take(self, params, index, &mut rows);
+        let mut users = self.admission.as_ref().map(take_users).transpose()?;
         let [profile_row, actor_row, edit_rows @ ..] = rows else { return Err(CorruptRow) };
         let stored = decode::<ChannelRecord>(&edit_rows[0])?;
         let mut written = Vec::new();
@@ -385,7 +389,7 @@ impl SlotCommand for Box<GroupCommand> {
             if let Some(users) = users {
                 let notice = self.notice(event.as_ref(), new_name);
                 *has_notice = notice.is_some();
-                users.write((slot, index), notice.as_ref(), &mut result.written)?;
+                users.write(slot, notice.as_ref(), &mut result.written)?;
             }
             if let Some(event) = event {
                 let subject = TaskSubject::Members(Box::new(event));

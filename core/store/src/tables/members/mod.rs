@@ -250,6 +250,9 @@ pub(super) fn write_record(
         record.created_ms = now_ms;
     }
     let delta = MemberDelta { previous_version: record.version, ..MemberDelta::default() };
+    if let Some(roles) = &mut record.roles {
+        roles.end_lost_grants();
+    }
     record.version = index;
     record.updated_ms = now_ms;
     rows.push(table::record::put(slot, channel, &record));

@@ -85,18 +85,15 @@ impl Model<'_> {
     /// Returns the invitation of `uid` if that user can accept it.
     pub(super) fn valid_offer<'a>(&self, group: &'a Channel, uid: &Text) -> Option<&'a Offer> {
         group.offers.get(uid).filter(|offer| {
-            let role = group.role_of(&offer.inviter);
-            let has_role = role == Role::Owner || (role == Role::Admin && !offer.is_ownership);
             let is_needed = group.members.contains_key(uid) == offer.is_ownership;
-            has_role && is_needed && !group.flags.disband && self.is_before(offer.expires)
+            is_needed && !group.flags.disband && self.is_before(offer.expires)
         })
     }
 
     /// Returns the links with which users can join.
     pub(super) fn usable_links(&self, group: &Channel) -> Vec<Link> {
         let is_open = !group.holders.is_empty() && !group.flags.disband;
-        let has_role = |link: &Link| link.creator.as_ref().is_none_or(|uid| group.holders.contains(uid));
-        let links = group.links.iter().filter(|link| is_open && link.uses > 0 && has_role(link));
+        let links = group.links.iter().filter(|link| is_open && link.uses > 0);
         links.filter(|link| self.is_before(link.expires)).cloned().collect()
     }
 
@@ -227,7 +224,7 @@ impl Rule for ListInvitations {
         let previews = reply.get()?;
         let uid = &self.uid;
         let listed = previews.iter().map(|preview| preview.channel.clone());
-        // After a minute, the server forgets an invitation that was invalid, even if the inviter gets the role back.
+        // After a minute, the server forgets an invitation that was invalid, even if the group is restored.
         let may_be_forgotten = m.context.window.1 >= 60 * SEC || m.h.has_clock_jump(m.context.window.1);
         for key in BTreeSet::from_iter(m.attempts(uid).into_iter().map(|(key, _)| key).chain(listed)) {
             let preview = previews.iter().find(|preview| preview.channel == key);

@@ -37,6 +37,7 @@ fn set_role(group: &mut Channel, uid: &Text, role: Role) -> Result {
         Role::Owner => group.holders.insert(0, uid.clone()),
         Role::Admin => group.holders.push(uid.clone()),
     }
+    group.end_offers_without_role();
     Ok(require(group.holders.len() <= 21, ErrorCode::TooManyAdmins)?)
 }
 
@@ -88,7 +89,6 @@ impl GroupChange<'_> {
     pub fn set_role(&self, group: &mut Channel, role: Role) -> Result {
         let uid = self.uids[0];
         require(group.members.contains_key(uid), ErrorCode::MemberNotFound)?;
-        group.links = self.m.usable_links(group);
         if let Some(request) = self.consent_request(true).filter(|_| role == Role::Owner && !self.actor.is_user(uid))
             && request.run(self.m, group, self.uids)?.is_empty()
         {

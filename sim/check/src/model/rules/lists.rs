@@ -130,6 +130,7 @@ impl Model<'_> {
                 channel.holders.insert(0, successor);
             }
         }
+        channel.end_offers_without_role();
         uids.iter().for_each(|uid| self.leave(uid, key));
     }
 
@@ -141,6 +142,7 @@ impl Model<'_> {
         }
         channel.members.retain(|uid, _| uids.contains(&uid));
         channel.holders.retain(|uid| uids.contains(&uid));
+        channel.end_offers_without_role();
         for uid in uids {
             channel.members.entry((*uid).clone()).or_insert_with(|| admission.member());
             self.join(uid, key, admission.last_seq, false);

@@ -44,7 +44,7 @@ fn parse_link(link: &str) -> Result<(ChannelKey, Text), Refusal> {
 }
 
 fn to_invitation(uid: &Text, invitation: shard::Invitation) -> Invitation {
-    let shard::Invitation { inviter, is_ownership, expires_ms } = invitation;
+    let shard::Invitation { inviter, is_ownership, expires_ms, .. } = invitation;
     Invitation {
         uid: uid.to_string(),
         inviter_uid: inviter.to_string(),
