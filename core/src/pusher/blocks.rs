@@ -6,36 +6,41 @@
 
 use super::online::OnlineIndex;
 use super::{PusherLoad, limits};
+use crate::error::CloseReason;
 use crate::ids::channel::person_key;
 use crate::ids::{Epoch, SlotId, kind};
 use crate::map::{BTreeMap, BTreeSet};
 use crate::router::Router;
-use crate::shard_msg::{Delivery, Push};
+use crate::shard_msg::{Delivery, Notification, Push};
 use crate::store::lists::{ChannelRecord, ListKind};
 use crate::store::rows::CorruptRow;
 use crate::store::{Family, Query, QueryResult, keys};
 use crate::user::Users;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::time::Duration;
 use wukong_proto::Text;
 use wukong_proto::content::is_command;
 
 /// The result of looking up a sender in a recipient's deny list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
+pub enum BlockVerdict {
+    /// The recipient has not blocked the sender.
     Allowed,
+    /// The recipient has blocked the sender.
     Blocked,
-    /// The load has failed. A stored command is then delivered, because no stored message may be skipped.
+    /// The lookup has failed, so the command is hidden. No stored message may be skipped on an open connection, so a
+    /// stored command also closes the recipient's connections. The clients then reconnect and sync.
     Unreadable,
 }
 
 /// The verdicts by recipient and sender, each with the epoch of the recipient's slot in which it holds. An empty sender
 /// stands for all senders.
 #[derive(Clone, Debug, Default)]
-struct Verdicts(BTreeMap<(Text, Text), (Epoch, Verdict)>);
+struct Verdicts(BTreeMap<(Text, Text), (Epoch, BlockVerdict)>);
 
 impl Verdicts {
-    fn get(&self, uid: &Text, sender: &Text, epoch: Epoch) -> Option<Verdict> {
+    fn get(&self, uid: &Text, sender: &Text, epoch: Epoch) -> Option<BlockVerdict> {
         let find = |sender: Text| self.0.get(&(uid.clone(), sender)).filter(|(known, _)| *known == epoch);
         find(Text::EMPTY).or_else(|| find(sender.clone())).map(|(_, verdict)| *verdict)
     }
@@ -59,17 +64,17 @@ impl Lookup {
         &mut self,
         record: Option<QueryResult>,
         entry: Option<QueryResult>,
-    ) -> Result<Option<Verdict>, CorruptRow> {
+    ) -> Result<Option<BlockVerdict>, CorruptRow> {
         let list = *QueryResult::decode_row::<ChannelRecord>(record)?.unwrap_or_default().list(ListKind::Denied);
         if list.count == 0 {
             self.sender = Text::EMPTY;
-            return Ok(Some(Verdict::Allowed));
+            return Ok(Some(BlockVerdict::Allowed));
         }
         if core::mem::replace(&mut self.generation, list.generation) != list.generation {
             return Ok(None);
         }
         let entry = entry.and_then(|entry| entry.into_row().ok()).ok_or(CorruptRow)?;
-        Ok(Some(if entry.is_some() { Verdict::Blocked } else { Verdict::Allowed }))
+        Ok(Some(if entry.is_some() { BlockVerdict::Blocked } else { BlockVerdict::Allowed }))
     }
 }
 
@@ -96,7 +101,7 @@ pub(super) struct Blocks {
 }
 
 /// Returns the sender of `delivery` if it is a user's command in a group.
-fn command_sender<'a>(ctx: &Router, delivery: &'a Delivery) -> Option<&'a Text> {
+pub fn command_sender<'a>(ctx: &Router, delivery: &'a Delivery) -> Option<&'a Text> {
     let record = delivery.record().filter(|record| !kind::is_two_party(delivery.channel.kind) && !record.by_backend)?;
     // Reading the payload of every message would slow down ordinary pushes.
     let may_have_command_type = || {
@@ -127,6 +132,14 @@ fn online_recipients(
     online
 }
 
+/// Closes the connections of `uid` without a DISCONNECT, which SDKs would treat as a kick.
+fn close_conns(ctx: &mut Router, users: &Users, uid: &Text) {
+    for conn in users.registered_conns(uid).iter().map(|entry| entry.conn) {
+        let reason = CloseReason::Lagging;
+        ctx.notify(conn.shard, Notification::Kick { conn, disconnect: None, after: Duration::ZERO, reason });
+    }
+}
+
 /// Returns whether `push` has a command that a recipient may have blocked.
 pub(super) fn has_user_command(ctx: &Router, push: &Push) -> bool {
     push.deliveries.iter().any(|delivery| command_sender(ctx, delivery).is_some())
@@ -148,8 +161,13 @@ impl Blocks {
             for (uid, slot, epoch) in online.iter().filter(|(uid, ..)| *uid != sender) {
                 let loaded = || self.checks.get(slot)?.verdicts.get(uid, &sender, *epoch);
                 match self.cache.get(uid, &sender, *epoch).or_else(loaded) {
-                    Some(Verdict::Blocked) => blockers.push(uid.clone()),
-                    Some(Verdict::Unreadable) if delivery.seq() == 0 => blockers.push(uid.clone()),
+                    Some(BlockVerdict::Blocked) => blockers.push(uid.clone()),
+                    Some(BlockVerdict::Unreadable) => {
+                        if delivery.seq() > 0 {
+                            close_conns(ctx, users, uid);
+                        }
+                        blockers.push(uid.clone());
+                    }
                     None if is_new_sender && missing.len() < limits::BLOCK_LOOKUPS_PER_LOAD => {
                         missing.push(Lookup { uid: uid.clone(), sender: sender.clone(), epoch: *epoch, generation: 0 });
                     }
@@ -198,13 +216,13 @@ impl Blocks {
         let mut results = results.unwrap_or_default().into_iter();
         let mut repeated = Vec::new();
         for mut lookup in core::mem::take(&mut check.loading) {
-            let Some(verdict) = lookup.decode(results.next(), results.next()).unwrap_or(Some(Verdict::Unreadable))
+            let Some(verdict) = lookup.decode(results.next(), results.next()).unwrap_or(Some(BlockVerdict::Unreadable))
             else {
                 repeated.push(lookup);
                 continue;
             };
             let key = (lookup.uid.detached(), lookup.sender.detached());
-            if verdict != Verdict::Unreadable && check.change_count == self.change_count {
+            if verdict != BlockVerdict::Unreadable && check.change_count == self.change_count {
                 self.cache.0.insert(key.clone(), (lookup.epoch, verdict));
             }
             check.verdicts.0.insert(key, (lookup.epoch, verdict));

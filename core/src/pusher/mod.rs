@@ -21,6 +21,7 @@ mod owner_queue;
 mod relay;
 mod waiters;
 
+pub(crate) use blocks::{BlockVerdict, command_sender};
 pub(crate) use counters::PusherCounters;
 pub(crate) use owner_queue::{delivery_events, payload_events};
 pub(crate) use waiters::{PusherLoad, PusherRun, PusherTimer};

@@ -292,6 +292,8 @@ impl Shard {
                     channels.on_intercepted(ctx, channel, message_id, *payload)
                 }
             }
+            // A watcher requests no interception.
+            ShardResponse::Intercepted { requester: CheckRequester::Watcher { .. }, .. } => {}
             ShardResponse::Token { auth, level } => users.on_token_checked(ctx, auth, level),
             ShardResponse::Membership { channel, uid, recorded } => {
                 channels.on_membership(ctx, slots, channel, &uid, recorded)
@@ -302,6 +304,9 @@ impl Shard {
             }
             ShardResponse::ContactCheck { requester: CheckRequester::Channel(channel), sender, metadata } => {
                 channels.on_contact_checked(ctx, channel, &sender, metadata)
+            }
+            ShardResponse::ContactCheck { requester: CheckRequester::Watcher { id, index }, sender, metadata } => {
+                conns.subscriptions.on_block_checked(ctx, (id, index), &sender, metadata)
             }
             ShardResponse::UnknownRecipient { channel } => channels.on_unknown_recipient(ctx, channel),
             ShardResponse::Read { reader: Reader::Call { call, part }, response } => {

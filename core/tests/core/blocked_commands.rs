@@ -1,17 +1,19 @@
-//! Tests that the commands of a blocked user do not reach the blocker through a shared group.
+//! Tests that the commands of a blocked user do not reach the blocker through a shared group or a subscription.
 
 use crate::receipts::{Chat, change_members, key, message, send};
+use crate::subscriptions::{set_open, sub_frame, take_sub_acks};
 use crate::support::{Node, config};
 use wukong_core::ShardConfig;
 use wukong_core::api::{ApiResponse, BlockUsers, ChangeList, CommandAck, CommandSync, ListChange, SendRequest};
 use wukong_core::config::AccessRules;
-use wukong_core::error::Refusal;
+use wukong_core::error::{CloseReason, Refusal};
 use wukong_core::ids::slot_of;
 use wukong_core::store::lists::ListKind;
 use wukong_core::store::{Family, keys};
 use wukong_proto::{Flags, Frame};
 
 const GROUP: Chat<'static> = ("g", 2);
+const ROOM: Chat<'static> = ("room", 9);
 const TEXT: &str = r#"{"type":1,"content":"99"}"#;
 const TYPING: &str = r#"{"type":99,"cmd":"typing"}"#;
 const WAVE: &str = r#"{"type":"\u00399","cmd":"wave"}"#;
@@ -28,6 +30,29 @@ fn node() -> Node {
     n.log_in(0, BOB, "bob");
     n.log_in(1, CAT, "cat");
     n
+}
+
+/// Like [`node`], but Bob and Cat also subscribe to a room in which Ann and Eve are members.
+fn node_with_subscribers() -> Node {
+    let mut n = node();
+    n.request(set_open(true));
+    change_members(&mut n, ROOM, ListChange::Add, &["ann", "eve"]);
+    for conn in [BOB, CAT] {
+        n.send_bytes(conn, &sub_frame(ROOM.0, ROOM.1, 0));
+        assert_eq!(take_sub_acks(&mut n, conn), [(0, 1)]);
+    }
+    n
+}
+
+/// Sends to the room, and returns the result of [`received`].
+fn send_to_room(n: &mut Node, uid: &str, flags: Flags, payload: &'static str) -> [usize; 2] {
+    send(n, SendRequest { flags, payload: payload.into(), check: true, ..message(uid, ROOM) });
+    received(n)
+}
+
+fn make_bobs_record_unreadable(n: &mut Node) {
+    let record = keys::record(slot_of("bob", n.config.slots), &key(("bob", 1)));
+    n.unreadable_prefix = Some((Family::Meta, record.to_vec()));
 }
 
 fn block_eve(n: &mut Node) {
@@ -96,13 +121,68 @@ fn only_the_first_command_of_a_sender_loads_deny_lists() {
 #[test]
 fn transient_command_is_dropped_while_the_deny_list_is_unreadable() {
     let mut n = node();
-    let record = keys::record(slot_of("bob", n.config.slots), &key(("bob", 1)));
-    n.unreadable_prefix = Some((Family::Meta, record.to_vec()));
+    make_bobs_record_unreadable(&mut n);
     send(&mut n, from_user("eve", Flags::SYNC_ONCE, TYPING));
     assert_eq!(received(&mut n), [0, 1]);
     n.unreadable_prefix = None;
     send(&mut n, from_user("ann", Flags::SYNC_ONCE, TYPING));
     assert_eq!(received(&mut n), [1, 1]);
+}
+
+#[test]
+fn stored_command_is_left_to_the_sync_while_the_deny_list_is_unreadable() {
+    for (sender, synced) in [("eve", &[][..]), ("ann", &[1])] {
+        let mut n = node();
+        make_bobs_record_unreadable(&mut n);
+        send(&mut n, from_user(sender, Flags::SYNC_ONCE, WAVE));
+        assert_eq!(received(&mut n), [0, 1], "{sender}");
+        assert_eq!(Vec::from_iter(n.closed.clone()), [(BOB, CloseReason::Lagging)]);
+        n.unreadable_prefix = None;
+        assert_eq!(sync(&mut n, "bob", 0), synced);
+    }
+}
+
+#[test]
+fn subscriber_gets_the_messages_of_a_blocked_user_but_not_the_commands() {
+    let mut n = node_with_subscribers();
+    for is_member in [false, true] {
+        for (flags, payload, to_bob) in [
+            (Flags::SYNC_ONCE, TYPING, 0),
+            (Flags::RED_DOT, TYPING, 0),
+            (Flags::RED_DOT, WAVE, 0),
+            (Flags::RED_DOT, TEXT, 1),
+            (Flags::NO_PERSIST, TEXT, 1),
+        ] {
+            assert_eq!(send_to_room(&mut n, "eve", flags, payload), [to_bob, 1], "{is_member} {flags:?} {payload}");
+            assert_eq!(send_to_room(&mut n, "ann", flags, payload), [1, 1], "{is_member} {flags:?} {payload}");
+        }
+        change_members(&mut n, ROOM, ListChange::Add, &["bob", "cat"]);
+    }
+}
+
+#[test]
+fn blocks_of_subscribers_are_cached_until_they_change() {
+    let mut n = node_with_subscribers();
+    let [_, text, first, _, cached] = [TEXT, TEXT, TYPING, TYPING, TYPING].map(|payload| {
+        let before = n.queries;
+        send_to_room(&mut n, "eve", Flags::NO_PERSIST, payload);
+        n.queries - before
+    });
+    assert!(first > text && cached == text, "{text}, {first} and {cached} queries");
+    n.request(BlockUsers { uid: "cat".into(), uids: vec!["eve".into()] });
+    let change = ListChange::Remove(vec!["eve".into()]);
+    n.request(ChangeList { channel: key(("bob", 1)), list: ListKind::Denied, change });
+    assert_eq!(send_to_room(&mut n, "eve", Flags::NO_PERSIST, TYPING), [1, 0]);
+}
+
+#[test]
+fn subscriber_with_an_unreadable_deny_list_gets_no_command_and_delays_no_other_subscriber() {
+    let mut n = node_with_subscribers();
+    make_bobs_record_unreadable(&mut n);
+    assert_eq!(send_to_room(&mut n, "eve", Flags::SYNC_ONCE, TYPING), [0, 1]);
+    assert_eq!(send_to_room(&mut n, "eve", Flags::RED_DOT, TEXT), [1, 1]);
+    assert_eq!(send_to_room(&mut n, "eve", Flags::RED_DOT, WAVE), [0, 1]);
+    assert_eq!(Vec::from_iter(n.closed.clone()), [(BOB, CloseReason::Lagging)]);
 }
 
 #[test]

@@ -183,6 +183,13 @@ pub enum CheckRequester {
     Channel(ChannelRef),
     /// The API call with this id.
     Call(u64),
+    /// A watcher that must know whether a subscriber has blocked the sender of a command. Needs feature level 2.
+    Watcher {
+        /// The id of the watcher.
+        id: u64,
+        /// The position of the check among the watcher's checks in flight.
+        index: u32,
+    },
 }
 
 /// A request to check whether a sender may write to a recipient.

@@ -132,7 +132,7 @@ request_kinds! {
             },
             retry_policy: RetryPolicy::AnyOrder,
             reads_slot: true,
-            min_level: FIRST_LEVEL,
+            min_level: if matches!(check.reply_to.id, super::CheckRequester::Watcher { .. }) { 2 } else { FIRST_LEVEL },
             is_valid: are_valid_names([&check.recipient, &check.sender]),
         }
         Self::Online { reply_to, .. } => {

@@ -28,3 +28,7 @@ pub const SUB_TIMEOUT: Duration = Duration::from_secs(5);
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum size of one page of missed messages, in bytes.
 pub const PAGE_BYTES: u32 = 256 * KIB as u32;
+/// Maximum number of subscribers whose blocks a watcher checks at a time.
+pub const BLOCK_CHECK_PAGE: usize = 128;
+/// Number of a shard's checks of blocks in flight above which each watcher checks only one subscriber at a time.
+pub const BLOCK_CHECKS_MAX: usize = 512;

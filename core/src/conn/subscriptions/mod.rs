@@ -4,6 +4,7 @@
 //! followed channel (`watcher.rs`). The watcher gets each message once from the channel authority, and writes it to all
 //! subscribers of the shard.
 
+mod blocks;
 pub(crate) mod chain;
 mod limits;
 mod subscriber;
@@ -18,6 +19,7 @@ use crate::map::{BTreeMap, BTreeSet};
 use crate::router::Router;
 use crate::shard_msg::{Content, Delivery};
 use alloc::vec::Vec;
+use blocks::BlockCache;
 use chain::SubContext;
 use subscriber::{Subscriber, SubscriberState};
 use watcher::Watcher;
@@ -34,6 +36,7 @@ pub struct Subscriptions {
     by_conn: BTreeSet<(ConnId, u64)>,
     /// The number of subscriptions of each user who has any.
     counts_by_user: BTreeMap<Text, usize>,
+    blocks: BlockCache,
     last_id: u64,
 }
 

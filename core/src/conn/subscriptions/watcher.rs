@@ -9,7 +9,9 @@
 //!
 //! Step 4 writes only messages that were committed before step 3. A user who has lost access therefore gets no later
 //! message. Step 4 also waits at a subscriber who may have missed a kick, until that session is confirmed or closed.
+//! For a user's command, it waits until it knows whether the subscriber has blocked that user (`blocks.rs`).
 
+use super::blocks::{BlockCache, BlockChecks, blockable_sender};
 use super::subscriber::{Subscriber, SubscriberState};
 use super::{Subscriptions, limits};
 use crate::conn::presence::OwnerPresence;
@@ -19,16 +21,19 @@ use crate::error::CloseReason;
 use crate::ids::{ChannelKey, ConnId, slot_of};
 use crate::limits::RECIPIENTS_PER_RATE_UNIT;
 use crate::map::BTreeMap;
+use crate::pusher::BlockVerdict;
 use crate::route::Route;
 use crate::router::Router;
 use crate::shard_msg::watch::{WatchBatch, WatchCursor, WatchOp, WatchRequest, WatchResponse};
-use crate::shard_msg::{Delivery, Notification, ReadJob, ReadKind, ReadResponse, Reader, ShardRequest};
+use crate::shard_msg::{
+    ContactMetadata, Delivery, Notification, ReadJob, ReadKind, ReadResponse, Reader, ShardRequest,
+};
 use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use wukong_proto::ReasonCode;
+use wukong_proto::{ReasonCode, Text};
 
 /// The event that lets a watcher continue.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,6 +42,8 @@ enum Wait {
     Turn,
     /// A lease from the leader of the next subscriber's slot, or the end of that subscriber's session.
     Lease,
+    /// The results of the checks whether the next subscribers have blocked the sender of a command.
+    Blocks,
     /// The response to a fetch.
     Batch,
     /// The end of the log.
@@ -47,6 +54,17 @@ enum Wait {
     Page(u64),
     /// The end of the delay after a failed request.
     Retry,
+}
+
+/// The work for one delivery and one page of subscribers.
+struct Writes {
+    delivery: Arc<Delivery>,
+    /// The connections that get the delivery.
+    conns: Vec<ConnId>,
+    /// The connections to close, because a stored command is [`BlockVerdict::Unreadable`] for them.
+    to_close: Vec<ConnId>,
+    /// The number of events that this work counts as.
+    events: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -80,6 +98,8 @@ pub(super) struct Watcher {
     ready: VecDeque<Arc<Delivery>>,
     /// The lowest connection id that has not been offered the first delivery of `ready`.
     next_conn: ConnId,
+    /// The latest checks for the first delivery of `ready`.
+    block_checks: BlockChecks,
 }
 
 impl Watcher {
@@ -103,6 +123,7 @@ impl Watcher {
             fetched: VecDeque::new(),
             ready: VecDeque::new(),
             next_conn: ConnId(0),
+            block_checks: BlockChecks::default(),
         }
     }
 
@@ -239,35 +260,57 @@ impl Watcher {
         }
     }
 
-    /// Offers the first ready delivery to the next page of subscribers. Returns the delivery, the connections that must
-    /// get it, and the number of events that this work counts as.
-    fn next_writes(
-        &mut self,
-        ctx: &mut Router,
-        presence: &OwnerPresence,
-    ) -> Option<(Arc<Delivery>, Vec<ConnId>, usize)> {
+    /// Offers the first ready delivery to the next page of subscribers.
+    fn next_writes(&mut self, ctx: &mut Router, presence: &OwnerPresence, blocks: &mut BlockCache) -> Option<Writes> {
         let delivery = Arc::clone(self.ready.front()?);
         let cost = crate::pusher::delivery_events(&delivery);
-        let mut conns = Vec::new();
-        let mut events = 0;
+        let sender = blockable_sender(ctx, &delivery).cloned();
+        let mut writes = Writes { delivery, conns: Vec::new(), to_close: Vec::new(), events: 0 };
+        let seq = writes.delivery.seq();
         for (conn, subscriber) in self.subscribers.range_mut(self.next_conn..) {
-            if events >= ctx.config.page_sizes.drain as usize {
-                self.next_conn = *conn;
-                return Some((delivery, conns, events));
+            self.next_conn = *conn;
+            if writes.events >= ctx.config.page_sizes.drain as usize {
+                return Some(writes);
             }
-            events += cost;
-            if subscriber.state == SubscriberState::Active && presence.may_have_missed_kick(ctx, subscriber.slot, *conn)
-            {
-                self.next_conn = *conn;
+            writes.events += cost;
+            let is_active = subscriber.state == SubscriberState::Active;
+            if is_active && presence.may_have_missed_kick(ctx, subscriber.slot, *conn) {
                 self.wait = Some(Wait::Lease);
-                return Some((delivery, conns, events));
+                return Some(writes);
             }
-            if subscriber.accept_watched(delivery.seq()) && delivery.origin != Some(ctx.local_address(*conn)) {
-                conns.push(*conn);
+            let mut verdict = BlockVerdict::Allowed;
+            if let Some(sender) = sender.as_ref().filter(|_| is_active) {
+                let known = self.block_checks.verdict(ctx, blocks, (&subscriber.uid, subscriber.slot), sender);
+                let Some(known) = known else {
+                    self.check_blocks(ctx, blocks, (&writes.delivery, sender));
+                    return Some(writes);
+                };
+                verdict = known;
+            }
+            if subscriber.accept_watched(seq) && writes.delivery.origin != Some(ctx.local_address(*conn)) {
+                match verdict {
+                    BlockVerdict::Allowed => writes.conns.push(*conn),
+                    BlockVerdict::Unreadable if seq > 0 => writes.to_close.push(*conn),
+                    BlockVerdict::Unreadable | BlockVerdict::Blocked => {}
+                }
             }
         }
+        self.finish_delivery(ctx, &writes.delivery);
+        Some(writes)
+    }
+
+    /// Checks whether the subscribers from `next_conn` have blocked the sender of `command`.
+    fn check_blocks(&mut self, ctx: &mut Router, blocks: &mut BlockCache, command: (&Delivery, &Text)) {
+        let subscribers = self.subscribers.range(self.next_conn..).map(|(_, next)| (&next.uid, next.slot));
+        self.block_checks = BlockChecks::start(ctx, blocks, self.id, command, subscribers);
+        self.wait = Some(Wait::Blocks);
+    }
+
+    /// Removes `delivery`, the first of `ready`, after it was offered to all subscribers.
+    fn finish_delivery(&mut self, ctx: &mut Router, delivery: &Delivery) {
         self.ready.pop_front();
         self.next_conn = ConnId(0);
+        self.block_checks = BlockChecks::default();
         // Subscribers count toward the sender's rate limit, as online members do.
         let cost = ctx.config.user_limits.delivery_cost(delivery.payload_len());
         let count = (self.subscribers.len() as u32).saturating_mul(cost);
@@ -277,7 +320,6 @@ impl Watcher {
             let uid = record.from_uid.clone();
             ctx.notify(ctx.leader_for_key(&uid).shard, Notification::FanOut { conn, uid, count });
         }
-        Some((delivery, conns, events))
     }
 }
 
@@ -286,6 +328,16 @@ impl Subscriptions {
     pub fn on_watch_ready(&mut self, ctx: &mut Ctx, id: u64) {
         if let Some(watcher) = self.watchers.get_mut(&id) {
             watcher.fetch_soon(ctx);
+        }
+    }
+
+    /// Handles the result of the check with this `index` of the watcher `id`.
+    pub fn on_block_checked(&mut self, ctx: &mut Ctx, (id, index): (u64, u32), sender: &Text, result: ContactMetadata) {
+        self.blocks.on_response();
+        if let Some(watcher) = self.watchers.get_mut(&id).filter(|watcher| watcher.wait == Some(Wait::Blocks))
+            && watcher.block_checks.on_checked(&mut self.blocks, index, sender, result)
+        {
+            watcher.schedule(ctx);
         }
     }
 
@@ -314,17 +366,21 @@ impl Conns {
         let Some(watcher) = self.subscriptions.watchers.get_mut(&id) else { return 0 };
         watcher.wait = None;
         watcher.advance(ctx);
-        let Some((delivery, conns, events)) = watcher.next_writes(ctx, &self.presence) else { return 1 };
-        if watcher.wait == Some(Wait::Lease) {
-            ctx.wait_for_lease(ConnRun::Watcher(id));
-        } else {
-            watcher.schedule(ctx);
+        let Some(writes) = watcher.next_writes(ctx, &self.presence, &mut self.subscriptions.blocks) else { return 1 };
+        match watcher.wait {
+            Some(Wait::Lease) => ctx.wait_for_lease(ConnRun::Watcher(id)),
+            Some(Wait::Blocks) => {}
+            _ => watcher.schedule(ctx),
         }
-        ctx.counters.conn.subscription_deliveries += conns.len() as u64;
-        for conn in conns {
-            self.deliver_or_withhold(ctx, conn, &delivery, false);
+        ctx.counters.conn.subscription_deliveries += writes.conns.len() as u64;
+        for conn in writes.conns {
+            self.deliver_or_withhold(ctx, conn, &writes.delivery, false);
         }
-        events
+        for conn in writes.to_close {
+            ctx.counters.conn.lagging_unreadable += 1;
+            self.close(ctx, conn, CloseReason::Lagging);
+        }
+        writes.events
     }
 
     /// Handles the response to a fetch or an authorization of the watcher `id`.

@@ -14,10 +14,11 @@ use crate::history::conn_lifetimes::conn_lifetimes;
 use crate::history::requests::{RequestCall, StoredMessage};
 use crate::history::{ConnIx, Violation};
 use std::collections::{BTreeMap, VecDeque};
-use wukong_api::api::{ApiRequest, ChangeList, ListChange};
+use wukong_api::api::{ApiRequest, ChangeList, ListChange, SendRequest};
 use wukong_api::ids::access::resolve;
 use wukong_api::ids::channel::base_key;
 use wukong_api::ids::{ChannelKey, kind};
+use wukong_api::store::Record;
 use wukong_api::store::access::Action;
 use wukong_api::store::updates::{DELETED_VERSION, RECALLED_PAYLOAD};
 use wukong_proto::hints::{Hint, HintTopic};
@@ -117,12 +118,7 @@ impl Connection {
             return Err("a message that is hidden from its user");
         }
         let is_blocked = |m: &Model<'_>| m.is_blocked_command(&self.uid, key, &stored.record);
-        // A subscription is not filtered, and a stored command is delivered if the deny list cannot be read.
-        let is_unfiltered = || self.subscriptions.overlaps(key, window) || oracle.faults.is_disrupted(window.0, at);
-        if stored.record.from_uid != self.uid
-            && oracle.always(window, is_blocked)
-            && !oracle.h.exempts("MODEL: unfiltered command", is_unfiltered())
-        {
+        if stored.record.from_uid != self.uid && oracle.always(window, is_blocked) {
             return Err("a command of a blocked sender");
         }
         if !oracle.is_valid_content(key, stored, &recv.payload, at) {
@@ -139,13 +135,27 @@ impl Connection {
         if is_repeated && !recv.flags.dup() && is_subscribed { Err("a second copy") } else { Ok(()) }
     }
 
+    /// Returns whether a block certainly hides the transient message of `send` during `window`.
+    fn has_blocked_command(&self, oracle: &Oracle<'_>, key: &ChannelKey, send: &SendRequest, window: Window) -> bool {
+        let from_uid = send.from_uid.clone();
+        let record = Record { from_uid, flags: send.flags, by_backend: !send.check, ..Record::default() };
+        // Subscribers are filtered from feature level 2, with a cache that a block invalidates.
+        let may_be_unfiltered = oracle.h.requests.has_upgrade && self.subscriptions.overlaps(&base_key(key), window);
+        let since = oracle.faults.completed_before(window.0, INVALIDATION_DELAY_MAX);
+        record.from_uid != self.uid
+            && !may_be_unfiltered
+            && oracle.always((since, window.1), |m| m.is_blocked_command(&self.uid, key, &record))
+    }
+
     fn on_transient(&self, oracle: &Oracle<'_>, recv: &Recv, at: u64) -> Result<(), Problem> {
         let is_justified = |call: &RequestCall| match &call.request {
             ApiRequest::Send(send) if send.payload == recv.payload && !send.subscribers.is_empty() => {
                 send.subscribers.contains(&self.uid) || send.from_uid == self.uid
             }
-            ApiRequest::Send(send) if send.payload == recv.payload => destination(send)
-                .is_ok_and(|key| self.may_follow(oracle, &base_key(&key), u64::MAX, (call.started, at))),
+            ApiRequest::Send(send) if send.payload == recv.payload => destination(send).is_ok_and(|key| {
+                self.may_follow(oracle, &base_key(&key), u64::MAX, (call.started, at))
+                    && !self.has_blocked_command(oracle, &key, send, (call.started, at))
+            }),
             ApiRequest::SendBatch(batch) if batch.payload == recv.payload => {
                 batch.subscribers.contains(&self.uid) || batch.from_uid == self.uid
             }
