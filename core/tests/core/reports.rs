@@ -209,6 +209,23 @@ fn erasure_of_either_user_or_of_the_channel_removes_the_report() {
 }
 
 #[test]
+fn deleted_account_takes_only_its_own_reports_with_it() {
+    let mut n = Node::new(config(2));
+    let id = n.request(message("alice", ("bob", 1))).message_id;
+    n.request(about_message("bob", ("alice", 1), id));
+    n.request(about_user("cat", "alice"));
+    n.request(about_user("alice", "dan"));
+    n.request(rename("alice", "Alice"));
+    erase(&mut n, &RowSubject::DeletedAccount("alice".into()));
+    let mut reporters = Vec::from_iter(list(&mut n).into_iter().map(|(_, report)| report.header.reporter.to_string()));
+    reporters.sort();
+    assert_eq!(reporters, ["bob", "cat"]);
+    assert_eq!(row_count(&n, table::USER_PROFILE), 0);
+    assert_eq!(erase(&mut n, &RowSubject::User("alice".into())), 2, "the operator's erasure removes the others");
+    assert_eq!(list(&mut n), []);
+}
+
+#[test]
 fn reports_need_feature_level_2() {
     let mut config = config(1);
     config.levels = FeatureLevels { supported: 2, stored: 1, initial: 1 };

@@ -121,7 +121,7 @@ requests! { self:
     FindUserLists -> UserLists = read_slot(Slot(self.slot), NO_MESSAGES);
     EraseRows(Box<EraseRows>) -> ErasedRows =
         if self.dry_run { read_slot(Slot(self.slot), NO_MESSAGES) } else { cleanup(Slot(self.slot)) },
-        level self.table_level();
+        level self.required_level();
     ReadAppliedIndex -> u64 = read_slot(Slot(self.slot), NO_MESSAGES);
     TruncateLog -> bool = local(Slot(self.slot));
     ReadClock -> ClockStatus = local(Slot(SlotId(0)));

@@ -22,6 +22,9 @@ pub enum RowSubject {
     Channel(ChannelKey),
     /// A person or agent channel as this sender addresses it, which is by the uid of the other participant.
     Addressed(Text, ChannelKey),
+    /// Like [`Self::User`], except that the reports of other users remain. A user could otherwise remove the reports
+    /// about that user by deleting the account. Needs feature level 2.
+    DeletedAccount(Text),
 }
 
 impl RowSubject {
@@ -43,9 +46,9 @@ impl RowSubject {
         let may_name_user = table.parts.iter().any(|part| matches!(part, Kind::Uid | Kind::UidTail | Kind::Channel));
         let ids = match (self, table.owner) {
             _ if !table.is_erasable() => 0..0,
-            (Self::User(uid), Owner::User) => only(uid),
-            (Self::User(_), _) if may_name_user || table.has_names => 0..slots,
-            (Self::User(_), _) | (_, Owner::User) => 0..0,
+            (Self::User(uid), Owner::User) | (Self::DeletedAccount(uid), Owner::User | Owner::Report) => only(uid),
+            (Self::User(_) | Self::DeletedAccount(_), _) if may_name_user || table.has_names => 0..slots,
+            (Self::User(_) | Self::DeletedAccount(_), _) | (_, Owner::User) => 0..0,
             (Self::Channel(key), Owner::Report) if !key.id.ends_with(channel::CMD_SUFFIX) => 0..slots,
             (_, Owner::Report) => 0..0,
             // These rows are removed with their messages. A scan could undo the recall of a newer message.
@@ -60,11 +63,11 @@ impl RowSubject {
     #[must_use]
     pub fn range(&self, table: &Table, slot: SlotId, generation: u64) -> (Bytes, Bytes) {
         match self {
-            Self::User(uid) if table.owner == Owner::User => {
+            Self::User(uid) | Self::DeletedAccount(uid) if table.owner == Owner::User => {
                 let prefix = table.prefix(slot, &Names { user: Some(uid.clone()), ..Names::default() });
                 if table.parts.len() == 1 { (prefix.clone(), keys::after(&prefix)) } else { keys::prefix_range(prefix) }
             }
-            Self::User(_) => keys::prefix_range(table.prefix(slot, &Names::default())),
+            Self::User(_) | Self::DeletedAccount(_) => keys::prefix_range(table.prefix(slot, &Names::default())),
             Self::Channel(key) | Self::Addressed(_, key) => {
                 keys::prefix_range(table.log_prefix(slot, key, generation, None))
             }
@@ -76,7 +79,8 @@ impl RowSubject {
     pub fn selects(&self, table: &Table, key: &Bytes, row: &Bytes) -> bool {
         let Names { user, peer, channel, .. } = table.names(key, row);
         let is_named = match self {
-            Self::User(uid) => {
+            Self::DeletedAccount(uid) if table.owner == Owner::Report => user.as_ref() == Some(uid),
+            Self::User(uid) | Self::DeletedAccount(uid) => {
                 [user, peer].contains(&Some(uid.clone())) || channel.is_some_and(|key| kind::names(&key, uid))
             }
             Self::Channel(erased) if table.owner == Owner::Report => channel.as_ref() == Some(erased),

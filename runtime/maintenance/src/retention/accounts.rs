@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use wukong_api::api::account::{FinishAccountDeletion, ListAccountDeletions, ReadAccountDeletion};
+use wukong_api::api::retention::RowSubject;
 use wukong_api::error::Refusal;
 use wukong_api::limits::CALL_TIMEOUT;
 use wukong_net::shards::refusal_text;
@@ -64,7 +65,8 @@ impl Retention {
             return Ok(());
         };
         let started = Instant::now();
-        let report = self.erase_and_verify(Subject::User(uid.clone()), false).await?;
+        let subjects = [RowSubject::DeletedAccount(uid.clone())];
+        let report = self.erase_with_rows(Subject::User(uid.clone()), &subjects, false).await?;
         let left = &report.left;
         if left.stored.messages > 0 || left.search_entries > 0 || left.unchecked_nodes > 0 {
             tracing::warn!(?left, "data of a deleted account remains, or a node could not be checked");

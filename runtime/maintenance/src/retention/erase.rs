@@ -22,24 +22,34 @@ pub(super) const ALL_MESSAGES: Selection = Selection::Range { from: 1, to: u64::
 impl Retention {
     /// Erases the data of `subject` unless `dry_run` is set, and then counts the data that remains.
     pub async fn erase_and_verify(&self, subject: Subject, dry_run: bool) -> Result<EraseReport, Refusal> {
-        let erased = if dry_run { EraseStats::default() } else { self.erase(&subject, false).await? };
-        let stored = self.erase(&subject, true).await?;
-        let residue = self.node_data.purge_indexes(subject).await?;
-        let search_entries = residue.entries;
-        let unchecked_nodes = residue.unchecked_nodes.len();
-        Ok(EraseReport { erased, left: RemainingData { stored, search_entries, unchecked_nodes } })
-    }
-
-    async fn erase(&self, subject: &Subject, dry_run: bool) -> Result<EraseStats, Refusal> {
-        let subjects = match subject {
+        let subjects = match &subject {
             Subject::Channel(key) => RowSubject::of_channel(key),
             Subject::User(uid) => {
                 channel::check_uid(uid)?;
                 vec![RowSubject::User(uid.clone())]
             }
         };
+        self.erase_with_rows(subject, &subjects, dry_run).await
+    }
+
+    /// Like [`Self::erase_and_verify`], but the caller selects the rows to erase with `subjects`.
+    pub(super) async fn erase_with_rows(
+        &self,
+        subject: Subject,
+        subjects: &[RowSubject],
+        dry_run: bool,
+    ) -> Result<EraseReport, Refusal> {
+        let erased = if dry_run { EraseStats::default() } else { self.erase(&subject, subjects, false).await? };
+        let stored = self.erase(&subject, subjects, true).await?;
+        let residue = self.node_data.purge_indexes(subject).await?;
+        let search_entries = residue.entries;
+        let unchecked_nodes = residue.unchecked_nodes.len();
+        Ok(EraseReport { erased, left: RemainingData { stored, search_entries, unchecked_nodes } })
+    }
+
+    async fn erase(&self, subject: &Subject, subjects: &[RowSubject], dry_run: bool) -> Result<EraseStats, Refusal> {
         // Count first, because the deletion of the messages removes most rows of streams.
-        let before = self.erase_rows(&subjects, true).await?;
+        let before = self.erase_rows(subjects, true).await?;
         let stats = match subject {
             Subject::Channel(key) => self.erase_channel(key, dry_run).await?,
             Subject::User(uid) => self.erase_user(uid, dry_run).await?,
@@ -47,7 +57,7 @@ impl Retention {
         // The rows are erased last. Removing a user from a member list writes a membership row, and until then the
         // user can write further rows.
         let [devices, conversations, _, read_state] =
-            if dry_run { before } else { self.erase_rows(&subjects, false).await? };
+            if dry_run { before } else { self.erase_rows(subjects, false).await? };
         Ok(EraseStats { devices, conversations, streams: before[Tally::Streams as usize], read_state, ..stats })
     }
 
@@ -68,8 +78,10 @@ impl Retention {
         let mut totals = [0_u64; 4];
         loop {
             let ErasedRows { counts, next } = match self.call_with_permit(scan.clone()).await {
-                // The table has no rows yet, and older nodes do not know it.
-                Err(Refusal::FeatureLevelTooLow { .. }) => return Ok(totals),
+                // The table has no rows yet, and older nodes do not know it. A deleted account needs the level itself.
+                Err(Refusal::FeatureLevelTooLow { .. }) if !matches!(scan.subject, RowSubject::DeletedAccount(_)) => {
+                    return Ok(totals);
+                }
                 result => result?,
             };
             totals.iter_mut().zip(counts).for_each(|(total, count)| *total += u64::from(count));

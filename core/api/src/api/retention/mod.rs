@@ -190,8 +190,11 @@ pub struct EraseRows {
 }
 
 impl EraseRows {
-    /// Returns the feature level of the table. An unknown table is invalid at any level.
-    pub(super) fn table_level(&self) -> u16 {
+    /// Returns the feature level of the subject and the table. An unknown table is invalid at any level.
+    pub(super) fn required_level(&self) -> u16 {
+        if matches!(self.subject, RowSubject::DeletedAccount(_)) {
+            return 2;
+        }
         Table::erasable(self.table).map_or(wukong_store::levels::FIRST_LEVEL, Table::min_level)
     }
 
@@ -208,7 +211,7 @@ impl EraseRows {
 impl Validate for EraseRows {
     fn check(&self) -> CheckResult {
         match &self.subject {
-            RowSubject::User(uid) => check_uid(uid),
+            RowSubject::User(uid) | RowSubject::DeletedAccount(uid) => check_uid(uid),
             RowSubject::Channel(channel) | RowSubject::Addressed(_, channel) => check_stored_id(&channel.id),
         }
     }
