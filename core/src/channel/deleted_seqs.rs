@@ -74,6 +74,12 @@ impl DeletedSeqs {
         self.row.as_ref().map_or(0, |row| row.seqs.last()).max(self.prefix_end)
     }
 
+    /// Returns whether the slot may store the senders of deleted messages. `covers_prefix` is `true` if it also stores
+    /// those of the deleted prefix.
+    pub fn has_sender_rows(&self, covers_prefix: bool) -> bool {
+        self.last() > if covers_prefix { 0 } else { self.prefix_end() }
+    }
+
     pub fn contains(&self, seq: u64) -> bool {
         self.run_at(seq).0
     }

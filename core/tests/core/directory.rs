@@ -4,7 +4,7 @@ use crate::receipts::{change_members, erase, key, mark, message, readers, row_co
 use crate::support::{Node, SECOND, config};
 use bytes::BytesMut;
 use wukong_core::ShardConfig;
-use wukong_core::api::retention::RowSubject;
+use wukong_core::api::retention::{Deletion, RowSubject, Selection};
 use wukong_core::api::{
     ApiResponse, BlockUsers, ChangePrivacy, CountUnread, DirectoryMatches, ListChange, OnlineVisibility, Privacy,
     PrivacyPatch, ProfilePatch, ProfileView, ReadProfile, RecordLogin, SearchDirectory, SendRequest, SetChannel,
@@ -12,6 +12,7 @@ use wukong_core::api::{
 };
 use wukong_core::config::{AccessRules, FeatureLevels};
 use wukong_core::error::{ErrorCode, Refusal};
+use wukong_core::ids::channel::compose;
 use wukong_core::ids::slot_of;
 use wukong_core::store::Family;
 use wukong_core::store::keys::{self, table};
@@ -266,6 +267,29 @@ fn status_is_shown_to_contacts_by_default_and_never_to_blocked_users() {
     assert_eq!(viewers(&mut n), [true, true, true, false]);
     n.request(show_status("ann", OnlineVisibility::Hidden));
     assert_eq!(viewers(&mut n), [true, false, false, false]);
+}
+
+#[test]
+fn contact_outlasts_the_messages_of_the_chat() {
+    let mut n = node();
+    change_members(&mut n, ("g", 2), ListChange::Add, &["ann"]);
+    for (from, to) in [("ann", ("friend", 1)), ("friend", ("ann", 1)), ("stranger", ("ann", 1)), ("ann", ("g", 2))] {
+        send(&mut n, message(from, to));
+    }
+    n.advance(10 * SECOND);
+    for chat in [(&*compose("ann", "friend"), 1), (&*compose("ann", "stranger"), 1), ("g", 2)] {
+        let mut deletion = Deletion::new(key(chat), Selection::Range { from: 1, to: u64::MAX });
+        while !deletion.is_done() {
+            deletion = n.request(deletion);
+        }
+    }
+    // A replica that gets a log after its messages were pruned has no sender rows.
+    n.disk.0.retain(|(family, key), _| *family != Family::Index || key[2] != table::SENDER);
+    let mut n = n.crash_and_restart();
+    for _ in 0..2 {
+        assert_eq!(["friend", "stranger"].map(|uid| view(&mut n, uid, "ann").is_reachable), [true, false]);
+    }
+    assert_eq!(row_count(&n, table::DELETED_SENDER), 3, "the deleted prefix of a group needs no rows");
 }
 
 #[test]

@@ -29,7 +29,7 @@ use crate::store::retention::{Deletions, RetentionRule, SeqSet};
 use crate::store::rows::ChannelHead;
 use crate::store::{Family, Query, Record, keys};
 use crate::tables::members::notices::Notice;
-use crate::tables::messages::updates::DeleteCommand;
+use crate::tables::messages::updates::{DeleteCommand, records_prefix_senders};
 use crate::tables::retention::RetentionCommand;
 use crate::tables::table;
 use crate::tables::{Command, Outcome};
@@ -108,9 +108,9 @@ fn is_older_than(ctx: &Ctx, record: &Record, age_ms: u64) -> bool {
     age_ms > 0 && ctx.age_clock().is_older_than(record, age_ms)
 }
 
-/// Returns the highest seq of each sender of `records`. Omits the deleted prefix, which follows no unread message.
-fn last_seqs_above(prefix_end: u64, records: &[&Record]) -> Vec<(Text, u64)> {
-    let needed = records.iter().filter(|record| record.seq > prefix_end && !record.is_tombstone());
+/// Returns the highest seq of each sender of `records`, without the seqs up to `seq`.
+fn last_seqs_above(seq: u64, records: &[&Record]) -> Vec<(Text, u64)> {
+    let needed = records.iter().filter(|record| record.seq > seq && !record.is_tombstone());
     let mut senders = Vec::from_iter(needed.map(|record| (record.from_uid.detached(), record.seq)));
     senders.sort_unstable_by(|a, b| b.cmp(a));
     senders.dedup_by(|a, b| a.0 == b.0);
@@ -404,7 +404,9 @@ impl DeleteMessagesCall {
         let queued_ids = selected.iter().filter(may_be_queued).map(|record| record.message_id).collect();
         let report = if self.is_by_rule() { DeletionReport::default() } else { DeletionReport::new(selected) };
         let generation = self.deletion.progress.generation;
-        let senders = last_seqs_above(self.existing.seqs.union(&deletions.seqs).prefix_end(), selected);
+        let prefix_end = self.existing.seqs.union(&deletions.seqs).prefix_end();
+        let unrecorded_to = if records_prefix_senders(&self.deletion.channel) { 0 } else { prefix_end };
+        let senders = last_seqs_above(unrecorded_to, selected);
         let command = DeleteCommand { generation, deletions, reported_ids: report.ids.clone(), queued_ids, senders };
         env.propose(self.slot, Command::Delete(Box::new(command)))?.unchecked().then(move |env, outcome| {
             check_deleted(&outcome)?;

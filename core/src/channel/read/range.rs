@@ -26,6 +26,7 @@ use crate::ctx::Ctx;
 use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
 use crate::store::rows::{ChannelHead, CorruptRow, Counter};
 use crate::store::{Family, Page, Query, QueryResult, Record, keys};
+use crate::tables::messages::updates::records_prefix_senders;
 use crate::time::Instant;
 use alloc::collections::VecDeque;
 use alloc::vec;
@@ -72,6 +73,8 @@ pub(super) struct RangeRead {
     /// Remaining size budget of the response.
     bytes_left: usize,
     sender_row: SenderRow,
+    /// Whether the slot also stores the senders of the log's deleted prefix.
+    has_prefix_senders: bool,
     pub generation: u64,
     /// The highest seq among the viewer's own messages read so far, or 0.
     own_seen_seq: u64,
@@ -147,6 +150,7 @@ impl RangeRead {
                 ReadKind::Newest { read_to, .. } if last_seq > read_to => SenderRow::IfMessagesAreMissing,
                 _ => SenderRow::Unneeded,
             },
+            has_prefix_senders: records_prefix_senders(&job.channel),
             generation: head.generation,
             own_seen_seq: 0,
             own_deleted_seq: 0,
@@ -180,7 +184,7 @@ impl RangeRead {
     /// Returns whether the load includes the viewer's highest deleted seq. The slot stores it, because the sender row
     /// lacks the messages that were pruned before this replica got them.
     fn loads_deleted_sender(&self, log: &LogReader) -> bool {
-        self.sender_row == SenderRow::InNextLoad && log.deleted.last() > log.deleted.prefix_end()
+        self.sender_row == SenderRow::InNextLoad && log.deleted.has_sender_rows(self.has_prefix_senders)
     }
 
     pub fn has_timed_out(&self, ctx: &Ctx) -> bool {

@@ -20,6 +20,7 @@ use crate::store::lists::ChannelRecord;
 use crate::store::retention::{Deletions, SeqSet};
 use crate::store::rows::{ChannelHead, Counter};
 use crate::store::{Family, Query, QueryResult, Record, keys};
+use crate::tables::messages::updates::records_prefix_senders;
 use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -268,7 +269,7 @@ impl Channels {
         let slot = slot_of(&job.channel.id, ctx.config.slots);
         let uid = job.viewer.login_uid();
         // The sender row lacks the messages that were pruned before this replica got them.
-        let has_deleted_row = deleted.last() > deleted.prefix_end();
+        let has_deleted_row = deleted.has_sender_rows(records_prefix_senders(&job.channel));
         let second = if has_deleted_row {
             Query::Get { family: Family::Meta, key: keys::deleted_sender(slot, head.generation, uid) }
         } else {

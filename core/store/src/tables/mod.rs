@@ -370,7 +370,7 @@ tables! {
             .loss("Groups may have lost their names and avatars");
         /// The number of groups that each user has created on the day of the latest one.
         GROUP_QUOTA = 0x3c, "group quotas", group_quota(uid: UidTail) -> members::groups::GroupQuota, owner: User;
-        /// The highest deleted seq of each sender, which still counts as read. A deleted prefix of a log needs no rows.
+        /// The highest deleted seq of each sender, which still counts as read. Only direct chats list a deleted prefix.
         DELETED_SENDER = 0x67, "senders of deleted messages",
             deleted_sender(generation: Generation, uid: UidTail) -> Counter, owner: Member
             .seqs(|row, clamp| clamp.seq(&mut row.value));

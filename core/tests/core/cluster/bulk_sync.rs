@@ -297,7 +297,7 @@ fn pruned_messages_are_not_copied() {
     wait_until_in_sync(&mut c);
     assert_eq!(c.log_rows(0), c.log_rows(2));
     assert_eq!(index_rows(&mut c, 0, table::DEDUP), index_rows(&mut c, 2, table::DEDUP));
-    assert_eq!(row_count(c.node(0), table::DELETED_SENDER), 0, "a deleted prefix needs no rows");
+    assert_eq!(row_count(c.node(0), table::DELETED_SENDER), 2, "both users remain contacts");
     assert_eq!((c.log_rows(2).len(), index_rows(&mut c, 2, table::SENDER).len(), c.node(2).channel_count()), (2, 1, 0));
     let head = c.node(2).disk.0[&(Family::Raft, keys::head(SLOT, &chat).to_vec())].clone();
     assert_eq!(ChannelHead::decode(&head.into()).map(|head| (head.hw, head.distributed)), Ok((4, 4)));

@@ -164,6 +164,13 @@ pub struct DeleteCommand {
 
 message!(DeleteCommand { 1 generation, 2 deletions, 3 reported_ids, 4 queued_ids, 5 senders });
 
+/// Returns whether [`DeleteCommand::senders`] covers the deleted prefix of `channel`. That prefix follows no unread
+/// message, but each message of a direct chat has made its recipient a contact.
+#[must_use]
+pub const fn records_prefix_senders(channel: &ChannelKey) -> bool {
+    channel.kind == wukong_base::ids::channel_type::PERSON
+}
+
 /// Returns the number of runs (ranges of consecutive deleted seqs) that count toward [`limits::DELETED_RANGES_MAX`].
 ///
 /// The run that starts at seq 1 does not count. Deleting the oldest messages only creates or extends that run, so such

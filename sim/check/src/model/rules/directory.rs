@@ -78,13 +78,10 @@ impl Model<'_> {
         Ok(())
     }
 
-    /// Returns whether `uid` has written to `other` directly. A deleted message may or may not count.
+    /// Returns whether `uid` has written to `other` directly. A deleted message counts too.
     pub(super) fn has_written_to(&self, uid: &Text, other: &Text) -> bool {
         let key = ChannelKey { id: compose(uid, other), kind: channel_type::PERSON };
-        let log = self.get::<Log>(&key);
-        let own = Vec::from_iter(log.iter().map(|stored| &stored.record).filter(|record| record.from_uid == *uid));
-        let deleted = self.h.requests.deleted_seqs(&key);
-        !own.is_empty() && (own.iter().all(|record| !deleted.contains(record.seq)) || self.either())
+        self.get::<Log>(&key).iter().any(|stored| stored.record.from_uid == *uid)
     }
 
     fn shows_status(&self, uid: &Text, viewer: &Text) -> bool {
