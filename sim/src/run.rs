@@ -243,6 +243,33 @@ fn count_history(coverage: &mut Coverage, h: &wukong_check::history::History) {
         }
     }
     count_model_outcomes(coverage, h);
+    count_account_outcomes(coverage, h);
+}
+
+/// Counts the ended devices, and the messages that the backend has sent for a user who had exceeded the byte budget.
+fn count_account_outcomes(coverage: &mut Coverage, h: &wukong_check::history::History) {
+    let mut exceeded_at = std::collections::BTreeMap::new();
+    for (at, event) in &h.events {
+        if let Event::AckOut { intent, reason, .. } = *event
+            && reason == wukong_proto::ReasonCode::STORAGE_QUOTA_EXCEEDED.0
+        {
+            exceeded_at.entry(&h.users[h.intents[intent as usize].from as usize]).or_insert(*at);
+        }
+    }
+    for call in &h.calls {
+        match (&call.request, &call.response) {
+            (ApiRequest::EndDevice(end), Some(ApiResponse::Done)) => {
+                let has_jwt = end.uid.starts_with(wukong_check::history::sessions::UID_PREFIX);
+                coverage.hit(if has_jwt { "connected device with a JWT ended" } else { "connected device ended" });
+            }
+            (ApiRequest::Send(send), Some(ApiResponse::Sent(sent)))
+                if sent.seq > 0 && exceeded_at.get(&send.from_uid).is_some_and(|at| *at < call.started) =>
+            {
+                coverage.hit("backend sent beyond the byte budget");
+            }
+            _ => {}
+        }
+    }
 }
 
 /// Updates the coverage counters that depend on the kind of a message, or on the history's model of expected

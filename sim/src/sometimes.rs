@@ -486,6 +486,10 @@ const REQUIRED: &[&str] = &[
     "channel replayed",
     "revoked JWT rejected",
     "JWT session renewed",
+    "connected device ended",
+    "connected device with a JWT ended",
+    "backend sent beyond the byte budget",
+    "deleted account erased",
     "close.TokenExpired",
     "row redacted",
     "subscription revoked",
@@ -517,6 +521,7 @@ const REQUIRED: &[&str] = &[
     "reason.23",
     "reason.24",
     "reason.25",
+    "reason.100",
     "connack.2",
     "connack.19",
 ];
@@ -671,11 +676,20 @@ const ONLY_REJECTED_REQUESTS: [&str; 5] =
 /// The requests that need the directory, which only the scenarios of `--requests` enable.
 const DIRECTORY_REQUESTS: [&str; 1] = ["SearchDirectory"];
 
+/// The counters that must be above 0 after a sweep of scenarios that have only requests.
+const REQUIRED_WITH_ONLY_REQUESTS: &[&str] = &[
+    "call exceeded the byte budget",
+    "deleted account erased",
+    "erasure of an account interrupted",
+    "message to a deleted account rejected",
+];
+
 /// Like [`missing_required`], for scenarios that have only requests.
 #[must_use]
 pub fn missing_with_only_requests(coverage: &Coverage) -> Vec<String> {
-    let missing = DIRECTORY_REQUESTS.into_iter().filter(|name| !coverage.variants.contains_key(&("success", *name)));
-    missing.map(|name| format!("success.{name}")).collect()
+    let requests = DIRECTORY_REQUESTS.into_iter().filter(|name| !coverage.variants.contains_key(&("success", *name)));
+    let states = missing(coverage, REQUIRED_WITH_ONLY_REQUESTS).into_iter().map(str::to_owned);
+    requests.map(|name| format!("success.{name}")).chain(states).collect()
 }
 
 /// Returns the names of the required counters that are still 0. Every input, request and kind of register is required.

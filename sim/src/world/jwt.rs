@@ -10,7 +10,7 @@ use super::{Event, Phase, World};
 use crate::state_machine::SimStateMachine;
 use std::collections::BTreeMap;
 use wukong_check::clock::{MS, SEC};
-use wukong_check::history::sessions::token_expiry;
+use wukong_check::history::sessions::{token_expiry, token_issued_ms};
 use wukong_check::rng::Rng;
 use wukong_core::Input;
 use wukong_core::api::auth::{Authenticate, Credential, JWT_VERIFIER, JwtClaims, RenewSession, RenewalResult};
@@ -198,8 +198,11 @@ impl<M: SimStateMachine> World<M> {
     /// Responds with the claims if `call` is the verification of a JWT, and returns `true` in that case.
     pub(super) fn try_take_jwt_hook(&mut self, n: usize, shard: u8, id: HookId, call: &HookCall) -> bool {
         if let (JWT_VERIFIER, HookPayload::CheckToken(check)) = (call.to, &call.payload) {
+            let issued_ms = token_issued_ms(&check.token);
             let (claims, rng) = match token_expiry(&check.token) {
-                Some(expires_at) => (sessions::claims(expires_at), &mut self.jwt.sessions.rng),
+                Some(expires_at) => {
+                    (JwtClaims { issued_ms, ..sessions::claims(expires_at) }, &mut self.jwt.sessions.rng)
+                }
                 None => (OLD, &mut self.jwt.rng),
             };
             let delay = rng.below(20 * MS);

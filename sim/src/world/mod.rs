@@ -227,6 +227,8 @@ pub enum Event {
     },
     /// The request workload repeats its failed calls and polls for notifications.
     RequestTick,
+    /// The deletion of an account makes its next call.
+    AccountDeletionCall,
     /// The register workload, which tests for stale reads, acts on one register.
     RegisterAction {
         /// Index of the register.
@@ -609,6 +611,7 @@ impl<M: SimStateMachine> World<M> {
             Event::RetentionAction => self.on_retention_action(),
             Event::RequestAction { burst, position } => self.on_request_action(burst, position),
             Event::RequestTick => self.on_request_tick(),
+            Event::AccountDeletionCall => self.on_account_deletion_call(),
             Event::StartAttack => self.start_attack(),
             Event::ContinueAttack { device } => self.continue_attack(device),
             Event::JwtAction => self.on_jwt_action(),

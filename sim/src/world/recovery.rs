@@ -237,7 +237,9 @@ impl<M: SimStateMachine> World<M> {
                 && (!matches!(d.state, DeviceState::Active(_)) || !d.pending.is_empty() || d.pending_resends > 0)
         };
         let waiting = self.devices.iter().filter(is_waiting).count();
-        let pending_calls = self.retried_calls.iter().filter(|d| !d.done).count() + self.requests.pending_calls();
+        let pending_calls = self.retried_calls.iter().filter(|d| !d.done).count()
+            + self.requests.pending_calls()
+            + usize::from(self.requests.is_deleting_account());
         let shards = self.nodes.iter().flat_map(|node| &node.process.shards);
         let catching_up: usize = shards.map(|s| s.machine.catching_up()).sum();
         let is_healthy = self.is_cluster_healthy();

@@ -1,14 +1,16 @@
 //! The session workload: users log in twice with one short-lived JWT. Later, a user is logged out for another device
-//! type, or renews one connection. The `sessions` and `kick` oracles check the results. It runs with the JWT workload.
+//! type, renews one connection, or ends one device while a further one has another JWT. The `sessions` and `kick`
+//! oracles check the results. It runs with the JWT workload.
 
 use super::World;
 use super::client::DeviceState;
 use crate::state_machine::SimStateMachine;
 use wukong_check::clock::{Clock, SEC};
 use wukong_check::history::ConnIx;
-use wukong_check::history::sessions::{Renewal, UID_PREFIX, token};
+use wukong_check::history::sessions::{Renewal, UID_PREFIX, second_token, token};
 use wukong_check::rng::Rng;
 use wukong_core::api::QuitDevices;
+use wukong_core::api::account::EndDevice;
 use wukong_core::api::auth::{JwtClaims, RenewSession};
 use wukong_core::ids::slot_of;
 use wukong_proto::Text;
@@ -48,9 +50,16 @@ impl<M: SimStateMachine> World<M> {
             let uid = Text::from(format!("{UID_PREFIX}{}", self.devices.len()));
             let token = token(self.now + lifetime);
             self.try_token_once(&uid, 0, &token, &[n, other]);
+            if self.ends_devices() {
+                self.try_token_once(&uid, 1, &second_token(self.now + lifetime), &[other]);
+            }
         } else if let DeviceState::Active(conn) = self.devices[devices.swap_remove(rng.index(devices.len()))].state {
             self.end_or_renew_session(n, conn, lifetime);
         }
+    }
+
+    fn ends_devices(&self) -> bool {
+        self.scenario.backends.iter().any(|backend| backend.end_device > 0)
     }
 
     fn end_or_renew_session(&mut self, n: usize, conn: ConnIx, extension: u64) {
@@ -61,6 +70,10 @@ impl<M: SimStateMachine> World<M> {
         let slot = slot_of(&uid, self.scenario.node.slots);
         if self.history.leader_changes_of(slot.0).any(|(at, ..)| at > info.opened) {
             self.coverage.hit("JWT session survived a leader change");
+        }
+        if self.ends_devices() && self.jwt.sessions.rng.chance(500) {
+            self.call_at(n, EndDevice { uid, device_id: info.device_id, issued_ms: None }.into(), false, Vec::new());
+            return;
         }
         if self.jwt.sessions.rng.chance(500) {
             self.call_at(n, QuitDevices { uid, flags: vec![1] }.into(), false, Vec::new());

@@ -37,7 +37,7 @@ use std::collections::BTreeMap;
 use std::sync::OnceLock;
 use wukong_api::api::{ApiRequest, ApiResponse};
 use wukong_api::config::UserLimits;
-use wukong_api::error::{Refusal, StoreFault};
+use wukong_api::error::{ErrorCode, Refusal, StoreFault};
 use wukong_api::ids::{ChannelKey, channel, channel_type};
 use wukong_api::page_sizes::PageSizes;
 use wukong_proto::{Flags, Text};
@@ -225,7 +225,11 @@ impl Call {
         matches!(
             self.response,
             Some(ApiResponse::Refused(
-                Refusal::Invalid(_) | Refusal::Reason(_) | Refusal::Busy | Refusal::Store(StoreFault::Full)
+                Refusal::Invalid(_)
+                    | Refusal::Reason(_)
+                    | Refusal::Busy
+                    | Refusal::Store(StoreFault::Full)
+                    | Refusal::Coded(ErrorCode::DeviceNotFound)
             ))
         )
     }

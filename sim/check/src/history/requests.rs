@@ -2,19 +2,21 @@
 
 use super::ConnIx;
 use crate::clock::SEC;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use wukong_api::api::hooks::HookItem;
 use wukong_api::api::notifications::{NotificationAttempt, PreparedNotification};
-use wukong_api::api::{ApiRequest, ApiResponse, SendResult};
+use wukong_api::api::{ApiRequest, ApiResponse, GroupOp, MessageChange, Role, SendResult};
 use wukong_api::error::Refusal;
 use wukong_api::ids::{CallId, ChannelKey, FeedKind};
 use wukong_api::store::Record;
 use wukong_api::store::retention::SeqSet;
-use wukong_proto::{Frame, ReasonCode};
+use wukong_proto::{Frame, ReasonCode, Text};
 
 /// The prefix of the workload's uids and channel IDs.
 pub const PREFIX: &str = "chat-";
+/// The user whose account `requests deletes_account=on` deletes and erases. The model does not know this user.
+pub const ERASED_UID: &str = "leaver";
 /// The word for which the interceptor rejects a payload.
 pub const SPAM: &str = "spam";
 /// The reason with which the interceptor rejects a payload.
@@ -62,6 +64,26 @@ pub enum CallOutcome {
     Unknown,
 }
 
+impl CallOutcome {
+    /// Classifies a response. `None` means that the call was lost.
+    #[must_use]
+    pub fn of(response: Option<&ApiResponse>) -> Self {
+        let refusal = match response {
+            None => return Self::Unknown,
+            Some(ApiResponse::Refused(refusal)) => refusal.clone(),
+            Some(ApiResponse::Sent(SendResult { reason, .. })) if *reason != ReasonCode::SUCCESS => {
+                Refusal::Reason(*reason)
+            }
+            Some(_) => return Self::Succeeded,
+        };
+        match refusal {
+            Refusal::Timeout | Refusal::Store(_) | Refusal::Reason(ReasonCode::SYSTEM_ERROR) => Self::Unknown,
+            Refusal::Busy | Refusal::Reason(ReasonCode::RATE_LIMIT) => Self::Unavailable,
+            _ => Self::Rejected(refusal),
+        }
+    }
+}
+
 impl RequestCall {
     /// Returns the notifications that the response has prepared.
     #[must_use]
@@ -92,18 +114,43 @@ impl RequestCall {
     /// Classifies the response.
     #[must_use]
     pub fn outcome(&self) -> CallOutcome {
-        let refusal = match &self.response {
-            None => return CallOutcome::Unknown,
-            Some(ApiResponse::Refused(refusal)) => refusal.clone(),
-            Some(ApiResponse::Sent(SendResult { reason, .. })) if *reason != ReasonCode::SUCCESS => {
-                Refusal::Reason(*reason)
+        CallOutcome::of(self.response.as_ref())
+    }
+
+    /// Returns the user whose daily budget pays for the request, and the bytes of the edit or the notice.
+    #[must_use]
+    pub fn charged_bytes(&self) -> Option<(&Text, u64)> {
+        let notice_bytes = |uids: BTreeSet<&Text>| 512 + uids.iter().map(|uid| 12 * uid.len() as u64).sum::<u64>();
+        match &self.request {
+            ApiRequest::ChargeStoredBytes(charge) => Some((&charge.uid, charge.bytes.into())),
+            ApiRequest::UpdateMessage(update) if update.author_rule.is_some() => {
+                let MessageChange::Edit { payload, .. } = &update.change else { return None };
+                Some((update.locator.actor.uid()?, payload.len() as u64))
             }
-            Some(_) => return CallOutcome::Succeeded,
-        };
-        match refusal {
-            Refusal::Timeout | Refusal::Store(_) | Refusal::Reason(ReasonCode::SYSTEM_ERROR) => CallOutcome::Unknown,
-            Refusal::Busy | Refusal::Reason(ReasonCode::RATE_LIMIT) => CallOutcome::Unavailable,
-            _ => CallOutcome::Rejected(refusal),
+            ApiRequest::CreateGroup(create) => {
+                Some((&create.owner, notice_bytes(create.uids.iter().chain([&create.owner]).collect())))
+            }
+            ApiRequest::ChangeGroup(change) => {
+                use GroupOp::{Add, Create, Join, SetRole, Update};
+                let is_charged = matches!(change.op, Create(_) | Add | Update(_) | Join { .. })
+                    || matches!(change.op, SetRole(role) if role != Role::Member);
+                change.actor.uid().filter(|_| is_charged).map(|uid| (uid, notice_bytes(change.uids.iter().collect())))
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns whether the call has failed, but may have changed something or may still do so.
+    #[must_use]
+    pub fn has_unknown_effect(&self) -> bool {
+        use ApiRequest::{CheckFile, CreateFile, Delete, RegisterTarget, RegisterTargetAsUser};
+        match (self.outcome(), &self.request) {
+            // A registration may already have removed the address from its previous user, a deletion some messages,
+            // and an upload may have been charged to the quota.
+            (CallOutcome::Unavailable, RegisterTarget(_) | RegisterTargetAsUser(_) | Delete(_) | CreateFile(_)) => true,
+            // A sweep is retried like a read, so an earlier attempt may have revoked the file.
+            (CallOutcome::Unavailable, CheckFile(check)) => check.sweep.is_some(),
+            (outcome, _) => outcome == CallOutcome::Unknown,
         }
     }
 

@@ -96,6 +96,7 @@ impl Scope {
             ApiRequest::SetChannel(SetChannel { channel, .. })
             | ApiRequest::Disband(Disband { channel })
             | ApiRequest::ReadList(ReadList { channel, .. }) => Some(Self::key(h, &channel.id)),
+            ApiRequest::EndDevice(end) => Some(Self::key(h, &end.uid)),
             ApiRequest::CloseConn(close) => Some(Self::conn(h, close.conn.id.0 as ConnIx)),
             _ => None,
         };

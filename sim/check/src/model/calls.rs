@@ -19,6 +19,19 @@ const DEFERRED_CHANGE_TIMEOUT: u64 = 5 * SEC;
 /// The time without faults within which the conversations of a replaced member list end.
 const REPLACEMENT_SWEEP_TIME: u64 = SEC;
 
+impl Oracle<'_> {
+    /// Returns the times by which `call` has made its changes in its own slot, and those in other slots.
+    pub(super) fn deadlines(&self, call: &RequestCall, is_unknown: bool) -> (u64, u64) {
+        let faults = &self.faults;
+        let ended = if is_unknown { faults.deadline(call.ended, UNKNOWN_OUTCOME_TIMEOUT) } else { call.ended };
+        let may_defer = faults.may_affect(call.started, ended) || ended - call.started >= SEC;
+        let is_replacement =
+            matches!(&call.request, ApiRequest::ChangeList(r) if matches!(r.change, ListChange::Set(_)));
+        let background_time = if is_replacement { REPLACEMENT_SWEEP_TIME } else { 0 };
+        (ended, faults.deadline(ended, if may_defer { DEFERRED_CHANGE_TIMEOUT } else { background_time }))
+    }
+}
+
 /// A call, or one item of a call whose rule uses `Model::for_each`.
 struct Operation<'a> {
     index: usize,
@@ -47,14 +60,8 @@ struct Operation<'a> {
 impl<'a> Operation<'a> {
     fn new(oracle: &Oracle<'a>, index: usize, part: usize, is_retry: bool) -> Self {
         let call = &oracle.h.requests.calls[index];
-        let faults = &oracle.faults;
         let outcome = if is_retry { CallOutcome::Unknown } else { rules::effective_outcome(oracle.h, call) };
-        let is_unknown = outcome == CallOutcome::Unknown;
-        let ended = if is_unknown { faults.deadline(call.ended, UNKNOWN_OUTCOME_TIMEOUT) } else { call.ended };
-        let may_defer = faults.may_affect(call.started, ended) || ended - call.started >= SEC;
-        let is_replacement =
-            matches!(&call.request, ApiRequest::ChangeList(r) if matches!(r.change, ListChange::Set(_)));
-        let background_time = if is_replacement { REPLACEMENT_SWEEP_TIME } else { 0 };
+        let (ended, deferred_until) = oracle.deadlines(call, outcome == CallOutcome::Unknown);
         Self {
             index,
             call,
@@ -62,7 +69,7 @@ impl<'a> Operation<'a> {
             is_retry,
             outcome,
             window: (call.started, ended),
-            deferred_until: faults.deadline(ended, if may_defer { DEFERRED_CHANGE_TIMEOUT } else { background_time }),
+            deferred_until,
             has_ended: false,
             evaluated_at: None,
             read: BTreeSet::new(),

@@ -48,6 +48,21 @@ pub(super) struct Model<'a> {
 impl Oracle<'_> {
     /// Returns the result and the trace of each execution of `code`.
     pub fn enumerate<T>(&self, context: Context<'_>, code: &dyn Fn(&Model<'_>) -> T) -> Vec<(T, Trace)> {
+        self.enumerate_until(context, code, |_| false)
+    }
+
+    /// Returns whether `condition` holds in some execution.
+    fn finds(&self, context: Context<'_>, condition: &dyn Fn(&Model<'_>) -> bool) -> bool {
+        self.enumerate_until(context, condition, |holds| *holds).last().is_some_and(|(holds, _)| *holds)
+    }
+
+    /// Like [`Self::enumerate`], but stops after the first result for which `is_last` returns `true`.
+    fn enumerate_until<T>(
+        &self,
+        context: Context<'_>,
+        code: &dyn Fn(&Model<'_>) -> T,
+        is_last: fn(&T) -> bool,
+    ) -> Vec<(T, Trace)> {
         let mut executions = Vec::new();
         let mut choices = Vec::new();
         loop {
@@ -56,6 +71,9 @@ impl Oracle<'_> {
             let result = code(&model);
             let mut trace = model.trace.into_inner();
             choices = std::mem::take(&mut trace.choices);
+            if is_last(&result) {
+                choices.clear();
+            }
             executions.push((result, trace));
             while choices.pop_if(|(selected, count)| *selected + 1 == *count).is_some() {}
             let Some((selected, _)) = choices.last_mut() else { return executions };
@@ -70,10 +88,10 @@ impl Oracle<'_> {
 
     /// Returns whether `condition` may have held at some moment of `window`.
     pub fn could(&self, window: Window, condition: impl Fn(&Model<'_>) -> bool) -> bool {
-        let executions = self.enumerate(Context { window, call: None, operation: None, part: 0 }, &condition);
+        let holds = self.finds(Context { window, call: None, operation: None, part: 0 }, &condition);
         let is_incomplete = self.has_overflowed.take();
         self.undecided.update(|count| count + u64::from(is_incomplete));
-        is_incomplete || executions.iter().any(|(holds, _)| *holds)
+        is_incomplete || holds
     }
 
     /// Returns whether `condition` certainly held throughout `window`.
@@ -193,7 +211,7 @@ impl<'a> Model<'a> {
 
     /// Returns whether `condition` may have held at some moment between `since` and the end of the call.
     pub fn could_since(&self, since: u64, condition: impl Fn(&Model<'_>) -> bool) -> bool {
-        self.possible((since, self.context.window.1), condition).contains(&true)
+        self.oracle.finds(Context { window: (since, self.context.window.1), ..self.context }, &condition)
     }
 
     /// Returns whether `condition` may have held at some moment of the call.

@@ -63,11 +63,13 @@ impl Oracle<'_> {
     /// Returns the start of the first call that has sent a message.
     pub fn sent_at(&self, stored: &StoredMessage) -> u64 {
         let actor = stored.record.notice().map(|notice| notice.actor);
+        // A call that was complete before the first write of a notice has not caused it.
+        let is_open = |call: &RequestCall| self.deadlines(call, call.has_failed()).1 >= stored.at;
         let has_sent = |call: &&RequestCall| match &call.request {
             ApiRequest::Send(send) => send.payload == stored.record.payload,
             ApiRequest::SendBatch(batch) => batch.payload == stored.record.payload,
-            ApiRequest::CreateGroup(create) => actor.as_ref() == Some(&create.owner),
-            ApiRequest::ChangeGroup(change) => actor.is_some() && actor.as_ref() == change.actor.uid(),
+            ApiRequest::CreateGroup(create) => actor.as_ref() == Some(&create.owner) && is_open(call),
+            ApiRequest::ChangeGroup(change) => actor.is_some() && actor.as_ref() == change.actor.uid() && is_open(call),
             _ => false,
         };
         self.h.requests.calls.iter().find(has_sent).map_or(0, |call| call.started)

@@ -95,7 +95,7 @@ fn check_logins(h: &History, faults: &ScopedFaults<'_>) -> Result<Cases, Violati
         let from = info.opened;
         // A logout cancels the token checks of its user that are in flight.
         let is_logout = |call: &Call| {
-            super::kick::ended_sessions(&call.request).is_some_and(|(user, ..)| user == uid && call.started <= *at)
+            super::kick::ended_sessions(h, &call.request).is_some_and(|(user, ..)| user == uid && call.started <= *at)
                 && from <= faults.whole_run().deadline(call.started, 2 * CALL_TIMEOUT.as_nanos() as u64)
         };
         let may_fail_check = || h.calls.iter().any(is_logout) || may_fail_token_check(h, faults, uid, from, *at);

@@ -4,7 +4,8 @@
 //! Only connections with the same uid and device flag (app, web or PC) can conflict. A login with the *master* device
 //! level displaces all of them. A login with the *slave* level displaces only those with the same device ID.
 //!
-//! Also checks that a device quit (forced logout), a new master token or a ban closes the affected connections.
+//! Also checks that a device quit (forced logout), the end of a device, a new master token or a ban closes the affected
+//! connections.
 
 use super::presence::presences;
 use super::{Cases, ConnLifetimes, Logs, conn_lifetimes, is_open_at, violation};
@@ -17,8 +18,8 @@ use crate::history::sessions::logged_out_flags;
 use crate::history::{ConnIx, Event, History, Violation};
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_api::api::hooks::HookResult;
-use wukong_api::api::{ApiRequest, ApiResponse, QuitDevices, SetChannel, SetToken};
-use wukong_api::error::CloseReason;
+use wukong_api::api::{ApiRequest, ApiResponse, SetChannel, SetToken};
+use wukong_api::error::{CloseReason, ErrorCode};
 use wukong_api::ids::channel::person_key;
 use wukong_proto::Text;
 
@@ -78,6 +79,7 @@ pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
             }
         }
     }
+    check_devices_found(h, &lifetimes, &faults)?;
     cases += check_forced_logouts(h, &lifetimes, &faults, end)?;
     Ok(cases)
 }
@@ -179,23 +181,43 @@ pub(super) fn is_banned(h: &History, uid: &Text, from: u64, to: u64) -> Maybe {
 }
 
 /// Returns the uid and the device flags whose sessions `request` ends, and the time limit for closing them.
-pub(super) fn ended_sessions(request: &ApiRequest) -> Option<(&Text, Vec<u8>, u64)> {
+pub(super) fn ended_sessions<'a>(h: &History, request: &'a ApiRequest) -> Option<(&'a Text, Vec<u8>, u64)> {
     Some(match request {
-        ApiRequest::QuitDevices(QuitDevices { uid, flags }) => (uid, logged_out_flags(uid, flags), KICK_TIMEOUT),
         ApiRequest::SetToken(SetToken { uid, device_flag, device_level: 1, .. }) => {
             (uid, vec![*device_flag], TOKEN_KICK_TIMEOUT + SEC)
         }
         ApiRequest::SetChannel(SetChannel { channel, flags }) if flags.ban && *channel == person_key(&channel.id) => {
             (&channel.id, (0..=u8::MAX).collect(), KICK_TIMEOUT)
         }
-        _ => return None,
+        _ => logged_out_flags(h, request).map(|(uid, flags)| (uid, flags, KICK_TIMEOUT))?,
     })
+}
+
+/// Checks that a call that ends a device finds it, if that device is connected and no fault or logout may hide it.
+fn check_devices_found(h: &History, lifetimes: &ConnLifetimes, faults: &ScopedFaults<'_>) -> Result<(), Violation> {
+    let not_found = Some(ApiResponse::Refused(ErrorCode::DeviceNotFound.into()));
+    for call in h.calls.iter().filter(|call| call.response == not_found) {
+        let (ApiRequest::EndDevice(end), Some(ended)) = (&call.request, call.ended) else { continue };
+        for (conn, info) in (0..).zip(&h.conns).filter(|(_, info)| info.belongs_to(h, end)) {
+            // A connection that is being closed is no longer listed.
+            let stays_open = is_open_at(lifetimes, conn, ended + TOKEN_KICK_TIMEOUT + 2 * SEC);
+            let is_connected = stays_open && lifetimes.connected[conn as usize].is_some_and(|at| at < call.started);
+            let may_be_hidden = || faults.of(Scope::conn(h, conn)).may_affect(info.opened, ended);
+            if is_connected
+                && !lifetimes.frozen[conn as usize]
+                && !h.exempts("INV-28: unlisted device", may_be_hidden())
+            {
+                return violation("INV-28", ended, format!("{:?} has not found {}", call.request, h.show_conn(conn)));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Checks that API calls close the connections that they must close.
 ///
-/// A device quit or a new master token closes the connections with that device flag. A ban closes all connections of
-/// the user.
+/// A device quit, the end of a device or a new master token closes the connections with that device flag. A ban closes
+/// all connections of the user.
 fn check_forced_logouts(
     h: &History,
     lifetimes: &ConnLifetimes,
@@ -204,7 +226,7 @@ fn check_forced_logouts(
 ) -> Result<Cases, Violation> {
     let mut cases = Cases::default();
     for call in h.calls.iter().filter(|c| matches!(c.response, Some(ApiResponse::Done))) {
-        let Some((uid, flags, timeout)) = ended_sessions(&call.request) else { continue };
+        let Some((uid, flags, timeout)) = ended_sessions(h, &call.request) else { continue };
         // If a token change has already started to close a connection, the connection keeps the later deadline of that
         // change.
         let already_quitting = flags.iter().any(|f| {
@@ -239,6 +261,8 @@ mod tests {
     use super::super::synthetic::*;
     use super::*;
     use crate::history::ConnInfo;
+    use wukong_api::api::QuitDevices;
+    use wukong_api::api::account::EndDevice;
     use wukong_api::store::lists::ChannelFlags;
 
     /// Returns a history in which the user of connection 0 logs in again at 10 s, on connection 2.
@@ -343,6 +367,21 @@ mod tests {
         set_token(&mut h, 1);
         h.conns[0].flag = 1;
         assert_violates(check, &h, &[], "INV-28");
+    }
+
+    #[test]
+    fn end_of_a_device_closes_only_the_connections_with_its_token() {
+        let end = |events: &[(u64, Event)], response| {
+            let mut h = second_login(events, |info| (info.device_id, info.flag) = ("other".into(), 1));
+            let request = EndDevice { uid: "a".into(), device_id: "dev".into(), issued_ms: None };
+            add_call(&mut h, 11, 12, request.into(), response);
+            h
+        };
+        let other_kicked = Event::CloseOut { conn: 2, reason: CloseReason::Kicked };
+        assert_passes(check, &end(&[(14, KICKED), END], ApiResponse::Done), &[]);
+        assert_violates(check, &end(&[END], ApiResponse::Done), &[], "INV-28");
+        assert_violates(check, &end(&[(14, KICKED), (14, other_kicked), END], ApiResponse::Done), &[], "INV-28");
+        assert_violates(check, &end(&[END], ApiResponse::Refused(ErrorCode::DeviceNotFound.into())), &[], "INV-28");
     }
 
     #[test]

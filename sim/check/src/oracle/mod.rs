@@ -16,6 +16,7 @@
 //! - The *recovery phase* is the last part of a run. Faults have stopped, and the clients do their final reads.
 
 mod availability;
+mod byte_budget;
 mod call_deadlines;
 mod command_isolation;
 mod command_sync;

@@ -87,6 +87,7 @@ pub const ALL: &[Oracle] = &[
     safety("send_refusals", send_refusals::check, 10_000),
     safety("rejections", rejections::check, 500),
     safety("rejected_sends", rejected_sends::check, 1),
+    safety("byte_budget", byte_budget::check, 20),
     safety("no_echo", no_echo::check, 25_000),
     safety("recv_order", recv_order::check, 25_000),
     safety("frame_contents", frame_contents::check, 30_000),

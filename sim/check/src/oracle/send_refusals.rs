@@ -32,6 +32,10 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         if matches!(reason, ReasonCode::SYSTEM_ERROR | ReasonCode::RATE_LIMIT) || possible.allows(reason) {
             continue;
         }
+        // The `byte_budget` oracle checks this reason. A send through the API is exempt from the budget.
+        if reason == ReasonCode::STORAGE_QUOTA_EXCEEDED && send.conn.is_some() {
+            continue;
+        }
         if reason == ReasonCode::CONNECT_KICK && send.conn.is_some_and(|conn| may_be_kicked(h, conn, send.to)) {
             continue;
         }

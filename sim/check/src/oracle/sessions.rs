@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use wukong_api::api::ApiResponse;
 use wukong_api::error::CloseReason;
 use wukong_api::limits::CONNS_PER_UID;
+use wukong_proto::Text;
 
 const INVARIANT: &str = "SESSION";
 /// Maximum time from the expiry of a JWT to the close, in nanoseconds.
@@ -27,7 +28,9 @@ pub fn check_revocation(h: &History, _: &Logs) -> Result<u64, Violation> {
     let lifetimes = conn_lifetimes(h);
     let mut revoked_at: BTreeMap<ConnIx, u64> = BTreeMap::new();
     for call in &h.calls {
-        let Some(((uid, flags, _), ended)) = ended_sessions(&call.request).zip(acknowledged_at(call)) else { continue };
+        let Some(((uid, flags, _), ended)) = ended_sessions(h, &call.request).zip(acknowledged_at(call)) else {
+            continue;
+        };
         let user = h.user_ix(uid);
         for (conn, _) in (0..).zip(&h.conns).filter(|(_, c)| Some(c.user) == user && flags.contains(&c.flag)) {
             if is_open_at(&lifetimes, conn, ended)
@@ -101,7 +104,8 @@ pub fn check_expiry(h: &History, _: &Logs) -> Result<Cases, Violation> {
 /// Returns whether the JWT of a login may have been valid, and whether it may have been invalid, up to `at`.
 pub(super) fn possible_token_states(h: &History, info: &ConnInfo, expires_at: u64, at: u64) -> (bool, bool) {
     let uid = &h.users[info.user as usize];
-    let mut logouts = h.calls.iter().filter(|call| ended_sessions(&call.request).is_some_and(|ended| ended.0 == uid));
+    let ends_session = |(user, flags, _): (&Text, Vec<u8>, u64)| user == uid && flags.contains(&info.flag);
+    let mut logouts = h.calls.iter().filter(|call| ended_sessions(h, &call.request).is_some_and(ends_session));
     let is_revoked = logouts.clone().filter_map(acknowledged_at).any(|ended| ended < info.opened);
     let may_be_revoked = logouts.any(|call| call.started <= at);
     if may_use_wrong_time(h, at) {

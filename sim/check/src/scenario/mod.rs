@@ -129,6 +129,8 @@ lines! {
         rate_limit: Size = Size::Large,
         /// With `rate_limit=large`, whether users are untrusted, so that their logins and all their frames count.
         untrusted: bool = false,
+        /// If above 0, each user's daily budget of stored bytes.
+        daily_bytes: u64 = 0,
         /// Whether hostile clients attack, against small limits per address and the allow list for commands. Needs
         /// `token_auth` and `strict`, and excludes commands, visitors, hooks and `requests`.
         hostile: bool = false,
@@ -197,14 +199,15 @@ impl Node {
     /// Returns the per-user rate limits that `rate_limit` selects.
     #[must_use]
     pub fn user_limits(&self) -> UserLimits {
-        match self.rate_limit {
+        let limits = match self.rate_limit {
             Size::Zero => UserLimits { messages: 5, bytes: 2_000, new_chats: 2, ..UserLimits::NONE },
             Size::Small => UserLimits { messages: 50, bytes: 20_000, new_chats: 20, ..UserLimits::NONE },
             Size::Large if self.untrusted => {
                 UserLimits { strict: true, daily_bytes: UserLimits::STRICT.daily_bytes, ..UserLimits::default() }
             }
             Size::Large => UserLimits::default(),
-        }
+        };
+        if self.daily_bytes > 0 { UserLimits { daily_bytes: self.daily_bytes, ..limits } } else { limits }
     }
 
     /// Returns the page sizes that `page_size`, `page_mix`, `page_loads` and `turn_size` select. The number of rows per
@@ -478,6 +481,8 @@ lines! {
         stream: u32 = 0,
         /// Weight of kicking one client connection.
         close: u32 = 0,
+        /// Weight of ending one device of a user. If above 0, the session workload also ends devices that have a JWT.
+        end_device: u32 = 0,
         /// Probability that an action reverts the latest change that has not been reverted yet, per mille.
         undo: u32 = 700,
         /// Fraction of the API sends that ask the server to respond only when the outcome is known, per mille.

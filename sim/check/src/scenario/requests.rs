@@ -17,11 +17,15 @@ lines! {
     Requests "requests" {
         /// Mean duration between two bursts of requests. It is 0 if the scenario has no such line.
         think: Nanos = Nanos(0),
+        /// The delay of the whole workload.
+        start: Nanos = Nanos(0),
         /// The channel type of the open channel: 6, 7 or 9. No `groups` line may have this type.
         room_type: u8 = LIVE,
         /// If not 0, the run has up to this many kinds of requests besides SENDs, and at most two channels. Consecutive
         /// bursts then share their user, so that the same few requests race again and again.
         kinds: u32 = 0,
+        /// Whether a further user's account is deleted and erased. A run with an upgrade ignores this.
+        deletes_account: bool = false,
     }
 }
 

@@ -14,6 +14,7 @@ use wukong_check::history::payloads::payload;
 use wukong_check::history::{BACKEND, ChannelIx, Intent, IntentIx, UserIx};
 use wukong_check::rng::Rng;
 use wukong_check::scenario::Backend;
+use wukong_core::api::account::EndDevice;
 use wukong_core::api::{
     ApiRequest, ChangeList, ChangeSystemUids, CloseConn, Disband, ListChange, MessageSync, OnlineStatus, QuitDevices,
     ReadList, SendRequest, SetChannel, SystemUids,
@@ -85,6 +86,7 @@ impl<M: SimStateMachine> World<M> {
             config.set_token,
             config.stream,
             config.close,
+            config.end_device,
         ];
         match self.backends[index].rng.weighted(&weights) {
             0 => self.change_list(index, ListKind::Members),
@@ -102,7 +104,8 @@ impl<M: SimStateMachine> World<M> {
             12 => self.quit_devices(index),
             13 => self.rotate_random_user_token(index),
             14 => self.continue_stream(index),
-            _ => self.close_connection(index),
+            15 => self.close_connection(index),
+            _ => self.end_device(index),
         }
     }
 
@@ -405,7 +408,21 @@ impl<M: SimStateMachine> World<M> {
         let (user, uid) = self.random_user(index);
         let flag = self.devices.iter().find(|d| d.user == user).map_or(0, |d| d.flag);
         self.call(ApiRequest::QuitDevices(QuitDevices { uid, flags: vec![flag] }), false, Vec::new());
-        // Issue a new token later, so that the user can log in again.
+        self.schedule_new_token(user, flag);
+    }
+
+    /// Ends a random device of a random user. The device may be offline.
+    fn end_device(&mut self, index: usize) {
+        let (user, uid) = self.random_user(index);
+        let devices = Vec::from_iter(self.devices.iter().filter(|d| d.user == user && !d.is_impostor));
+        let Some(device) = devices.get(self.backends[index].rng.index(devices.len().max(1))) else { return };
+        let flag = device.flag;
+        self.call(EndDevice { uid, device_id: device.id.clone(), issued_ms: None }.into(), false, Vec::new());
+        self.schedule_new_token(user, flag);
+    }
+
+    /// Issues a new token after a logout, so that the user can log in again.
+    fn schedule_new_token(&mut self, user: UserIx, flag: u8) {
         let token = Text::from(format!("again {}", self.history.calls.len()));
         self.schedule(SEC, Event::SetToken { index: self.pending_tokens.len() as u32 });
         self.pending_tokens.push((user, flag, token));

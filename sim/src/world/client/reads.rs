@@ -36,9 +36,11 @@ impl<M: SimStateMachine> World<M> {
 
     /// Picks a random running node, or the slot's working leader for a change that `safe_writes` applies to.
     fn pick_node_for_call(&mut self, request: &ApiRequest) -> Option<usize> {
-        use ApiRequest::{ChangeList, ChangeSystemUids, QuitDevices, SetChannel, SetToken};
-        let is_change =
-            matches!(request, ChangeList(_) | ChangeSystemUids(_) | QuitDevices(_) | SetChannel(_) | SetToken(_));
+        use ApiRequest::{ChangeList, ChangeSystemUids, EndDevice, QuitDevices, SetChannel, SetToken};
+        let is_change = matches!(
+            request,
+            ChangeList(_) | ChangeSystemUids(_) | EndDevice(_) | QuitDevices(_) | SetChannel(_) | SetToken(_)
+        );
         if is_change && self.scenario.run.safe_writes && self.phase == Phase::Active {
             return self.working_leader(request.serving_slot(self.scenario.node.slots)?);
         }

@@ -3,6 +3,7 @@
 //! `wukong_check::generator` builds the requests, and `wukong_check::model` checks the record in `History::requests`.
 //! The workload has its own users and channels, because the other oracles assume that a message never changes.
 
+mod account_deletion;
 mod conn_reads;
 mod devices;
 mod disks;
@@ -12,6 +13,7 @@ mod scripts;
 
 use super::{Event, Phase, World};
 use crate::state_machine::SimStateMachine;
+use account_deletion::AccountDeletion;
 use devices::ChatDevice;
 use follow_ups::ChainKey;
 use hooks::FeedCall;
@@ -25,6 +27,7 @@ use wukong_check::rng::Rng;
 use wukong_check::scenario::Scenario;
 use wukong_check::scenario::requests::GROUP_TYPE;
 use wukong_core::api::{ApiRequest, ApiResponse, RetryPolicy};
+use wukong_core::error::ErrorCode;
 use wukong_core::ids::channel::{base_id, temp_channel_id};
 use wukong_core::ids::{CallId, ChannelKey, SlotId};
 use wukong_proto::Text;
@@ -93,6 +96,7 @@ pub struct RequestWorkload {
     unknown_changes: Vec<(u64, ApiRequest)>,
     temp_channels: BTreeSet<Text>,
     has_started_final_reads: bool,
+    account_deletion: AccountDeletion,
 }
 
 impl RequestWorkload {
@@ -104,6 +108,11 @@ impl RequestWorkload {
     /// Returns the number of unfinished calls.
     pub fn pending_calls(&self) -> usize {
         self.queued.len() + self.failed.len() + self.in_flight.len()
+    }
+
+    /// Returns whether the deletion of an account has calls left.
+    pub fn is_deleting_account(&self) -> bool {
+        self.account_deletion.is_running()
     }
 
     /// Returns the number of changes that may still take effect.
@@ -129,13 +138,15 @@ impl RequestWorkload {
 impl<M: SimStateMachine> World<M> {
     /// Creates the channels and the devices, if the scenario has a `requests` line.
     pub(super) fn start_requests(&mut self) {
+        self.history.requests.has_upgrade = self.has_upgrade();
         if self.scenario.requests.is_enabled() {
             self.history.requests.intercepted_types = vec![GROUP_TYPE, self.scenario.requests.room_type];
-            self.history.requests.has_upgrade = self.has_upgrade();
             self.add_chat_devices();
             self.plan_setup();
-            self.schedule(TICK, Event::RequestTick);
-            self.schedule(SEC, Event::RequestAction { burst: 0, position: 0 });
+            self.start_account_deletion();
+            let start = self.scenario.requests.start.0;
+            self.schedule(start + TICK, Event::RequestTick);
+            self.schedule(start + SEC, Event::RequestAction { burst: 0, position: 0 });
         }
     }
 
@@ -217,6 +228,7 @@ impl<M: SimStateMachine> World<M> {
         if self.phase >= Phase::Checking && is_idle {
             if std::mem::replace(&mut self.requests.has_started_final_reads, true) {
                 self.history.requests.is_complete = true;
+                self.check_account_erased();
                 return self.check_updates_removed();
             }
             self.plan_final_reads();
@@ -283,7 +295,7 @@ impl<M: SimStateMachine> World<M> {
     pub(super) fn try_take_request_response(&mut self, call: CallId, response: &ApiResponse) -> bool {
         let index = call.0.wrapping_sub(RequestCall::id(0).0) as usize;
         if !self.requests.in_flight.contains_key(&index) {
-            return false;
+            return self.try_take_deletion_response(call, response);
         }
         self.end_request(index, Some(response.clone()));
         self.start_request_jobs();
@@ -292,6 +304,7 @@ impl<M: SimStateMachine> World<M> {
 
     /// Ends the calls at node `n`, whose process has ended.
     pub(super) fn mark_requests_lost(&mut self, n: usize) {
+        self.mark_deletion_call_lost(n);
         let is_at_node = |index: &&usize| self.history.requests.calls[**index].node == n;
         for index in Vec::from_iter(self.requests.in_flight.keys().filter(is_at_node).copied()) {
             self.end_request(index, None);
@@ -311,7 +324,10 @@ impl<M: SimStateMachine> World<M> {
         if call.outcome() == CallOutcome::Succeeded {
             *self.coverage.variants.entry(("success", kind_of(&job.request))).or_default() += 1;
         }
-        if call.outcome() == CallOutcome::Unknown && multiplies_states(&job.request) {
+        if call.outcome() == CallOutcome::Rejected(ErrorCode::StorageQuotaExceeded.into()) {
+            self.coverage.hit("call exceeded the byte budget");
+        }
+        if call.has_unknown_effect() && multiplies_states(&job.request) {
             self.requests.unknown_changes.retain(|(_, request)| *request != job.request);
             self.requests.unknown_changes.push((self.now, job.request.clone()));
         }

@@ -17,7 +17,7 @@ use crate::history::{Call, ChannelIx, Event, History, UserIx};
 use register::{Change, Register};
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_api::api::{
-    ApiRequest, ApiResponse, ChangeList, ChangeSystemUids, Disband, ListChange, QuitDevices, SetChannel, SetToken,
+    ApiRequest, ApiResponse, ChangeList, ChangeSystemUids, Disband, ListChange, SetChannel, SetToken,
 };
 use wukong_api::ids::{ChannelKey, channel, channel_type, kind};
 use wukong_api::limits::CALL_TIMEOUT;
@@ -161,10 +161,11 @@ impl Model {
                     }
                 }
             }
-            ApiRequest::QuitDevices(QuitDevices { uid, flags }) => {
-                for flag in &super::sessions::logged_out_flags(uid, flags) {
+            ApiRequest::QuitDevices(_) | ApiRequest::EndDevice(_) => {
+                let Some((uid, flags)) = super::sessions::logged_out_flags(h, &call.request) else { return };
+                for flag in flags {
                     let value = (Text::default(), 0);
-                    self.tokens.entry((uid.clone(), *flag)).or_default().push(Change { op, value });
+                    self.tokens.entry((uid.clone(), flag)).or_default().push(Change { op, value });
                 }
             }
             ApiRequest::CloseConn(close) => {

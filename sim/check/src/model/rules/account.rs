@@ -1,9 +1,11 @@
 //! The devices of a user, and the deletion of an account (docs/guide/account.md).
 //!
-//! The generator ends and deletes only users without connections, and no erasure follows a deletion.
+//! The generator ends and deletes only users without connections, and does not erase them. The `kick` oracle checks the
+//! end of a connected device, and `sim/src/world/requests/account_deletion.rs` checks the erasure.
 
 use super::{INVALID, Reply, Result, Rule, ensure, expect, limit, require};
 use crate::generator::{CONNECTED_USERS, USERS};
+use crate::history::requests::ERASED_UID;
 use crate::model::execution::Model;
 use crate::model::state::{Channel, Credentials, Deletion, Targets};
 use std::collections::BTreeSet;
@@ -86,7 +88,8 @@ impl Rule for ReadAccountDeletion {
 impl Rule for ListAccountDeletions {
     fn apply(&self, m: &Model<'_>, reply: Reply<'_, Self>) -> Result {
         require(self.slot.0 < m.h.slots, INVALID)?;
-        let listed = BTreeSet::from_iter(reply.get()?.iter().map(|(uid, _)| uid.clone()));
+        let mut listed = BTreeSet::from_iter(reply.get()?.iter().map(|(uid, _)| uid.clone()));
+        listed.retain(|uid| *uid != *ERASED_UID);
         let users = USERS.map(Text::from).into_iter().filter(|uid| slot_of(uid, m.h.slots) == self.slot);
         m.for_each(&Vec::from_iter(users.chain(listed.clone())), |uid| {
             let is_pending = m.get::<Deletion>(uid).is_pending;

@@ -170,17 +170,13 @@ pub(super) fn effective_outcome(h: &History, call: &RequestCall) -> CallOutcome 
         (CallOutcome::Rejected(Refusal::Coded(ErrorCode::TooManyInvitations)), _) if may_exceed_limit(h, call) => {
             CallOutcome::Unavailable
         }
-        // A registration may already have removed the address from its previous user, a deletion some messages, and
-        // an upload may have been charged to the quota.
-        (
-            CallOutcome::Unavailable,
-            ApiRequest::RegisterTarget(_)
-            | ApiRequest::RegisterTargetAsUser(_)
-            | ApiRequest::Delete(_)
-            | ApiRequest::CreateFile(_),
-        ) => CallOutcome::Unknown,
-        // A sweep is retried like a read, so an earlier attempt may have revoked the file.
-        (CallOutcome::Unavailable, ApiRequest::CheckFile(check)) if check.sweep.is_some() => CallOutcome::Unknown,
+        // The `byte_budget` oracle checks that the user has exceeded the budget.
+        (CallOutcome::Rejected(Refusal::Coded(ErrorCode::StorageQuotaExceeded)), _)
+            if call.charged_bytes().is_some() =>
+        {
+            CallOutcome::Unavailable
+        }
+        _ if call.has_unknown_effect() => CallOutcome::Unknown,
         // The response does not tell whether the message is stored.
         (CallOutcome::Succeeded, ApiRequest::Send(send)) if !send::waits(send) => CallOutcome::Unknown,
         (CallOutcome::Succeeded, ApiRequest::SendBatch(_)) if send::has_unknown_result(call) => CallOutcome::Unknown,

@@ -107,7 +107,7 @@ impl Rule for UpdateMessage {
 }
 
 impl Rule for ChargeStoredBytes {
-    /// No run stores as much as the daily budget, so the server must never report it as exceeded.
+    /// The `byte_budget` oracle checks the result.
     fn apply(&self, _: &Model<'_>, _: Reply<'_, Self>) -> Result {
         Ok(())
     }

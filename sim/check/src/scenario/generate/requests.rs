@@ -13,17 +13,22 @@ use crate::scenario::line::Nanos;
 pub(super) const DRAWS: &[Draw] = &[
     ("layout", 1000, 1000, settings::layout),
     ("requests", 1000, 1000, frequent_requests),
+    ("late start", 0, 850, late_start),
     ("few kinds", 600, 600, |g| g.s.requests.kinds = g.pick(&[2, 3, 5, 8])),
     ("pages", 400, 300, settings::small_pages),
     ("slow loads", 700, 500, |g| g.s.time.slow_loads = g.pick(&[50, 200, 400])),
     ("strict", 400, 400, |g| g.s.node.strict = true),
     ("directory", 500, 500, |g| g.s.node.directory = true),
+    ("byte budget", 150, 150, |g| g.s.node.daily_bytes = g.pick(&[500, 2_500, 6_000])),
+    ("account deletion", 200, 200, workloads::account_deletion),
     ("faults", 400, 700, short_faults),
     ("injection", 500, 500, injection),
 ];
 
 /// The length of the active phase, in milliseconds.
 const LENGTH: u64 = 10_000;
+/// The time by which the fault window of a cluster's start has usually ended, in milliseconds.
+const START_WINDOW: u64 = 3_000;
 
 fn frequent_requests(g: &mut Generator) {
     g.s.run.length = Nanos(LENGTH * MS);
@@ -34,9 +39,17 @@ fn frequent_requests(g: &mut Generator) {
     g.s.requests.think = Nanos(g.pick(&[20, 30, 50]) * MS);
 }
 
+/// Starts the workload after the fault window of the cluster's start. A change in that window may be incomplete until
+/// five seconds after the last fault, and a few dozen such changes give the model too many possible states.
+fn late_start(g: &mut Generator) {
+    g.s.requests.start = Nanos(START_WINDOW * MS);
+    g.extend_to(START_WINDOW + LENGTH);
+}
+
 /// Adds faults that discard the state in memory, or delay some requests but not others.
 fn short_faults(g: &mut Generator) {
     let kinds = [K::Crash, K::Shutdown, K::ReadStall, K::DiskStall, K::Transfer, K::Transfer, K::Reset];
+    g.start = g.s.requests.start.0 / MS;
     for _ in 0..g.rng.between(1, 3) {
         let kind = g.pick(if g.is_cluster() { &kinds } else { &kinds[..4] });
         let node = Target::Node(g.random_node());

@@ -140,6 +140,13 @@ pub(super) const fn recording(g: &mut Generator) {
     g.s.run.inject = 0;
 }
 
+/// Gives each user a budget for a few dozen messages, unless the run checks time limits that only hold without limits.
+pub(super) fn small_byte_budget(g: &mut Generator) {
+    if !g.is_exclusive && g.s.faults.iter().all(|f| f.kind != FaultKind::Flood) {
+        g.s.node.daily_bytes = g.pick(&[3_000, 6_000, 12_000]);
+    }
+}
+
 /// Treats the users as untrusted, unless they could reach the lower limit on their connections, or the run checks time
 /// limits that only hold without rate limits.
 pub(super) fn untrusted_users(g: &mut Generator) {

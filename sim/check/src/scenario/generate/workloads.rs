@@ -87,6 +87,12 @@ pub(super) fn impostors(g: &mut Generator) {
     g.s.populations.iter_mut().for_each(|p| p.impostors = *g.rng.pick(&[1, 3, 9]));
 }
 
+/// Backends end single devices. Only a server that checks tokens has devices with a JWT.
+pub(super) fn ended_devices(g: &mut Generator) {
+    g.s.node.token_auth |= g.rng.chance(250);
+    g.s.backends.iter_mut().for_each(|b| b.end_device = *g.rng.pick(&[4, 15]));
+}
+
 /// Backends use audiences, permission checks and `whitelist_only`, and reads are frequent.
 pub(super) fn permissions(g: &mut Generator) {
     for b in &mut g.s.backends {
@@ -213,11 +219,16 @@ pub(super) fn registers(g: &mut Generator) {
     }
 }
 
+/// Deletes and erases an account. The erasure scans most tables in each slot, so the run must have few slots.
+pub(super) const fn account_deletion(g: &mut Generator) {
+    g.s.requests.deletes_account = g.s.requests.is_enabled() && g.s.node.slots <= 4;
+}
+
 /// Adds about 500 requests, unless the scenario has hooks that would see the workload's channels.
 pub(super) fn requests(g: &mut Generator) {
     if g.s.feeds.is_empty() && g.s.interceptors.is_empty() {
         let think = Nanos((g.length() / 160).max(20) * MS);
-        g.s.requests = Requests { think, room_type: g.pick(&g.s.unused_open_types()), kinds: 0 };
+        g.s.requests = Requests { think, room_type: g.pick(&g.s.unused_open_types()), ..Requests::default() };
         g.s.node.history_joined = g.rng.chance(500) && g.s.groups.is_empty();
     }
 }
