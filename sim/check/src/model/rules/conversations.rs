@@ -262,6 +262,21 @@ impl Rule for SyncReadState {
     }
 }
 
+/// Returns the receipts of a channel. The server reads them page by page, so each of them may be from another moment.
+///
+/// The response selects the seq of a `listed` user. For any other user, it only matters whether the seq is high enough,
+/// so the lowest and the highest one cover all cases.
+fn paged_receipts(m: &Model<'_>, key: &ChannelKey, listed: &BTreeMap<&Text, u64>) -> Receipts {
+    let versions = m.get_all::<Receipts>(key);
+    let uids = BTreeSet::from_iter(versions.iter().flat_map(|receipts| receipts.keys()));
+    let seq_of = |uid: &Text| {
+        let seqs = BTreeSet::from_iter(versions.iter().map(|receipts| receipts.get(uid).copied()));
+        let reported = listed.get(uid).copied().filter(|seq| seqs.contains(&Some(*seq)));
+        reported.or_else(|| *if seqs.len() > 1 && m.either() { seqs.first() } else { seqs.last() }?)
+    };
+    uids.into_iter().filter_map(|uid| Some((uid.clone(), seq_of(uid)?))).collect()
+}
+
 impl Rule for ReadReceipts {
     fn apply(&self, m: &Model<'_>, reply: Reply<'_, Self>) -> Result {
         let key = self.locator.resolve()?;
@@ -271,11 +286,8 @@ impl Rule for ReadReceipts {
         let message = view.by_seq(self.seq);
         require(self.seq == 0 || message.is_some(), ErrorCode::MessageNotFound)?;
         let page = reply.get()?;
-        // The server reads the receipts page by page, so each of them may be from another moment.
-        let listed = page.readers.iter().map(|reader| reader.uid.clone());
-        let uids = BTreeSet::from_iter(m.get::<Receipts>(&key).keys().cloned().chain(listed));
-        let seq_of = |uid: &Text| m.derive(|m| m.get::<Receipts>(&key).get(uid).copied());
-        let receipts = BTreeMap::from_iter(uids.into_iter().filter_map(|uid| seq_of(&uid).map(|seq| (uid, seq))));
+        let listed = BTreeMap::from_iter(page.readers.iter().map(|reader| (&reader.uid, reader.read_seq)));
+        let receipts = paged_receipts(m, &key, &listed);
         let is_reader = |uid: &Text, read_seq: u64| {
             // The server looks up the members page by page.
             let member_floor = |m: &Model<'_>| {
