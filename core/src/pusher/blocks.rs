@@ -154,6 +154,7 @@ impl Blocks {
         let online = online_recipients(ctx, users, index, push);
         let mut missing = Vec::new();
         let mut senders = BTreeSet::new();
+        let mut to_close = BTreeSet::new();
         for delivery in &mut push.deliveries {
             let Some(sender) = command_sender(ctx, delivery).cloned() else { continue };
             let is_new_sender = senders.insert(sender.clone());
@@ -163,9 +164,7 @@ impl Blocks {
                 match self.cache.get(uid, &sender, *epoch).or_else(loaded) {
                     Some(BlockVerdict::Blocked) => blockers.push(uid.clone()),
                     Some(BlockVerdict::Unreadable) => {
-                        if delivery.seq() > 0 {
-                            close_conns(ctx, users, uid);
-                        }
+                        to_close.extend((delivery.seq() > 0).then_some(uid));
                         blockers.push(uid.clone());
                     }
                     None if is_new_sender && missing.len() < limits::BLOCK_LOOKUPS_PER_LOAD => {
@@ -180,6 +179,9 @@ impl Blocks {
                 hidden_from.sort_unstable();
                 hidden_from.dedup();
             }
+        }
+        if missing.is_empty() {
+            to_close.into_iter().for_each(|uid| close_conns(ctx, users, uid));
         }
         missing
     }

@@ -2,14 +2,15 @@
 
 use crate::receipts::{Chat, change_members, key, message, send};
 use crate::subscriptions::{set_open, sub_frame, take_sub_acks};
-use crate::support::{Node, config};
-use wukong_core::ShardConfig;
+use crate::support::{Node, SECOND, config};
 use wukong_core::api::{ApiResponse, BlockUsers, ChangeList, CommandAck, CommandSync, ListChange, SendRequest};
 use wukong_core::config::AccessRules;
 use wukong_core::error::{CloseReason, Refusal};
-use wukong_core::ids::slot_of;
+use wukong_core::ids::{ShardId, slot_of};
+use wukong_core::shard_msg::{CheckRequester, ContactMetadata, ShardMsg, ShardResponse};
 use wukong_core::store::lists::ListKind;
 use wukong_core::store::{Family, keys};
+use wukong_core::{Input, ShardConfig};
 use wukong_proto::{Flags, Frame};
 
 const GROUP: Chat<'static> = ("g", 2);
@@ -183,6 +184,29 @@ fn subscriber_with_an_unreadable_deny_list_gets_no_command_and_delays_no_other_s
     assert_eq!(send_to_room(&mut n, "eve", Flags::RED_DOT, TEXT), [1, 1]);
     assert_eq!(send_to_room(&mut n, "eve", Flags::RED_DOT, WAVE), [0, 1]);
     assert_eq!(Vec::from_iter(n.closed.clone()), [(BOB, CloseReason::Lagging)]);
+}
+
+#[test]
+fn refused_check_of_a_subscriber_is_repeated() {
+    let mut n = node_with_subscribers();
+    assert_eq!(send_to_room(&mut n, "ann", Flags::RED_DOT, TEXT), [1, 1]);
+    n.hold_loads = true;
+    let command = SendRequest { payload: WAVE.into(), check: true, ..message("ann", ROOM) };
+    assert_eq!(n.call_on_shard(0, command.into()), None);
+    while n.responses.is_empty() {
+        assert!(n.complete_next_load());
+        n.run_until_idle();
+    }
+    assert_eq!(received(&mut n), [0, 0]);
+    for shard in 0..2 {
+        let requester = CheckRequester::Watcher { id: 1, index: 0 };
+        let metadata = ContactMetadata { retry_later: true, ..ContactMetadata::default() };
+        let msg = ShardMsg::Response(ShardResponse::ContactCheck { requester, sender: "ann".into(), metadata });
+        n.feed_and_run(shard, Input::ShardMsg { from: ShardId(0), msg });
+    }
+    n.hold_loads = false;
+    n.advance(SECOND);
+    assert_eq!((received(&mut n), n.closed.len()), ([1, 1], 0));
 }
 
 #[test]

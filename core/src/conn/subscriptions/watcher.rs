@@ -302,7 +302,7 @@ impl Watcher {
     /// Checks whether the subscribers from `next_conn` have blocked the sender of `command`.
     fn check_blocks(&mut self, ctx: &mut Router, blocks: &mut BlockCache, command: (&Delivery, &Text)) {
         let subscribers = self.subscribers.range(self.next_conn..).map(|(_, next)| (&next.uid, next.slot));
-        self.block_checks = BlockChecks::start(ctx, blocks, self.id, command, subscribers);
+        self.block_checks = self.block_checks.start_next(ctx, blocks, self.id, command, subscribers);
         self.wait = Some(Wait::Blocks);
     }
 
@@ -334,10 +334,15 @@ impl Subscriptions {
     /// Handles the result of the check with this `index` of the watcher `id`.
     pub fn on_block_checked(&mut self, ctx: &mut Ctx, (id, index): (u64, u32), sender: &Text, result: ContactMetadata) {
         self.blocks.on_response();
-        if let Some(watcher) = self.watchers.get_mut(&id).filter(|watcher| watcher.wait == Some(Wait::Blocks))
-            && watcher.block_checks.on_checked(&mut self.blocks, index, sender, result)
-        {
+        let Some(watcher) = self.watchers.get_mut(&id).filter(|watcher| watcher.wait == Some(Wait::Blocks)) else {
+            return;
+        };
+        watcher.block_checks.on_checked(ctx.now.mono, &mut self.blocks, index, sender, result);
+        if watcher.block_checks.is_complete() {
             watcher.schedule(ctx);
+        } else if !watcher.block_checks.is_in_flight() {
+            watcher.wait = Some(Wait::Retry);
+            ctx.arm(ConnTimer::Watcher(id), &mut watcher.timer, ctx.now.mono + limits::RETRY_DELAY);
         }
     }
 
