@@ -149,7 +149,9 @@ fn collect_all<T: ResponseData + Clone>(
     mut responses: Vec<Option<T>>,
     next: impl Step<Vec<T>>,
 ) -> StepResult {
-    while pending < env.caller.subcalls_max()
+    // Requests that leave in one turn share their writes to a node, and their confirmation of its leadership.
+    let batch_size = if pending == 0 { env.caller.subcalls_max() } else { 0 };
+    while pending < batch_size
         && let Some((slot, request)) = unsent.pop_front()
     {
         let request = env.subcall((responses.len() - unsent.len() - 1) as u32, request, false);
