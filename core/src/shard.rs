@@ -39,7 +39,7 @@ pub(crate) use levels::UpgradePersist;
 pub use view::ShardView;
 pub(crate) use waiters::ShardTimer;
 
-use crate::call::{CallEnv, CallInput, Calls, OutboundBatches};
+use crate::call::{CallEnv, CallInput, Caller, Calls, OutboundBatches};
 use crate::channel::Channels;
 use crate::channel::dirty;
 use crate::chat::ChatState;

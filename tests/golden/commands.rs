@@ -120,8 +120,9 @@ fn command(s: &Sampler<'_>) -> Command {
             Reserve { uid, inviter, group: build!(s, GroupReservation { channel, version, at_ms }), previous },
             List {
                 uid, obsolete: vec![build!(s, ListedInvitation { channel, inviter, at_ms })],
-                new: Some(build!(s, ListedInvitation { channel, inviter, at_ms })), is_contact, checked_ms,
+                new: Some(build!(s, ListedInvitation { channel, inviter, at_ms })), is_contact,
             },
+            StartCheck { uid, now_ms },
         }) },
         RevokeLogins { 0: Box::new(build!(s, RevokeLogins { uid, jwts, flags, targets, now_ms })) },
         AccountDeletion { 0: variants!(s, DeletionCommand { Start { uid, now_ms }, Finish { uid, index } }) },

@@ -63,40 +63,41 @@ fn invite(env: &mut CallEnv<'_>, request: RequestConsent, is_contact: bool) -> S
     let slot = env.led_slot_of(&uid)?;
     let rows = (table::invitation_list::get(slot, &uid), table::record::get(slot, &person_key(&uid)));
     env.load(rows).while_leading(slot).then(move |env, (list, record)| {
-        let mut list = list.unwrap_or_default();
+        let list = list.unwrap_or_default();
         let now_ms = env.ctx.steady_ms();
         let new = ListedInvitation { channel, inviter: hash(&inviter), at_ms: now_ms };
         if list.has_capacity(&new, is_contact) {
-            return change_list(env, uid, (Vec::new(), Some(new)), is_contact, 0);
+            return add_entry(env, uid, Vec::new(), new, is_contact);
         }
         let checked = Vec::from_iter(list.entries.iter().filter(|entry| has_outcome(entry, now_ms)).cloned());
-        if checked.is_empty() || now_ms < list.checked_ms.saturating_add(GROUP_CHANGE_TIMEOUT_MS) {
+        if checked.is_empty() || !list.is_check_due(now_ms) {
             return Err(Refusal::CodedForUser(ErrorCode::InvitationsFull, uid));
         }
-        let user = (uid.clone(), DenyList::of(record.as_ref()));
-        check_entries(env, user, checked, move |env, (_, obsolete): (_, Vec<ListedInvitation>)| {
-            list.entries.retain(|entry| !obsolete.contains(entry));
-            let new = list.has_capacity(&new, is_contact).then_some(new);
-            change_list(env, uid, (obsolete, new), is_contact, now_ms)
+        let command = Command::Consent(ConsentCommand::StartCheck { uid: uid.clone(), now_ms });
+        env.propose(slot, command)?.unchecked().then(move |env, outcome| {
+            if outcome == Outcome::Stale {
+                return add_entry(env, uid, Vec::new(), new, is_contact);
+            }
+            check_outcome(&outcome)?;
+            check_entries(env, (uid.clone(), DenyList::of(record.as_ref())), checked, move |env, (_, obsolete)| {
+                add_entry(env, uid, obsolete, new, is_contact)
+            })
         })
     })
 }
 
-/// Proposes a [`ConsentCommand::List`] with these fields, and responds to the inviter. Without `new`, the list is full.
-fn change_list(
+/// Replaces the `obsolete` entries of the list of `uid` with `new`, and responds to the inviter.
+fn add_entry(
     env: &mut CallEnv<'_>,
     uid: Text,
-    (obsolete, new): (Vec<ListedInvitation>, Option<ListedInvitation>),
+    obsolete: Vec<ListedInvitation>,
+    new: ListedInvitation,
     is_contact: bool,
-    checked_ms: u64,
 ) -> StepResult {
-    let is_full = new.is_none();
-    let command = ConsentCommand::List { uid: uid.clone(), obsolete, new, is_contact, checked_ms };
-    env.propose(env.slot_of(&uid), Command::Consent(command))?.unchecked().then(move |_, outcome| {
-        if is_full || outcome == Outcome::Rejected(ErrorCode::InvitationsFull) {
-            return Err(Refusal::CodedForUser(ErrorCode::InvitationsFull, uid));
-        }
-        check_outcome(&outcome).and_then(|()| respond(Consent::NeedsInvitation))
+    let command = ConsentCommand::List { uid: uid.clone(), obsolete, new: Some(new), is_contact };
+    env.propose(env.slot_of(&uid), Command::Consent(command))?.unchecked().then(move |_, outcome| match outcome {
+        Outcome::Rejected(code @ ErrorCode::InvitationsFull) => Err(Refusal::CodedForUser(code, uid)),
+        outcome => check_outcome(&outcome).and_then(|()| respond(Consent::NeedsInvitation)),
     })
 }
 
@@ -151,7 +152,7 @@ impl Execute for ListInvitations {
             let entries = list.unwrap_or_default().entries;
             check_entries(env, user, entries, move |env, (previews, obsolete): (Vec<GroupPreview>, Vec<_>)| {
                 if !obsolete.is_empty() {
-                    let command = ConsentCommand::List { uid, obsolete, new: None, is_contact: false, checked_ms: 0 };
+                    let command = ConsentCommand::List { uid, obsolete, new: None, is_contact: false };
                     env.spawn(move |env, ()| env.propose(slot, Command::Consent(command))?.then_respond(()));
                 }
                 respond(previews)

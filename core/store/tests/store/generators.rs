@@ -318,13 +318,8 @@ fn consent_commands(p: &Parts) -> Vec<Command> {
     let commands = [
         ConsentCommand::Accept { uid: uid(), inviter: inviter() },
         ConsentCommand::Reserve { uid: uid(), inviter: inviter(), group, previous: channel() },
-        ConsentCommand::List {
-            uid: uid(),
-            obsolete: vec![entry.clone()],
-            new: Some(entry),
-            is_contact: p.flags[0],
-            checked_ms: 1,
-        },
+        ConsentCommand::List { uid: uid(), obsolete: vec![entry.clone()], new: Some(entry), is_contact: p.flags[0] },
+        ConsentCommand::StartCheck { uid: uid(), now_ms: at_ms },
     ];
     let notices = Command::Notices(CompleteNotices { channel: channel(), indexes: vec![version] });
     commands.into_iter().map(Command::Consent).chain([notices]).collect()

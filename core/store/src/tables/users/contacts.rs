@@ -83,6 +83,12 @@ pub struct InvitationList {
 row!(InvitationList { 1 entries, 2 checked_ms });
 
 impl InvitationList {
+    /// Returns whether an inviter may cause a search for obsolete entries at `now_ms`.
+    #[must_use]
+    pub fn is_check_due(&self, now_ms: u64) -> bool {
+        now_ms >= self.checked_ms.saturating_add(GROUP_CHANGE_TIMEOUT_MS)
+    }
+
     /// Returns whether the limits allow `new`, which replaces an entry of the same group.
     #[must_use]
     pub fn has_capacity(&self, new: &ListedInvitation, is_contact: bool) -> bool {
@@ -123,15 +129,21 @@ pub enum ConsentCommand {
         new: Option<ListedInvitation>,
         /// Whether the inviter of `new` is a contact.
         is_contact: bool,
-        /// The new [`InvitationList::checked_ms`], or 0 to keep it.
-        checked_ms: u64,
+    },
+    /// Sets [`InvitationList::checked_ms`] (type 194). Stale within [`GROUP_CHANGE_TIMEOUT_MS`] of the stored time.
+    StartCheck {
+        /// The invited user.
+        uid: Text,
+        /// The time of the proposal on the steady clock, in Unix milliseconds.
+        now_ms: u64,
     },
 }
 
 oneof!(ConsentCommand {
     191 Accept { 1 uid, 2 inviter },
     192 Reserve { 1 uid, 2 inviter, 3 group, 4 previous },
-    193 List { 1 uid, 2 obsolete, 3 new, 4 is_contact, 5 checked_ms },
+    193 List { 1 uid, 2 obsolete, 3 new, 4 is_contact },
+    194 StartCheck { 1 uid, 2 now_ms },
 });
 
 impl SlotCommand for ConsentCommand {
@@ -147,7 +159,7 @@ impl SlotCommand for ConsentCommand {
             Self::Reserve { uid, inviter, previous, .. } => {
                 vec![keys::contact(slot, uid, hash(inviter)), keys::membership(slot, uid, previous)]
             }
-            Self::List { uid, .. } => vec![keys::invitation_list(slot, uid)],
+            Self::List { uid, .. } | Self::StartCheck { uid, .. } => vec![keys::invitation_list(slot, uid)],
         }
     }
 
@@ -169,10 +181,9 @@ impl SlotCommand for ConsentCommand {
                 }
                 table::contact::put(slot, uid, hash(inviter), &ContactRow { group: Some(group), ..row })
             }
-            Self::List { uid, obsolete, new, is_contact, checked_ms } => {
+            Self::List { uid, obsolete, new, is_contact } => {
                 let mut list: InvitationList = decode(&rows[0])?.unwrap_or_default();
                 list.entries.retain(|entry| !obsolete.contains(entry));
-                list.checked_ms = list.checked_ms.max(*checked_ms);
                 if let Some(new) = new {
                     if !list.has_capacity(new, *is_contact) {
                         return Ok(ApplyResult::new(Outcome::Rejected(ErrorCode::InvitationsFull), Vec::new()));
@@ -181,6 +192,12 @@ impl SlotCommand for ConsentCommand {
                     list.entries.push(new.clone());
                 }
                 (keys::invitation_list(slot, uid), (!list.entries.is_empty()).then(|| list.to_bytes()))
+            }
+            Self::StartCheck { uid, now_ms } => {
+                let Some(list) = decode::<InvitationList>(&rows[0])?.filter(|list| list.is_check_due(*now_ms)) else {
+                    return Ok(ApplyResult::new(Outcome::Stale, Vec::new()));
+                };
+                table::invitation_list::put(slot, uid, &InvitationList { checked_ms: *now_ms, ..list })
             }
         };
         Ok(ApplyResult::done(vec![written]))
