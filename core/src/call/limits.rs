@@ -16,7 +16,7 @@ pub const PAGE_ITEM_LEADER_WAIT: Duration = Duration::from_millis(300);
 pub const DEPENDENT_CALLS_MAX: usize = CALLS_MAX / 2;
 /// Maximum number of subcalls that one call has in flight at other slots, so that a few calls cannot reach that limit.
 pub const SUBCALLS_IN_FLIGHT_MAX: usize = 16;
-/// The same limit for a call that is itself a subcall, because the two limits multiply.
+/// Maximum number of subcalls in flight for a call that is itself a subcall. It is low because the limits multiply.
 pub const NESTED_SUBCALLS_IN_FLIGHT_MAX: usize = 2;
 /// Maximum number of messages, or of rows of deleted seqs, in one load of a call. Each can exceed 500 KiB.
 pub const LARGE_ROWS_PER_LOAD_MAX: usize = 8;

@@ -141,6 +141,7 @@ impl CallEnv<'_> {
     }
 }
 
+/// Sends the subcalls in batches, each after all responses to the previous one, and passes the responses to `next`.
 /// `unsent` has the requests for the last of the `responses`, and `pending` is the number of requests in flight.
 fn collect_all<T: ResponseData + Clone>(
     env: &mut CallEnv<'_>,

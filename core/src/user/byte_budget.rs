@@ -36,7 +36,7 @@ impl Users {
         self.report_exceeded_budget(ctx, index, owners.chain(reporter));
     }
 
-    /// Tells the shards `owners` if the user with this index in the slab has exceeded the budget.
+    /// Notifies the shards `owners` if the user with this index in the slab has exceeded the budget.
     pub(super) fn report_exceeded_budget(
         &self,
         ctx: &mut Router,

@@ -12,7 +12,7 @@ use crate::store::retention::SeqSet;
 use core::iter::once;
 use core::ops::Range;
 
-/// The knowledge of one read about the expiry of messages.
+/// The expired messages and the next expiry that one read has found.
 #[derive(Clone, Debug)]
 pub(super) struct ExpiryScan {
     /// The first expiry among the unexpired messages that the read has examined.

@@ -28,7 +28,7 @@ fn require_capacity(record: &ChannelRecord, new_members: usize) -> Result<(), Re
     require(new_members == 0 || count <= limits::MEMBERS_MAX, ErrorCode::GroupFull)
 }
 
-/// Runs a user's [`GroupOp::Create`]. The uids of `request` are sorted and distinct, as in all functions here.
+/// Runs a user's [`GroupOp::Create`]. As everywhere in this module, the uids of `request` are sorted and distinct.
 pub(super) fn create(env: &mut CallEnv<'_>, request: ChangeGroup) -> StepResult {
     load_group(env, request.channel.clone(), request.uids.clone(), move |env, GroupRows { record, users, .. }| {
         if record.is_some() {

@@ -15,9 +15,9 @@ pub const MEMBERS_MAX: u64 = 500;
 pub const MODERATION_PAGE_ROWS: u32 = 200;
 /// The interval at which failed notices are retried.
 pub const NOTICE_TICK: Duration = Duration::from_millis(250);
-/// Maximum number of notices that one writer appends.
+/// Maximum number of notices that one writer (the call that appends a group's notices to its log) appends.
 pub const NOTICES_PER_WRITER: u32 = 16;
-/// Maximum number of writers that one retry starts.
+/// Maximum number of writers of notices that start per [`NOTICE_TICK`].
 pub const NOTICE_WRITERS_PER_TICK: usize = 256;
 /// The bytes that a user is charged for a notice without users.
 pub const NOTICE_BYTES: usize = 512;

@@ -1,4 +1,4 @@
-//! Tells a user's devices and chat partners that the user has a new name or avatar.
+//! Notifies a user's devices and chat partners that the user has a new name or avatar.
 //!
 //! Each hint makes its recipients read the profile, so the changes of one user cause at most one hint per [`INTERVAL`].
 
@@ -19,8 +19,9 @@ use core::time::Duration;
 use wukong_proto::Text;
 use wukong_proto::hints::Hint;
 
+/// Minimum time between two hints about one user.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// Maximum number of paused users. The changes of further users cause no hint.
+/// Maximum number of users within their [`INTERVAL`] after a hint. The changes of further users cause no hint.
 const PAUSED_MAX: usize = 4_096;
 /// Maximum number of a user's conversations in which the partners are looked up.
 const CONVERSATIONS_MAX: u32 = 1_000;

@@ -67,7 +67,7 @@ impl Validate for PreviewGroup {
     }
 }
 
-/// What a user may know about a group before joining it.
+/// The details of a group that a user may see before joining it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupPreview {
     /// The group.
@@ -93,8 +93,8 @@ impl Validate for ListInvitations {
     }
 }
 
-/// Reads one page of a group's bans, mutes and invitations, and its links. An ordinary member gets only the own mute.
-/// Fails with `channel_not_accessible` if the viewer is not in the group.
+/// Reads one page of a group's bans, mutes and invitations, and its links. Ordinary members get only their own
+/// mute. Fails with `channel_not_accessible` if the viewer is not in the group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadModeration {
     /// The party that reads.

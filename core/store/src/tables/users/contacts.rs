@@ -1,9 +1,9 @@
 //! The consent that a user has given to other users (http-api 6.13). These rows are in the user's slot.
 //!
-//! A user's *contacts* are those to whom the user has written directly, or whose invitation the user has accepted. The
-//! log of the direct chat shows the former, so a message writes no row here. A non-contact may put one group at a time
-//! into the user's conversations, and must *reserve* it here first. An invitation is stored in the slot of its group,
-//! and is *listed* here first.
+//! A user's *contacts* are the users to whom the user has written directly, or whose invitation the user has accepted.
+//! A message writes no row here: the direct chat's log, and the stored senders of its deleted messages, show who has
+//! written. A non-contact may put one group at a time into the user's conversations, and must *reserve* it here first.
+//! An invitation is stored in the slot of its group, and is *listed* here first.
 
 use super::logouts::hash;
 use crate::keys::{self, table};
@@ -22,7 +22,8 @@ use wukong_proto::Text;
 pub const GROUP_CHANGE_TIMEOUT_MS: u64 = 60_000;
 /// Maximum number of a user's invitations from one non-contact, and from all users before a non-contact is refused.
 pub const NON_CONTACT_INVITATIONS_MAX: (usize, usize) = (5, 100);
-/// The corresponding limits for a contact. They are higher, so that non-contacts cannot keep contacts out.
+/// Maximum number of a user's invitations from one contact, and from all users before a contact is refused. These
+/// limits are higher, so that non-contacts cannot use up the capacity for contacts.
 pub const CONTACT_INVITATIONS_MAX: (usize, usize) = (50, 200);
 
 /// The group that a non-contact has put into a user's conversations.

@@ -1,4 +1,4 @@
-//! Consent, invitations, links, bans, mutes and notices (docs/guide/groups.md).
+//! Consent, invitations, links, bans, mutes and notices (docs/guide/consent.md).
 
 use super::{Failure, Reply, Result, Rule, ensure, expect, require};
 use crate::clock::SEC;
