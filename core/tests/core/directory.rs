@@ -320,6 +320,8 @@ fn new_name_is_hinted_to_partners_and_own_devices_at_a_limited_rate() {
         n.send_bytes(conn, &opt_in);
     }
     send(&mut n, message("bob", ("ann", 1)));
+    // More partners than one call checks come before Bob.
+    (0..60).for_each(|number| send(&mut n, message(&format!("user{number}"), ("ann", 1))));
     let hints = |n: &mut Node| {
         let expected = Some(("ann".into(), 1, Hint::ChannelUpdated));
         let is_hint = |frame: &Frame| matches!(frame, Frame::Event(event) if Hint::parse(event) == expected);

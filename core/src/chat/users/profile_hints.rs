@@ -25,6 +25,8 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const PAUSED_MAX: usize = 4_096;
 /// Maximum number of a user's conversations in which the partners are looked up.
 const CONVERSATIONS_MAX: u32 = 1_000;
+/// Number of partners that one call checks. Each check can take a round trip, so a call for all of them could time out.
+const CHECKS_PER_CALL: usize = 50;
 
 /// The users whose change has caused a hint less than [`INTERVAL`] ago.
 #[derive(Clone, Debug, Default)]
@@ -94,7 +96,11 @@ fn hint_unless_blocked(env: &mut CallEnv<'_>, uid: Text, mut partners: Vec<Text>
         if require_lookup_ok(&found).is_ok() && !found.denied {
             send_hint(env, &uid, &partner);
         }
-        hint_unless_blocked(env, uid, partners)
+        if !partners.len().is_multiple_of(CHECKS_PER_CALL) {
+            return hint_unless_blocked(env, uid, partners);
+        }
+        env.spawn(move |env, ()| hint_unless_blocked(env, uid, partners));
+        respond(())
     })
 }
 
