@@ -7,13 +7,14 @@ use wukong_core::api::GroupOp::{Accept, Add, Ban, CreateLink, DropInvitation, Jo
 use wukong_core::api::Role::{Admin, Member, Owner};
 use wukong_core::api::retention::RowSubject;
 use wukong_core::api::{
-    ApiResponse, BlockUsers, ChangePrivacy, GroupOp, ListChange, ListInvitations, ModerationPage, PreviewGroup,
-    PrivacyPatch, ReadModeration, UserChannels,
+    ApiResponse, BlockUsers, ChangeList, ChangePrivacy, GroupOp, ListChange, ListInvitations, ModerationPage,
+    PreviewGroup, PrivacyPatch, ReadModeration, UserChannels,
 };
 use wukong_core::error::ErrorCode::{self, BannedFromGroup, InvitationNotFound, LinkNotFound, RoleRequired};
 use wukong_core::error::Refusal;
 use wukong_core::ids::ChannelKey;
 use wukong_core::store::keys::table;
+use wukong_core::store::lists::ListKind;
 use wukong_proto::hints::Hint;
 use wukong_proto::{Actor, ReasonCode, Text};
 
@@ -229,6 +230,31 @@ fn inviters_cause_one_check_of_a_full_list_per_minute() {
             n.queries - before
         });
         assert!(first > 100 && second < 50, "{first} and {second} queries");
+    }
+}
+
+#[test]
+fn invitations_are_listed_while_a_group_gets_a_new_member_list() {
+    let mut n = Node::new(config(2));
+    n.request(create("eve", "1", "bob"));
+    let channel = n.request(create("eve", "2", "bob")).channel;
+    for loads_before in 0..3 {
+        let mut n = n.clone();
+        n.hold_loads = true;
+        assert_eq!(n.call_on_shard(0, ListInvitations { uid: "bob".into() }.into()), None);
+        for _ in 0..loads_before {
+            n.complete_next_load();
+            n.run_until_idle();
+        }
+        let held = std::mem::take(&mut n.loads);
+        n.hold_loads = false;
+        let change = ListChange::Set(uids("eve cat"));
+        n.request(ChangeList { channel: channel.clone(), list: ListKind::Members, change });
+        n.loads = held;
+        n.complete_next_load();
+        n.run_until_idle();
+        let response = n.responses.pop();
+        assert!(matches!(&response, Some(ApiResponse::Invitations(list)) if list.len() == 1), "{response:?}");
     }
 }
 

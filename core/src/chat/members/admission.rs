@@ -9,7 +9,7 @@ use crate::call::list_order::ListHold;
 use crate::call::rows::Scan;
 use crate::call::step::Step;
 use crate::call::{CallEnv, Execute, StepResult, respond};
-use crate::error::{ErrorCode, Refusal};
+use crate::error::ErrorCode;
 use crate::ids::ChannelKey;
 use crate::store::keys;
 use crate::store::lists::{ChannelRecord, ListKind};
@@ -61,9 +61,9 @@ pub(super) fn load_group(
         rows.while_leading(slot).holding_list(ListHold::UntilDeadline).then(move |env, rows| {
             let ((record, (profile, admission)), users) = rows;
             let current = record.clone().unwrap_or_default();
-            // The entries of a replaced list may already be deleted.
+            // The group was created between the two loads, or its list was replaced.
             if current.list(ListKind::Members).generation != generation {
-                return Err(Refusal::Busy);
+                return load_group(env, group, uids, next);
             }
             let now_ms = env.ctx.steady_ms();
             let users = Vec::from_iter(uids.into_iter().zip(users).map(|(uid, (entry, (state, invitation)))| {
