@@ -7,8 +7,8 @@ use wukong_core::api::GroupOp::{Accept, Add, Ban, CreateLink, DropInvitation, Jo
 use wukong_core::api::Role::{Admin, Member, Owner};
 use wukong_core::api::retention::RowSubject;
 use wukong_core::api::{
-    ApiResponse, BlockUsers, ChangeList, ChangePrivacy, GroupOp, ListChange, ListInvitations, ModerationPage,
-    PreviewGroup, PrivacyPatch, ReadModeration, UserChannels,
+    ApiResponse, BlockUsers, ChangeList, ChangePrivacy, Consent, ConsentSubject, GroupOp, ListChange, ListInvitations,
+    ModerationPage, PreviewGroup, PrivacyPatch, ReadModeration, RequestConsent, UserChannels,
 };
 use wukong_core::error::ErrorCode::{self, BannedFromGroup, InvitationNotFound, LinkNotFound, RoleRequired};
 use wukong_core::error::Refusal;
@@ -83,6 +83,20 @@ fn concurrent_additions_by_a_non_contact_give_one_membership() {
     n.release_writes();
     n.responses.clear();
     assert_eq!((groups_of(&mut n, "bob").len(), inviters(&mut n, "bob").len()), (1, 2));
+}
+
+#[test]
+fn reservation_holds_until_the_change_of_its_group_must_have_ended() {
+    let mut n = Node::new(config(2));
+    let request = |id: &str| RequestConsent {
+        uid: "bob".into(),
+        inviter: "eve".into(),
+        channel: ChannelKey { id: id.into(), kind: 2 },
+        subject: ConsentSubject::Membership(0),
+    };
+    assert_eq!(["first", "second"].map(|id| n.request(request(id))), [Consent::Given, Consent::NeedsInvitation]);
+    skip(&mut n, 60);
+    assert_eq!(n.request(request("third")), Consent::Given);
 }
 
 #[test]
@@ -358,6 +372,7 @@ fn mute_lasts_for_its_time_despite_a_restart_a_rejoin_and_a_replacement() {
     t.apply("ann", link("x", 9), "");
     t.apply("cat", Remove, "cat");
     assert_eq!(t.join("cat", "x"), ApiResponse::Done);
+    assert_eq!(t.send("cat"), ReasonCode::IN_BLACKLIST);
     t.edit_list(ListChange::Set, &["ann", "bob", "cat"]);
     t.n = t.n.crash_and_restart();
     assert_eq!([t.send("cat"), t.send("bob")], [ReasonCode::IN_BLACKLIST; 2]);
