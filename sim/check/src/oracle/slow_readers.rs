@@ -13,6 +13,7 @@ use crate::clock::{MS, SEC};
 use crate::history::fault_windows::{extend_limit, pauses};
 use crate::history::scope::{Scope, ScopedFaults};
 use crate::history::{ConnInfo, ConnIx, Event, History, Violation};
+use crate::scenario::fault::FaultKind;
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_api::config::limits::OUTBOUND_BYTES_MAX;
 use wukong_api::error::CloseReason;
@@ -87,6 +88,7 @@ fn is_server_overloaded(h: &History, conn: ConnIx, closed_at: u64) -> bool {
 pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
     let faults = ScopedFaults::new(h);
     let pauses = pauses(h);
+    let load_errors = h.fault_periods(&[FaultKind::LoadError]);
     let mut disconnected = BTreeSet::new();
     // By connection: the time until which a close is justified, because the client is or was not reading.
     let mut excused_until: BTreeMap<ConnIx, u64> = BTreeMap::new();
@@ -117,6 +119,11 @@ pub fn check(h: &History, _: &Logs) -> Result<Cases, Violation> {
                 // The missed messages may be in any slot, and its leader may be unreachable.
                 let windows = faults.of(Scope::conn(h, conn) | Scope::ALL_SLOTS);
                 if windows.is_disrupted(at.saturating_sub(CATCH_UP_TIMEOUT), *at) {
+                    cases.exempted += 1;
+                    continue;
+                }
+                // The server closes the recipient of a stored command whose deny list it cannot read.
+                if h.exempts("INV-14: unreadable deny list", load_errors.overlaps(*at, *at)) {
                     cases.exempted += 1;
                     continue;
                 }

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use wukong_check::history::requests::StoredMessage;
+use wukong_core::api::retention::Selection;
 use wukong_core::api::{ApiRequest, ApiResponse};
 use wukong_core::ids::{ChannelKey, SlotId, slot_of};
 use wukong_core::store::keys::{self, table};
@@ -35,12 +36,20 @@ impl<M: SimStateMachine> World<M> {
         })
     }
 
+    /// Returns whether the erasure of a user was requested, which edits the notices that name the user.
+    fn has_requested_user_erasure(&self) -> bool {
+        self.history.requests.calls.iter().any(|call| {
+            matches!(&call.request, ApiRequest::Delete(deletion) if matches!(deletion.selection, Selection::User(_)))
+        })
+    }
+
     /// Records a log row that node `n` has written if it belongs to this workload, and returns `true` in that case.
     pub(in crate::world) fn try_take_request_row(&mut self, n: usize, key: &[u8], record: &Record) -> bool {
         let is_redacted = record.payload == REDACTED_PAYLOAD;
         if is_redacted {
             self.coverage.hit("row redacted");
-            if self.requested_updates().all(|(id, _)| id != record.message_id) {
+            let is_erased_notice = record.notice_index().is_some() && self.has_requested_user_erasure();
+            if !is_erased_notice && self.requested_updates().all(|(id, _)| id != record.message_id) {
                 self.report_violation("INV-51", format!("n{n} redacted a message that was not changed: {record:?}"));
             }
         }
