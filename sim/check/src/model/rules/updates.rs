@@ -40,6 +40,18 @@ fn steady_time_ms(m: &Model<'_>, stored: &StoredMessage) -> (u64, u64) {
     (earliest - margin_ms, latest + margin_ms)
 }
 
+/// Returns whether the author's recall may have found its message before a concurrent deletion. The response then says
+/// that the message is missing, even if the author has no access.
+fn has_found_own_message(m: &Model<'_>, request: &UpdateMessage, key: &ChannelKey) -> bool {
+    let mut copies = m.h.requests.stored.get(key).into_iter().flat_map(|log| log.values().flatten());
+    request.author_rule.is_some()
+        && request.change == MessageChange::Recall
+        && m.call().response == Some(ApiResponse::Refused(ErrorCode::MessageNotFound.into()))
+        && copies.any(|copy| {
+            copy.record.message_id == request.message_id && request.locator.actor.is_user(&copy.record.from_uid)
+        })
+}
+
 impl Rule for UpdateMessage {
     fn apply(&self, m: &Model<'_>, reply: Reply<'_, Self>) -> Result {
         let Self { locator, change, author_rule, .. } = self;
@@ -59,7 +71,8 @@ impl Rule for UpdateMessage {
             let all = m.view(&Actor::Backend, &key, Ok(0), 0);
             message = all.by_id(self.message_id).filter(|message| locator.actor.is_user(&message.from_uid)).cloned();
         }
-        let missing = if view.has_access { ErrorCode::MessageNotFound } else { ErrorCode::ChannelNotAccessible };
+        let may_know = view.has_access || (message.is_none() && has_found_own_message(m, self, &key));
+        let missing = if may_know { ErrorCode::MessageNotFound } else { ErrorCode::ChannelNotAccessible };
         let message = &message.ok_or(missing)?;
         let is_moderation = author_rule.is_some() && !locator.actor.is_user(&message.from_uid);
         let outranks_sender = |m: &Model<'_>| {
